@@ -178,6 +178,9 @@ impl Client {
 
     /// The versions of a key, newest first, as far back as the collection's history reaches.
     /// `options.limit` bounds their number; 0 means no bound.
+    ///
+    /// The stream ends with [`Code::BelowGcHorizon`] if it gets to versions that were collected
+    /// after it began.
     pub fn history(
         &self,
         collection: &CollectionName,

@@ -2,17 +2,23 @@
 //!
 //! The collection's layers are read nearest first, each down to the newest version at its GC
 //! horizon: older ones may be deleted at any time. The layer before a truncation is read after its
-//! successor. Versions in a nearer layer are newer than those in the next, so a cursor is just an
+//! successor. Versions in a nearer layer are newer than those in the next, so a cursor has an
 //! index, and the next page continues below it.
+//!
+//! A lease keeps one moment, so it cannot keep a history. Instead, the cursor also has the oldest
+//! version that each layer had at the first page. A layer loses its oldest versions first, so a
+//! later page knows where versions are missing, and the read fails when it gets there.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 use crate::codec::stored::{LayerRef, Record as Row};
 use crate::kv::{Family, View};
-use crate::limits::{HISTORY_PAGE_VERSIONS_MAX, SCAN_PAGE_BYTES_MAX};
+use crate::limits::{HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::types::{
-    CollectionId, CollectionName, CommitTime, HistoryOptions, HistoryPage, Index, KeyVersion,
-    Moment, Record,
+    Code, CollectionId, CollectionName, CommitTime, Failure, HistoryOptions, HistoryPage, Index,
+    KeyVersion, Moment, Record,
 };
 
 use super::page_cursor::{PageCursor, invalid};
@@ -40,6 +46,41 @@ struct LayerSpan {
     truncated_at: Option<Index>,
 }
 
+impl LayerSpan {
+    /// Each layer, with the index up to which its versions are copies from the next layer.
+    fn layers_with_copies(&self) -> impl Iterator<Item = (&LayerRef, Index)> {
+        let copies_to = self.layers.iter().skip(1).map(|next| next.max_version);
+        self.layers.iter().zip(copies_to.chain([0]))
+    }
+}
+
+/// The versions that the next pages have to return.
+struct HistoryCursor {
+    /// Earlier pages had the versions from this index on.
+    below: Index,
+    /// The oldest version of each layer at the time of the first page, newest first.
+    oldest: Vec<Index>,
+}
+
+impl HistoryCursor {
+    fn encode(mut self, collection_id: CollectionId) -> Bytes {
+        self.oldest.retain(|version| *version < self.below);
+        // Only hundreds of truncations exceed a cursor. The oldest layers are collected first.
+        let excess = self.oldest.len().saturating_sub(KEY_BYTES_MAX / size_of::<Index>());
+        let key = self.oldest[excess..].iter().flat_map(|version| version.to_be_bytes()).collect();
+        PageCursor { collection_id, position: self.below, key }.encode()
+    }
+
+    fn decode(bytes: &Bytes, collection_id: CollectionId) -> Result<Self, Failure> {
+        let cursor = PageCursor::decode(bytes, collection_id)?;
+        let (versions, []) = cursor.key.as_chunks() else {
+            return Err(invalid("is malformed"));
+        };
+        let oldest = versions.iter().copied().map(Index::from_be_bytes).collect();
+        Ok(HistoryCursor { below: cursor.position, oldest })
+    }
+}
+
 /// One page of the versions of a key in a collection.
 pub fn history(
     view: &dyn View,
@@ -50,15 +91,9 @@ pub fn history(
     let is_first = options.cursor.is_empty();
     let moment = if is_first { &options.moment } else { &Moment::Now };
     let (collection_id, read_view) = resolve(view, collection, moment)?;
-    let below = match is_first {
-        true => Index::MAX,
-        false => {
-            let cursor = PageCursor::decode(&options.cursor, collection_id)?;
-            if !cursor.key.is_empty() {
-                return Err(invalid("is malformed").into());
-            }
-            cursor.position
-        }
+    let HistoryCursor { below, mut oldest } = match is_first {
+        true => HistoryCursor { below: Index::MAX, oldest: Vec::new() },
+        false => HistoryCursor::decode(&options.cursor, collection_id)?,
     };
     let mut reader = HistoryReader {
         view,
@@ -70,15 +105,36 @@ pub fn history(
         bytes: 0,
         page: HistoryPage { index: read_view.index, ..HistoryPage::default() },
     };
-    for span in layer_spans(view, collection_id, read_view)? {
-        if !reader.read_span(&span)? {
-            let position = reader.page.versions.last().map_or(0, |last| last.version);
-            let cursor = PageCursor { collection_id, position, key: Bytes::new() };
-            reader.page.cursor = cursor.encode();
-            break;
-        }
+    let spans = layer_spans(view, collection_id, read_view)?;
+    let is_last = reader.read_spans(&spans)?;
+    if is_first && is_last {
+        return Ok(reader.page);
     }
-    Ok(reader.page)
+    let kept = reader.kept_ranges(&spans)?;
+    if is_first {
+        oldest = kept.iter().map(|range| *range.start()).collect();
+    }
+    let mut page = reader.page;
+    match oldest.iter().find(|version| !kept.iter().any(|range| range.contains(*version))) {
+        // The page ends before the gap, and the next one fails.
+        Some(lost) => page.versions.retain(|version| version.version > *lost),
+        None if is_last => return Ok(page),
+        None => {}
+    }
+    let last = page.versions.last().ok_or_else(|| collected(collection, below))?;
+    page.cursor = HistoryCursor { below: last.version, oldest }.encode(collection_id);
+    Ok(page)
+}
+
+fn collected(collection: &CollectionName, below: Index) -> Failure {
+    let message = format!(
+        "the history is incomplete: {collection} no longer keeps all versions before {below} that \
+         it had when the read began"
+    );
+    Failure::new(Code::BelowGcHorizon, message).hint(format!(
+        "a new read shows what is left; `ratoon collection set {collection} --history DURATION` \
+         keeps versions longer"
+    ))
 }
 
 /// The layers of a collection at the index of a read view, and before each truncation, newest
@@ -129,13 +185,21 @@ struct HistoryReader<'a> {
 
 impl HistoryReader<'_> {
     /// False: the page is full.
+    fn read_spans(&mut self, spans: &[LayerSpan]) -> Result<bool, StateError> {
+        for span in spans {
+            if !self.read_span(span)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// False: the page is full.
     fn read_span(&mut self, span: &LayerSpan) -> Result<bool, StateError> {
         if let Some(index) = span.truncated_at.filter(|index| *index < self.below) {
             self.range_deleted_at = Some(index);
         }
-        for (depth, layer) in span.layers.iter().enumerate() {
-            // Versions up to the maximum version of the next layer are copies from that layer.
-            let copies_to = span.layers.get(depth + 1).map_or(0, |next| next.max_version);
+        for (layer, copies_to) in span.layers_with_copies() {
             for (version, change) in self.changes(layer, copies_to)? {
                 let record = match change {
                     // Of consecutive range deletions, only the oldest removed a value.
@@ -193,13 +257,8 @@ impl HistoryReader<'_> {
         layer: &LayerRef,
         copies_to: Index,
     ) -> Result<Vec<(Index, Change)>, StateError> {
-        let horizon = catalog::layer(self.view, layer.layer)?.gc_horizon.index;
-        let horizon = horizon.min(layer.max_version);
         let range_deletions = self.range_deletions(layer)?;
-        let shown_at_horizon = self.newest_version(layer, horizon)?.unwrap_or(0);
-        let deleted_before_horizon =
-            range_deletions.iter().copied().find(|index| *index <= horizon).unwrap_or(0);
-        let lowest = shown_at_horizon.max(deleted_before_horizon).max(copies_to.saturating_add(1));
+        let lowest = self.lowest_index(layer, copies_to, &range_deletions)?;
         let highest = layer.max_version.min(self.below.saturating_sub(1));
         let mut range_deletions =
             range_deletions.into_iter().filter(|at| (lowest..=highest).contains(at)).peekable();
@@ -244,6 +303,38 @@ impl HistoryReader<'_> {
         Ok(changes)
     }
 
+    /// The index at which the history of the key ends in a layer.
+    fn lowest_index(
+        &self,
+        layer: &LayerRef,
+        copies_to: Index,
+        range_deletions: &[Index],
+    ) -> Result<Index, StateError> {
+        let horizon = catalog::layer(self.view, layer.layer)?.gc_horizon.index;
+        let horizon = horizon.min(layer.max_version);
+        let shown_at_horizon = self.newest_version(layer, horizon)?.unwrap_or(0);
+        let deleted_before_horizon =
+            range_deletions.iter().copied().find(|index| *index <= horizon).unwrap_or(0);
+        Ok(shown_at_horizon.max(deleted_before_horizon).max(copies_to.saturating_add(1)))
+    }
+
+    /// For each layer that has a history of the key: the indexes from its oldest change on.
+    fn kept_ranges(&self, spans: &[LayerSpan]) -> Result<Vec<RangeInclusive<Index>>, StateError> {
+        let mut kept = Vec::new();
+        for (layer, copies_to) in spans.iter().flat_map(LayerSpan::layers_with_copies) {
+            let mut changes = self.range_deletions(layer)?;
+            let lowest = self.lowest_index(layer, copies_to, &changes)?;
+            if copies_to == 0 {
+                // Without a next layer, a range deletion before all versions removed nothing.
+                changes.clear();
+            }
+            changes.extend(self.oldest_version(layer, lowest)?);
+            changes.retain(|index| (lowest..=layer.max_version).contains(index));
+            kept.extend(changes.iter().min().map(|oldest| *oldest..=layer.max_version));
+        }
+        Ok(kept)
+    }
+
     /// Indexes of the range deletions that cover the key, newest first.
     fn range_deletions(&self, layer: &LayerRef) -> Result<Vec<Index>, StateError> {
         if !layer.ranges {
@@ -264,6 +355,17 @@ impl HistoryReader<'_> {
         let versions = versions_of(layer.layer, &self.options.key);
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek(&version_row(&versions, index));
+        match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
+            Some((row, _)) => Ok(Some(split_version(row)?.1)),
+            None => Ok(cursor.status().map(|()| None)?),
+        }
+    }
+
+    /// The oldest version of the key at or above an index.
+    fn oldest_version(&self, layer: &LayerRef, index: Index) -> Result<Option<Index>, StateError> {
+        let versions = versions_of(layer.layer, &self.options.key);
+        let mut cursor = self.view.cursor(Family::Records);
+        cursor.seek_for_prev(&version_row(&versions, index));
         match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
             Some((row, _)) => Ok(Some(split_version(row)?.1)),
             None => Ok(cursor.status().map(|()| None)?),

@@ -15,7 +15,7 @@ pub struct PageCursor {
     pub collection_id: CollectionId,
     /// The index or the layer where the next page continues.
     pub position: u64,
-    /// The key where it continues; may be empty.
+    /// The key where it continues, or the versions that a history must reach; may be empty.
     pub key: Bytes,
 }
 

@@ -176,3 +176,49 @@ fn versions_that_each_fill_a_page_are_all_returned() {
     let found = versions.iter().rev().map(|it| it.record.as_ref().unwrap().value.len());
     assert_eq!(found.collect::<Vec<_>>(), sizes);
 }
+
+/// Reads the newest version of `k`. Returns the options for all others.
+fn after_first_version(replica: &mut Replica, name: &str) -> HistoryOptions {
+    let first = page(replica, name, &HistoryOptions { limit: 1, ..options("k") });
+    HistoryOptions { cursor: first.cursor, ..options("k") }
+}
+
+#[test]
+fn a_history_fails_where_versions_were_collected_since_its_first_page() {
+    let mut replica = Replica::with_collection();
+    replica.edit("c", "k=1 k=2");
+    replica.clock_ms += 3_600_000;
+    replica.edit("c", "k=3 k=4");
+    let mut options = after_first_version(&mut replica, "c");
+    assert_eq!(replica.collect(replica.layer_of("c")), 1);
+    let second = page(&mut replica, "c", &options);
+    assert_eq!(values(&second.versions), ["3", "2"]);
+    options.cursor = second.cursor;
+    let refused = read::history(&replica.view(), &collection("c"), &options);
+    assert_refused(refused, Code::BelowGcHorizon);
+}
+
+#[test]
+fn the_history_of_a_clone_does_not_skip_collected_versions_to_those_of_its_source() {
+    let mut replica = Replica::with_collection();
+    replica.put("k", "1");
+    replica.run(clone_with("c", "d", Moment::Now, history(0))).unwrap();
+    replica.edit("d", "k=2 k=3");
+    let options = after_first_version(&mut replica, "d");
+    assert_eq!(replica.collect(replica.layer_of("d")), 1);
+    let refused = read::history(&replica.view(), &collection("d"), &options);
+    assert_refused(refused, Code::BelowGcHorizon);
+}
+
+#[test]
+fn a_history_continues_if_only_other_keys_were_collected() {
+    let mut replica = Replica::with_collection();
+    replica.edit("c", "other=1 other=2 k=1");
+    replica.clock_ms += 3_600_000;
+    replica.edit("c", "k=2 k=3");
+    let options = after_first_version(&mut replica, "c");
+    assert_eq!(replica.collect(replica.layer_of("c")), 1);
+    let second = page(&mut replica, "c", &options);
+    assert_eq!(values(&second.versions), ["2", "1"]);
+    assert!(second.cursor.is_empty());
+}
