@@ -32,7 +32,7 @@ Exit codes:
   3    rejected: running it again does not help
   4    unavailable: not executed, or only partly; run it again
   5    unknown outcome: it may or may not have been executed
-  6    part of the input could not be read; everything else was done
+  6    some files could not be read or written; everything else was done
   70   a bug in ratoon
   128+ ended by a signal: 130 by Ctrl-C, 141 by a closed pipe
 

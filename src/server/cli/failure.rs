@@ -20,7 +20,7 @@ pub const EXIT_REFUSED: u8 = 3;
 pub const EXIT_UNAVAILABLE: u8 = 4;
 /// The command may or may not have been executed.
 pub const EXIT_UNKNOWN: u8 = 5;
-/// Part of the input could not be read; everything else was done.
+/// Some files could not be read or written; everything else was done.
 pub const EXIT_INCOMPLETE: u8 = 6;
 /// A bug in ratoon.
 pub const EXIT_DEFECT: u8 = 70;
@@ -106,7 +106,7 @@ impl CliError {
         }
     }
 
-    /// Some of the input could not be read. The message lists it.
+    /// Some files could not be read or written. The message lists them.
     pub fn incomplete(message: impl Into<String>, hint: impl Into<String>) -> Self {
         let error = Self::new(EXIT_INCOMPLETE, "incomplete", message, hint);
         CliError { retry: "later", ..error }

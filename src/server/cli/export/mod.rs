@@ -43,6 +43,9 @@ PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no fi
 `set -o pipefail` reports the failure. A directory that is not empty requires --force; its other
 files remain, and equal files are not written again.
 
+Exit code 6: the file system refused some files of a tree. They are listed, and the others were
+exported. If it changed a name or took it for another, as in Readme and readme, the exit code is 3.
+
 Examples:
   ratoon export lab/photos photos/
   ratoon export prod/users users.jsonl --format lines

@@ -82,21 +82,15 @@ impl Sink {
         Ok(Sink::File(BufWriter::new(file), path.to_owned(), format))
     }
 
-    /// Writes one record; returns false if the target already had it. Records must be passed in key
-    /// order.
+    /// Writes one record; returns false if the target already had it, or if `finish` will list it
+    /// as missing. Records must be passed in key order.
     pub fn write(&mut self, record: &Record) -> Result<bool, CliError> {
         match self {
             Sink::Tree(tree, checker) => {
                 if let Err(problem) = checker.check(&record.key) {
-                    let key = text::escape(&record.key);
-                    return Err(CliError::refused(
-                        "unsafe_keys",
-                        format!(
-                            "the key {key} was written during the export and cannot be a file \
-                             ({problem})"
-                        ),
-                        "try again, or use --format jsonl, which supports any key",
-                    ));
+                    // The key was written after all keys were checked.
+                    tree.skip(&record.key, problem);
+                    return Ok(false);
                 }
                 tree.write(&record.key, &record.value)
             }
@@ -219,11 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unsafe_key_stops_an_export_that_has_already_started() {
+    fn an_unsafe_key_does_not_stop_an_export_that_has_already_started() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("out");
         let mut open = Sink::open(&root, Format::Tree).unwrap();
         open.write(&record("a", "1")).unwrap();
-        assert_eq!(open.write(&record("a/b", "1")).unwrap_err().code, "unsafe_keys");
+        assert!(!open.write(&record("a/b", "1")).unwrap());
+        assert!(open.write(&record("b", "1")).unwrap());
+        let error = open.finish().unwrap_err();
+        assert!(error.exit == 6 && error.message.contains("a/b (is below"), "{error}");
     }
 }

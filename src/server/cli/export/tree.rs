@@ -5,6 +5,9 @@
 //!
 //! Some file systems ignore case, or store a name in another form. The writer finds this by their
 //! answers: a file of a new name must not exist yet, and at the end its directory must list it.
+//!
+//! A file that cannot be written is listed at the end. Only an error that concerns all files, such
+//! as a full disk, stops the export.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -27,8 +30,10 @@ pub struct TreeWriter {
     root: PathBuf,
     /// The directories of the last file, starting with the root.
     open: Vec<Directory>,
-    /// Keys whose names the file system does not keep, with the reason.
+    /// Keys that have no file of their name, with the reason.
     lost: Listing,
+    /// Whether the file system has changed a name, or taken it for another.
+    has_clash: bool,
 }
 
 /// A directory whose files are being written. All of them come one after the other, because keys
@@ -69,42 +74,43 @@ impl TreeWriter {
             "could not create the directory {}",
             root.display()
         )))?;
-        let top = Directory::open(root, PathBuf::new())?;
-        Ok(TreeWriter { root: root.to_owned(), open: vec![top], lost: Listing::default() })
+        let top = Directory::open(root, PathBuf::new())
+            .map_err(CliError::file(format!("could not open {}", root.display())))?;
+        Ok(TreeWriter {
+            root: root.to_owned(),
+            open: vec![top],
+            lost: Listing::default(),
+            has_clash: false,
+        })
     }
 
     /// Stores `value` as the file `key`; returns false if the file already had this content, or if
-    /// the file system does not distinguish its name from another.
+    /// it was skipped.
     pub fn write(&mut self, key: &[u8], value: &[u8]) -> Result<bool, CliError> {
         assert!(unsafe_path(key).is_none(), "keys are checked before they are written");
-        let key = Path::new(OsStr::from_bytes(key));
-        let (Some(parent), Some(name)) = (key.parent(), key.file_name()) else {
+        let relative = Path::new(OsStr::from_bytes(key));
+        let (Some(parent), Some(name)) = (relative.parent(), relative.file_name()) else {
             unreachable!("a safe path has a name");
         };
-        let path = self.root.join(key);
-        let is_own = self.enter(parent)? && {
-            let directory = self.open.last_mut().expect("the root is always open");
-            !exists(&path) || directory.has(name)
-        };
-        if !is_own {
-            let key = key.as_os_str().as_bytes();
-            self.lost.push(|| format!("{} (has the name of another file)", text::escape(key)));
-            return Ok(false);
+        while let Some(left) = self.open.pop_if(|directory| !parent.starts_with(&directory.path)) {
+            self.check(left)?;
         }
-        let directory = self.open.last_mut().expect("the root is always open");
-        directory.written.insert(name.to_owned());
-        if holds(&path, value) {
-            return Ok(false);
+        match self.store(parent, name, value) {
+            Ok(is_written) => Ok(is_written),
+            Err(error) if concerns_all_files(&error) => {
+                let path = self.root.join(relative);
+                Err(CliError::file(format!("could not write {}", path.display()))(error))
+            }
+            Err(error) => {
+                self.skip(key, &error.to_string());
+                Ok(false)
+            }
         }
-        let attempted = || format!("could not write {}", path.display());
-        let mut file = tempfile::Builder::new()
-            .prefix(OsStr::from_bytes(TEMPORARY))
-            .permissions(Permissions::from_mode(0o666))
-            .tempfile_in(self.root.join(parent))
-            .map_err(CliError::file(attempted()))?;
-        file.write_all(value).map_err(CliError::file(attempted()))?;
-        file.persist(&path).map_err(|error| CliError::file(attempted())(error.error))?;
-        Ok(true)
+    }
+
+    /// Notes a key that gets no file, for which `finish` fails.
+    pub fn skip(&mut self, key: &[u8], reason: &str) {
+        self.lost.push(|| format!("{} ({reason})", text::escape(key)));
     }
 
     /// Syncs everything that was written, and checks that it is there.
@@ -118,75 +124,96 @@ impl TreeWriter {
         if self.lost.count == 0 {
             return Ok(());
         }
-        Err(CliError::refused(
-            "name_clash",
-            format!(
-                "this file system does not keep the names of {}; all others were exported\n{}",
-                text::counted(self.lost.count, "key"),
-                self.lost.text()
+        let (count, keys) = (text::counted(self.lost.count, "key"), self.lost.text());
+        let message =
+            format!("{count} could not be stored as files; all others were exported\n{keys}");
+        Err(match self.has_clash {
+            true => CliError::refused(
+                "name_clash",
+                message,
+                "--format jsonl supports any key; or export to a file system that keeps all names",
             ),
-            "--format jsonl supports any key; or export to a file system that distinguishes them",
-        ))
+            false => CliError::incomplete(
+                message,
+                "remove the causes and export again with --force; --format jsonl supports any key",
+            ),
+        })
     }
 
-    /// Opens the directory `wanted`, relative to the root, and creates it if necessary. Returns
-    /// false if the file system does not distinguish its name from another.
-    fn enter(&mut self, wanted: &Path) -> Result<bool, CliError> {
-        while let Some(left) = self.open.pop_if(|directory| !wanted.starts_with(&directory.path)) {
-            self.check(left)?;
+    /// Returns false if the file already had this content.
+    fn store(&mut self, parent: &Path, name: &OsStr, value: &[u8]) -> io::Result<bool> {
+        self.enter(parent)?;
+        let parent = self.root.join(parent);
+        let path = parent.join(name);
+        let directory = self.open.last_mut().expect("the root is always open");
+        if exists(&path) && !directory.has(name) {
+            return Err(self.clash());
         }
+        let differs = !holds(&path, value);
+        if differs {
+            let mut file = tempfile::Builder::new()
+                .prefix(OsStr::from_bytes(TEMPORARY))
+                .permissions(Permissions::from_mode(0o666))
+                .tempfile_in(parent)?;
+            file.write_all(value)?;
+            file.persist(&path)?;
+        }
+        directory.written.insert(name.to_owned());
+        Ok(differs)
+    }
+
+    /// Opens the directory `wanted`, relative to the root, and creates it if necessary. All open
+    /// directories must be on its path.
+    fn enter(&mut self, wanted: &Path) -> io::Result<()> {
         // The first one is the root, which has no component.
         for name in wanted.components().skip(self.open.len() - 1) {
             let name = name.as_os_str();
             let parent = self.open.last_mut().expect("the root is always open");
             let relative = parent.path.join(name);
             let path = self.root.join(&relative);
-            let attempted = || format!("could not create the directory {}", path.display());
             match fs::create_dir(&path) {
                 Ok(()) => {}
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                    return Err(CliError::file(attempted())(error));
-                }
-                Err(_) if !parent.has(name) => return Ok(false),
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                Err(_) if !parent.has(name) => return Err(self.clash()),
+                Err(_) if fs::symlink_metadata(&path)?.is_dir() => {}
                 Err(_) => {
-                    let metadata = fs::symlink_metadata(&path);
-                    if !metadata.map_err(CliError::file(attempted()))?.is_dir() {
-                        return Err(CliError::refused(
-                            "target_in_the_way",
-                            format!("{} exists and is not a directory", path.display()),
-                            "move it, or export to a new directory",
-                        ));
-                    }
+                    let shown = text::escape(relative.as_os_str().as_bytes());
+                    return Err(io::Error::other(format!("{shown} exists and is not a directory")));
                 }
             }
             parent.written.insert(name.to_owned());
             self.open.push(Directory::open(&path, relative)?);
         }
-        Ok(true)
+        Ok(())
+    }
+
+    fn clash(&mut self) -> io::Error {
+        self.has_clash = true;
+        io::Error::other("has the name of another file")
     }
 
     /// Checks that a directory lists all names that were written.
     fn check(&mut self, mut directory: Directory) -> Result<(), CliError> {
-        for name in names_in(&self.root.join(&directory.path))? {
-            directory.written.remove(&name?);
+        let path = self.root.join(&directory.path);
+        let failed = || CliError::file(format!("could not list {}", path.display()));
+        for name in names_in(&path).map_err(failed())? {
+            directory.written.remove(&name.map_err(|error| failed()(error))?);
         }
         for name in &directory.written {
             let key = directory.path.join(name);
-            let key = text::escape(key.as_os_str().as_bytes());
-            self.lost.push(|| format!("{key} (was stored under another name)"));
+            self.has_clash = true;
+            self.skip(key.as_os_str().as_bytes(), "was stored under another name");
         }
         Ok(())
     }
 }
 
 impl Directory {
-    fn open(path: &Path, relative: PathBuf) -> Result<Directory, CliError> {
+    fn open(path: &Path, relative: PathBuf) -> io::Result<Directory> {
         let mut found: BTreeSet<OsString> = names_in(path)?.collect::<Result<_, _>>()?;
         // An interrupted export has left these. An import would take them for records.
         for name in found.extract_if(.., |name| name.as_bytes().starts_with(TEMPORARY)) {
-            let left = path.join(name);
-            fs::remove_file(&left)
-                .map_err(CliError::file(format!("could not delete {}", left.display())))?;
+            fs::remove_file(path.join(name))?;
         }
         Ok(Directory { path: relative, found, written: BTreeSet::new() })
     }
@@ -197,13 +224,14 @@ impl Directory {
     }
 }
 
-fn names_in(
-    directory: &Path,
-) -> Result<impl Iterator<Item = Result<OsString, CliError>> + use<>, CliError> {
-    let shown = directory.display().to_string();
-    let failed = move || CliError::file(format!("could not list {shown}"));
-    let entries = fs::read_dir(directory).map_err(failed())?;
-    Ok(entries.map(move |entry| entry.map(|entry| entry.file_name()).map_err(failed())))
+fn names_in(directory: &Path) -> io::Result<impl Iterator<Item = io::Result<OsString>> + use<>> {
+    Ok(fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.file_name())))
+}
+
+/// File systems refuse names with many different errors, so this lists the other errors.
+fn concerns_all_files(error: &io::Error) -> bool {
+    use io::ErrorKind::{NotConnected, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    matches!(error.kind(), NotConnected | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
 fn exists(path: &Path) -> bool {
@@ -301,8 +329,28 @@ mod tests {
         symlink(outside.join("file"), root.join("link")).unwrap();
         let mut writer = TreeWriter::create(&root).unwrap();
         assert!(writer.write(b"link", b"new").unwrap(), "the link itself is replaced");
-        assert_eq!(writer.write(b"way/out", b"x").unwrap_err().code, "target_in_the_way");
+        assert!(!writer.write(b"way/out", b"x").unwrap());
+        assert_eq!(writer.finish().unwrap_err().code, "incomplete");
         assert_eq!(fs::read(outside.join("file")).unwrap(), b"old");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn files_that_the_file_system_refuses_are_listed_and_all_others_are_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        fs::create_dir(root.join("b")).unwrap();
+        fs::write(root.join("c"), b"mine").unwrap();
+        let mut writer = TreeWriter::create(root).unwrap();
+        for key in ["a", "b", "c/1", "c/2", "d/1"] {
+            writer.write(key.as_bytes(), b"value").unwrap();
+        }
+        let error = writer.finish().unwrap_err();
+        assert_eq!((error.exit, error.code), (6, "incomplete"));
+        for expected in ["3 keys", "  b (", "  c/1 (c exists", "  c/2 (c exists"] {
+            assert!(error.message.contains(expected), "{error}");
+        }
+        assert_eq!(fs::read(root.join("d/1")).unwrap(), b"value");
+        assert_eq!(fs::read_dir(root).unwrap().count(), 4, "no temporary file remains");
     }
 }
