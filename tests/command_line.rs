@@ -69,6 +69,28 @@ fn an_interrupted_command_tidies_up_and_ends_by_its_signal() {
 }
 
 #[test]
+fn a_full_stdout_fails_only_commands_whose_output_is_their_purpose() {
+    let cluster = Cluster::of_one(&[]);
+    for (command, code) in [
+        ("collection create default/t", 0),
+        ("put default/t k v", 0),
+        ("tag create default/t first --json", 0),
+        ("export default/t exported", 0),
+        ("import exported default/t", 0),
+        ("import exported default/t --dry-run", 3),
+        ("export default/t - --format jsonl", 3),
+        ("get default/t k", 3),
+        ("tag list default/t", 3),
+        ("token create", 3),
+        ("delete default/t k", 0),
+    ] {
+        let outcome = cluster.script(&format!("ratoon {command} >/dev/full"));
+        assert_eq!(outcome.code, Some(code), "{command}: {outcome:?}");
+        assert!(outcome.stdout.contains("could not write to stdout"), "{command}: {outcome:?}");
+    }
+}
+
+#[test]
 fn ctrl_c_ends_a_node_by_its_signal_after_an_orderly_shutdown() {
     let mut cluster = Cluster::of_one(&[]);
     cluster.stop(1);

@@ -36,6 +36,9 @@ Exit codes:
   70   a bug in ratoon
   128+ ended by a signal: 130 by Ctrl-C, 141 by a closed pipe
 
+A command that has made its change succeeds even if it cannot print the confirmation. `token create`
+fails then, because it prints the only copy of the token.
+
 A variable without a value counts as not set.";
 
 /// A replicated store of collections that grows by resumable snapshots.
@@ -134,6 +137,40 @@ impl Verb {
                 matches!(verb, collection::Verb::List(_) | collection::Verb::Describe(_))
             }
             _ => false,
+        }
+    }
+
+    /// Whether the verb changes something, and its result only confirms that.
+    pub fn only_confirms(&self) -> bool {
+        match self {
+            Verb::Init(_)
+            | Verb::Start(_)
+            | Verb::Join(_)
+            | Verb::Put(_)
+            | Verb::Patch(_)
+            | Verb::Delete(_)
+            | Verb::Clone(_)
+            | Verb::Export(_)
+            | Verb::Clock(_) => true,
+            Verb::Status(_)
+            | Verb::Chaos(_)
+            | Verb::Get(_)
+            | Verb::Scan(_)
+            | Verb::History(_)
+            | Verb::Digest
+            | Verb::Audit(_)
+            | Verb::Completions(_) => false,
+            Verb::Import(arguments) => !arguments.dry_run,
+            Verb::Namespace(_) | Verb::Collection(_) | Verb::Tag(_) | Verb::Lease(_) => {
+                !self.reads()
+            }
+            // `token create` prints the only copy of its token.
+            Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
+            Verb::Node(verb) => !matches!(verb, node::Verb::List),
+            Verb::Client(verb) => !matches!(verb, client::Verb::List),
+            Verb::Snapshot(verb) => matches!(verb, snapshot::Verb::Create(_)),
+            Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List),
+            Verb::Profile(verb) => !matches!(verb, profile::Verb::List),
         }
     }
 }

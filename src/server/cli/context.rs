@@ -55,7 +55,7 @@ pub struct Members {
 
 impl Context {
     pub fn new(global: GlobalFlags) -> Self {
-        let output = Output { json: global.json };
+        let output = Output::new(global.json);
         Context { global, output, stale_client: Arc::default() }
     }
 

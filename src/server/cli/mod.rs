@@ -95,7 +95,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(line) => line,
         Err(error) => return refuse(&arguments, &error),
     };
-    let context = Context::new(line.global);
+    let mut context = Context::new(line.global);
+    context.output.is_confirmation = line.verb.only_confirms();
     match run_verb(&context, line.verb) {
         Ok(()) => EXIT_DONE,
         Err(error) => {
@@ -162,7 +163,7 @@ fn refuse(arguments: &[OsString], error: &clap::Error) -> u8 {
     let json = arguments.iter().any(|argument| argument == "--json")
         || std::env::var("RATOON_JSON").is_ok_and(|value| !FALSE.contains(&&*value.to_lowercase()));
     if error.use_stderr() && json {
-        Output { json }.error(&usage_report(error));
+        Output::new(json).error(&usage_report(error));
         return EXIT_USAGE;
     }
     // If the text cannot be printed, the exit code remains.

@@ -1,5 +1,5 @@
 //! Output of commands: data to stdout, everything else to stderr. If stdout is closed, a command
-//! ends by SIGPIPE.
+//! ends by SIGPIPE, unless it only confirms a change.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -12,14 +12,34 @@ use super::progress;
 pub struct Output {
     /// JSON documents instead of text.
     pub json: bool,
+    /// The result only confirms a change, so the command succeeds even if it cannot be printed.
+    pub is_confirmation: bool,
 }
 
 impl Output {
+    pub fn new(json: bool) -> Self {
+        Output { json, is_confirmation: false }
+    }
+
     /// Prints the result of a command: `document` with --json, otherwise `text`.
     pub fn result(&self, document: Value, text: &str) -> Result<(), CliError> {
-        match self.json {
+        let printed = match self.json {
             true => self.line(&document.to_string()),
             false => self.line(text),
+        };
+        match printed {
+            Err(error) if self.is_confirmation => {
+                // A reader that has closed the pipe does not want the result.
+                if error != CliError::output_closed() {
+                    let warning = format!("the command was executed, but {error}");
+                    self.stderr(&match self.json {
+                        true => json!({"warning": warning, "result": document}).to_string(),
+                        false => format!("warning: {warning}\n{text}"),
+                    });
+                }
+                Ok(())
+            }
+            printed => printed,
         }
     }
 

@@ -113,7 +113,7 @@ pub struct Arguments {
     follow_links: bool,
     /// Only count what would be written and removed.
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Skip values over 4 MiB and keys over 4 KiB instead of refusing to start.
     #[arg(long)]
     skip_too_large: bool,
