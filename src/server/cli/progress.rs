@@ -45,11 +45,21 @@ impl Progress {
     }
 
     pub fn add(&self, bytes: u64) {
-        self.0.inc(bytes);
+        self.set(self.0.position().saturating_add(bytes));
     }
 
+    /// Raises the total if necessary: files and collections may grow after they were measured.
     pub fn set(&self, bytes: u64) {
+        if self.0.length().is_some_and(|total_bytes| total_bytes < bytes) {
+            self.0.set_length(bytes);
+        }
         self.0.set_position(bytes);
+    }
+
+    /// Begins a pass over the same bytes.
+    pub fn restart(&self, what: &'static str) {
+        self.0.reset();
+        self.0.set_message(what);
     }
 }
 
@@ -63,5 +73,22 @@ fn target(output: Output) -> ProgressDrawTarget {
     match output.is_watched() {
         true => ProgressDrawTarget::stderr(),
         false => ProgressDrawTarget::hidden(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_never_exceeds_its_total() {
+        let progress = Progress::bytes(Output::new(true), "comparing", 10);
+        let shown = || (progress.0.position(), progress.0.length());
+        progress.add(10);
+        progress.restart("importing");
+        progress.add(4);
+        assert_eq!(shown(), (4, Some(10)));
+        progress.add(8);
+        assert_eq!(shown(), (12, Some(12)));
     }
 }

@@ -144,6 +144,7 @@ impl Importer {
         write: bool,
         done: &mut dyn FnMut(&Counts, Vec<Write>),
     ) -> Result<Found, CliError> {
+        self.progress.restart(if write { "importing" } else { "comparing" });
         let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
         let (with_keys, now_unix_ms) = (self.with_keys, self.clock.unix_ms());
         let reading = tokio::task::spawn_blocking(move || {
