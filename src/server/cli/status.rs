@@ -12,6 +12,8 @@ use super::{parse, text};
 use ratoon_core::proto::v1;
 
 const EXAMPLES: &str = "\
+docs/operating/status.md describes the fields of --json.
+
 Examples:
   ratoon status
   ratoon status --watch             every second, until Ctrl-C
@@ -209,6 +211,8 @@ fn pin_text(pin: &v1::Pin) -> String {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn status() -> v1::StatusResponse {
@@ -310,5 +314,31 @@ mod tests {
         assert_eq!(document["pins"][0]["age_ms"], 3_000);
         assert_eq!(document["nodes"][0]["role"], "follower");
         assert!(json!(v1::Transfer::default())["eta_ms"].is_null());
+    }
+
+    /// The paths of all values below `path`; the first element stands for its list.
+    fn fields(path: &str, value: &Value) -> BTreeSet<String> {
+        match value {
+            Value::Object(object) => object
+                .iter()
+                .flat_map(|(name, value)| fields(&format!("{path}.{name}"), value))
+                .collect(),
+            Value::Array(list) => {
+                fields(&format!("{path}[]"), list.first().unwrap_or(&Value::Null))
+            }
+            _ => BTreeSet::from([path.trim_start_matches('.').to_owned()]),
+        }
+    }
+
+    #[test]
+    fn the_page_describes_exactly_the_fields_of_the_document() {
+        let page = include_str!("../../../docs/operating/status.md");
+        let names = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        let described: BTreeSet<String> = names.map(str::to_owned).collect();
+        let mut status = status();
+        status.nodes[0].addresses = Some(v1::Addresses::default());
+        let printed = fields("", &status_document(&status));
+        let differing: Vec<_> = printed.symmetric_difference(&described).collect();
+        assert!(differing.is_empty(), "only printed or only described: {differing:?}");
     }
 }
