@@ -117,6 +117,17 @@ fn variables_without_a_value_count_as_not_set() {
 }
 
 #[test]
+fn a_list_of_endpoints_may_have_empty_items_and_spaces() {
+    let cluster = Cluster::of_one(&[]);
+    let api = cluster.node(1).addresses.api.to_string();
+    for list in [format!("{api},"), format!(",127.0.0.1:1, {api}"), ",".to_owned()] {
+        let outcome = cluster.script(&format!("RATOON_ENDPOINT='{list}' ratoon namespace list"));
+        assert_eq!(outcome.code, Some(0), "{list}: {outcome:?}");
+    }
+    assert_eq!(cluster.run(&["namespace", "list", "--endpoint", ""]).code, Some(2));
+}
+
+#[test]
 fn steps_that_are_done_already_succeed() {
     let mut cluster = Cluster::of_one(&[]);
     let data = cluster.node(1).data.to_str().unwrap().to_owned();

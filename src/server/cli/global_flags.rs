@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
 use clap::builder::FalseyValueParser;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
 
 use super::parse;
 
@@ -17,7 +19,7 @@ pub struct GlobalFlags {
     #[arg(env = "RATOON_PROFILE", hide_env_values = true, value_parser = parse::profile_name)]
     pub profile: String,
     /// API address to use instead of the profile's; may be repeated.
-    #[arg(long = "endpoint", global = true, value_name = "HOST:PORT", value_parser = parse::endpoint)]
+    #[arg(long = "endpoint", global = true, value_name = "HOST:PORT", value_parser = listed_endpoint)]
     #[arg(env = "RATOON_ENDPOINT", hide_env_values = true, value_delimiter = ',')]
     pub endpoints: Vec<String>,
     /// Print JSON: one document, or one per line for streamed results.
@@ -36,4 +38,25 @@ pub struct GlobalFlags {
     #[arg(long, global = true, value_name = "DIR", env = "RATOON_CONFIG_DIR")]
     #[arg(hide_env_values = true, visible_alias = "profile-dir")]
     pub config_dir: Option<PathBuf>,
+}
+
+impl GlobalFlags {
+    /// Scripts that join endpoints leave empty ones, as in `a:7402,`. A variable without any counts
+    /// as not set; a flag without any is a mistake.
+    pub fn drop_empty_endpoints(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.endpoints.retain(|endpoint| !endpoint.is_empty());
+        let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
+        if is_flag && self.endpoints.is_empty() {
+            let message = "--endpoint is empty; write host:port\n";
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, message));
+        }
+        Ok(())
+    }
+}
+
+fn listed_endpoint(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "" => Ok(String::new()),
+        text => parse::endpoint(text),
+    }
 }

@@ -113,7 +113,11 @@ fn parse_line(arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
     // Scripts and containers set variables without a value to pass on nothing.
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let matches = without_variables(grammar.clone(), is_empty).try_get_matches_from(arguments);
-    let line = matches.and_then(|matches| CommandLine::from_arg_matches(&matches));
+    let line = matches.and_then(|matches| {
+        let mut line = CommandLine::from_arg_matches(&matches)?;
+        line.global.drop_empty_endpoints(&matches)?;
+        Ok(line)
+    });
     line.map_err(|mut error| {
         // The usage would contain every flag whose variable is set.
         let plain = without_variables(grammar, |_| true).try_get_matches_from(arguments);
