@@ -201,6 +201,8 @@ fn a_command_says_soon_why_the_cluster_does_not_answer() {
     let outcome = fails_soon(&cluster, &["put", "default/t", "k", "w"], limit);
     assert!(outcome.stderr.contains("no leader: 1 of 2 voters is reachable"), "{outcome:?}");
     assert!(outcome.stderr.contains("--stale"), "{outcome:?}");
+    let outcome = fails_soon(&cluster, &["digest"], limit);
+    assert!(outcome.stderr.contains("no leader: 1 of 2 voters is reachable"), "{outcome:?}");
     cluster.ok(&["get", "default/t", "k", "--stale"]);
     cluster.kill(1);
     let outcome = fails_soon(&cluster, &["get", "default/t", "k"], limit);
