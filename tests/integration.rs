@@ -12,6 +12,7 @@ mod documents;
 mod faults;
 mod full_disk;
 mod guide;
+mod keys;
 mod proxy;
 mod replication;
 mod resume;

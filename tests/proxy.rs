@@ -3,9 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ratoon::net::{
-    CertificateAuthority, Channel, Connection, Endpoint, Identity, NetError, PrivateKey,
-};
+use ratoon::net::{Channel, Connection, Endpoint, Identity, NetError};
 use ratoon_core::limits::{BULK_IDLE_TIMEOUT_MS, MIB};
 use ratoon_core::types::{ClusterId, NodeId};
 use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
@@ -22,18 +20,14 @@ struct Setup {
     proxy: Proxy,
 }
 
-fn endpoint(authority: &CertificateAuthority, node: NodeId) -> Endpoint {
-    let key = PrivateKey::generate().unwrap();
-    let certificate = authority.issue_node(node, key.request_der()).unwrap();
-    let identity = Identity::new(authority.certificate_der(), &certificate, &key, [0; 32]).unwrap();
+fn endpoint(identity: &Identity) -> Endpoint {
     let logger = Logger::root(Discard, o!());
-    Endpoint::bind(Channel::Bulk, (Ipv4Addr::LOCALHOST, 0).into(), &identity, &logger).unwrap()
+    Endpoint::bind(Channel::Bulk, (Ipv4Addr::LOCALHOST, 0).into(), identity, &logger).unwrap()
 }
 
 async fn setup() -> Setup {
-    let authority = CertificateAuthority::generate(ClusterId([3; 16])).unwrap();
-    let source = endpoint(&authority, SOURCE);
-    let receiver = endpoint(&authority, NodeId(2));
+    let first = Identity::first(ClusterId([3; 16])).unwrap();
+    let (source, receiver) = (endpoint(&first), endpoint(&first.sponsored(NodeId(2)).unwrap()));
     let options = ProxyOptions {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         target: source.local_address(),

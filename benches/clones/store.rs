@@ -15,7 +15,7 @@ use ratoon_core::state::{Genesis, State, genesis, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
     Addresses, CloneCollection, ClusterId, CollectionCommand, CollectionName, Command, Committed,
-    Moment, Node, NodeId, Payload, Request, ScanOptions, SettingsChange,
+    Keyring, Moment, Node, NodeId, Payload, Request, ScanOptions, SettingsChange,
 };
 use slog::{Discard, Logger, o};
 
@@ -56,8 +56,7 @@ impl Store {
         db.write(&genesis(&Genesis {
             cluster: ClusterId([1; 16]),
             node: Node { id: NodeId(1), addresses: Addresses::default(), learner: false },
-            encrypted_ca_key: Vec::new(),
-            ca_certificate: Vec::new(),
+            keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: BEGIN_UNIX_MS,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
         }))?;

@@ -9,9 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon::net::{
-    CertificateAuthority, Channel, Connection, Endpoint, Identity, PrivateKey, RecvStream,
-};
+use ratoon::net::{Channel, Connection, Endpoint, Identity, RecvStream};
 use ratoon_core::limits::{BULK_PIECE_BYTES_MAX, MIB, PULL_STREAMS_DEFAULT};
 use ratoon_core::types::{ClusterId, NodeId};
 use ratoon_harness::measure::Copied;
@@ -34,15 +32,12 @@ struct Side {
 }
 
 impl Side {
-    fn open(authority: &CertificateAuthority, node: u64) -> Result<Side, Failed> {
-        let key = PrivateKey::generate()?;
-        let certificate = authority.issue_node(NodeId(node), key.request_der())?;
-        let identity = Identity::new(authority.certificate_der(), &certificate, &key, [0; 32])?;
+    fn open(identity: &Identity) -> Result<Side, Failed> {
         let runtime = Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
         let endpoint = {
             let _guard = runtime.enter();
             let logger = Logger::root(Discard, o!());
-            Endpoint::bind(Channel::Bulk, "127.0.0.1:0".parse()?, &identity, &logger)?
+            Endpoint::bind(Channel::Bulk, "127.0.0.1:0".parse()?, identity, &logger)?
         };
         Ok(Side { runtime: Some(runtime), endpoint })
     }
@@ -63,8 +58,8 @@ impl Drop for Side {
 
 /// Sends `bytes` bytes over as many streams as the transfer of a snapshot uses.
 pub async fn run(bytes: u64) -> Result<Copied, Failed> {
-    let authority = CertificateAuthority::generate(ClusterId(rand::random()))?;
-    let (sender, receiver) = (Side::open(&authority, 1)?, Side::open(&authority, 2)?);
+    let first = Identity::first(ClusterId(rand::random()))?;
+    let (sender, receiver) = (Side::open(&first)?, Side::open(&first.sponsored(NodeId(2))?)?);
     let address = receiver.endpoint.local_address().to_string();
     let outgoing = sender.endpoint.connect(NodeId(2), &address).await?;
     let incoming = receiver.endpoint.accept().await.ok_or("the receiver has closed")?;

@@ -54,6 +54,7 @@ figures! {
     /// Executed random commands of all kinds, such as clones, patches and drops.
     Usual experiments "experiments",
     Usual membership_changes "membership changes",
+    Usual rotations "rotations of the CA",
     Usual compactions "compactions",
     /// Reads of entries from disk for slow followers.
     Usual cold_reads "cold reads",

@@ -71,7 +71,7 @@ impl Client {
         })
     }
 
-    /// Registers a client of the cluster, and returns its certificate (DER) for the key of
+    /// Registers a client of the cluster, and returns its certificates for the key of
     /// `certificate_request` (PKCS#10, DER).
     ///
     /// # Errors
@@ -82,14 +82,15 @@ impl Client {
         name: &Name,
         grants: &Grants,
         certificate_request: &[u8],
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<v1::Certificates, Failure> {
         let request = v1::CreateClientRequest {
             name: name.to_string(),
             grants: grants.to_texts(),
             certificate_request: Bytes::copy_from_slice(certificate_request),
         };
         // Repeating the request has no further effect.
-        Ok(self.call(Kind::Read, request, method!(clients.create_client)).await?.certificate_der)
+        let answer = self.call(Kind::Read, request, method!(clients.create_client)).await?;
+        answer.certificates.ok_or_else(|| missing("certificates"))
     }
 
     /// Changes a client of the cluster. The answer contains the log index of the change, and a
@@ -112,6 +113,16 @@ impl Client {
     pub async fn list_clients(&self) -> Result<Vec<v1::Client>, Failure> {
         let request = v1::ListClientsRequest { consistency: Some(self.consistency.into()) };
         Ok(self.call(Kind::Read, request, method!(clients.list_clients)).await?.clients)
+    }
+
+    /// Replaces the certificate authority and the cluster secret, and revokes the unused join tokens.
+    /// For `grace_ms` milliseconds (at most 30 days), clients need not renew their certificates.
+    pub async fn rotate_authority(
+        &self,
+        grace_ms: u64,
+    ) -> Result<v1::RotateAuthorityResponse, Failure> {
+        let request = v1::RotateAuthorityRequest { grace_ms };
+        self.call(Kind::Once, request, method!(cluster.rotate_authority)).await
     }
 
     /// Makes a learner a voter. Returns the log index.

@@ -18,13 +18,14 @@ use tonic::{ConnectError, Request, Response, Status};
 
 use super::Client;
 use super::endpoints::Choice;
+use super::verifier::OTHER_AUTHORITY;
 use crate::grpc::clients_client::ClientsClient;
 use crate::grpc::cluster_client::ClusterClient;
 use crate::grpc::collections_client::CollectionsClient;
 use crate::grpc::enrollment_client::EnrollmentClient;
 use crate::grpc::records_client::RecordsClient;
 use crate::grpc::snapshots_client::SnapshotsClient;
-use crate::status::{DATA_AGE_HEADER, failure_in_status};
+use crate::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status};
 
 const CHECK_ENDPOINT: &str = "check that the cluster runs and that the endpoint is right";
 
@@ -95,6 +96,8 @@ enum Source {
     Node,
     /// Nothing listens at the endpoint.
     Refused,
+    /// The endpoint has the name of the cluster, but another certificate authority.
+    Untrusted,
     /// Another failure to send the request or to receive its answer.
     Transport,
     /// This client stopped waiting.
@@ -156,6 +159,10 @@ impl Troubles {
         };
         let hint = match self.are_refused() {
             true => "start the node with `ratoon start`, or name another one with --endpoint",
+            false if self.0.values().any(|trouble| trouble.source == Source::Untrusted) => {
+                "either the node has not applied the last `ratoon ca rotate` yet, or the profile has \
+                 missed more than 6 rotations: then copy ca_pem from a profile that works"
+            }
             false => CHECK_ENDPOINT,
         };
         Failure::new(Code::Unavailable, message).hint(hint)
@@ -251,7 +258,10 @@ impl Client {
         let mut may_have_run = false;
         let mut troubles = Troubles::default();
         loop {
-            let choice = self.endpoints.choose();
+            let choice = self
+                .endpoints
+                .choose()
+                .map_err(|failure| Failed { failure, earlier_may_have_run: may_have_run })?;
             let left = times.end.saturating_duration_since(Instant::now());
             let limit = left.min(times.attempt_max);
             let mut request = Request::new(message.clone());
@@ -264,9 +274,17 @@ impl Client {
             let attempt = match answer {
                 Ok(Ok(response)) => {
                     self.note_data_age(response.metadata());
+                    if response.metadata().contains_key(RENEW_HEADER) {
+                        Box::pin(self.renew_advised(&choice)).await;
+                    }
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => classify(kind, &choice, &status),
+                Ok(Err(status)) => match classify(kind, &choice, &status) {
+                    refused if refused.failure.code == Code::CertificateOutdated => {
+                        Box::pin(self.renew_after(refused, &choice, limit)).await
+                    }
+                    attempt => attempt,
+                },
                 Err(_) => timed_out(kind, &choice, limit),
             };
             if attempt.try_next {
@@ -299,6 +317,18 @@ impl Client {
         }
     }
 
+    /// Renews the certificate that a node has refused, so that the attempt can be repeated.
+    async fn renew_after(&self, refused: Attempt, choice: &Choice, limit: Duration) -> Attempt {
+        let attempt = match tokio::time::timeout(limit, self.renew_refused(choice)).await {
+            Ok(Ok(())) => {
+                Attempt { failure: Failure { retry: Retry::Later, ..refused.failure }, ..refused }
+            }
+            Ok(Err(status)) => classify(Kind::Read, choice, &status),
+            Err(_) => timed_out(Kind::Read, choice, limit),
+        };
+        Attempt { may_have_run: false, ..attempt }
+    }
+
     /// Waits for the answer to a first attempt, and reports if it takes long.
     async fn report_silence<T>(&self, choice: &Choice, answer: impl Future<Output = T>) -> T {
         let mut answer = std::pin::pin!(answer);
@@ -310,7 +340,7 @@ impl Client {
         answer.await
     }
 
-    fn report(&self, reason: &str) {
+    pub(super) fn report(&self, reason: &str) {
         if let Some(report) = &self.on_wait {
             report(reason);
         }
@@ -410,6 +440,11 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
     let message = format!("{}: {text}", choice.address);
     let definite =
         |code: Code, hint: &str| lost(Failure::new(code, message.clone()).hint(hint), false, false);
+    if text.contains(OTHER_AUTHORITY) {
+        let failure =
+            Failure::new(Code::Unavailable, format!("{}: {OTHER_AUTHORITY}", choice.address));
+        return Attempt { source: Source::Untrusted, ..lost(failure, false, true) };
+    }
     if let Some(attempt) = refused_by_tls(&message) {
         return attempt;
     }

@@ -5,11 +5,14 @@
 //! host of the endpoint does not matter.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Profile;
+use super::renewal::Credentials;
+use super::verifier::Verifier;
 use ratoon_core::limits;
 use ratoon_core::proto::check_address;
 use ratoon_core::types::{Code, Failure, causes};
@@ -24,48 +27,69 @@ const STREAM_WINDOW_BYTES: u32 = 4 * limits::MIB as u32;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * limits::MIB as u32;
 
 pub(super) struct Endpoints {
-    all: Vec<(String, Channel)>,
+    all: Vec<Mutex<Choice>>,
     /// Position of the endpoint to use next.
     preferred: AtomicUsize,
-    profile: Profile,
+    pub(super) credentials: Arc<Credentials>,
 }
 
 /// The endpoint of an attempt.
+#[derive(Clone)]
 pub(super) struct Choice {
     pub(super) position: usize,
-    pub(super) address: String,
+    pub(super) address: Arc<str>,
     pub(super) channel: Channel,
+    /// The certificates with which the channel connects.
+    pub(super) profile: Arc<Profile>,
+}
+
+impl Choice {
+    fn new(position: usize, address: &str, profile: Arc<Profile>) -> Result<Choice, Failure> {
+        Ok(Choice {
+            position,
+            address: address.into(),
+            channel: channel(&profile, address)?,
+            profile,
+        })
+    }
 }
 
 impl Endpoints {
-    pub(super) fn new(profile: &Profile, addresses: &[String]) -> Result<Endpoints, Failure> {
+    pub(super) fn new(
+        credentials: Arc<Credentials>,
+        addresses: &[String],
+    ) -> Result<Endpoints, Failure> {
         if addresses.is_empty() {
             return Err(Failure::new(Code::InvalidArgument, "the profile has no endpoint")
                 .hint("add one to the profile, or pass --endpoint host:port"));
         }
-        let all = addresses
-            .iter()
-            .map(|address| Ok((address.clone(), channel(profile, address)?)))
+        let all = (0..)
+            .zip(addresses)
+            .map(|(position, address)| {
+                Choice::new(position, address, credentials.profile()).map(Mutex::new)
+            })
             .collect::<Result<Vec<_>, Failure>>()?;
-        Ok(Endpoints { all, preferred: AtomicUsize::new(0), profile: profile.clone() })
+        Ok(Endpoints { all, preferred: AtomicUsize::new(0), credentials })
     }
 
     /// A copy with only the endpoint `address`, which keeps its connection if there is one.
     pub(super) fn only(&self, address: &str) -> Result<Endpoints, Failure> {
-        let Some((address, channel)) = self.all.iter().find(|(known, _)| known == address) else {
-            return Endpoints::new(&self.profile, &[address.to_owned()]);
+        let credentials = self.credentials.clone();
+        let Some(known) = self.all.iter().map(lock).find(|known| *known.address == *address) else {
+            return Endpoints::new(credentials, &[address.to_owned()]);
         };
-        Ok(Endpoints {
-            all: vec![(address.clone(), channel.clone())],
-            preferred: AtomicUsize::new(0),
-            profile: self.profile.clone(),
-        })
+        let all = vec![Mutex::new(Choice { position: 0, ..known.clone() })];
+        Ok(Endpoints { all, preferred: AtomicUsize::new(0), credentials })
     }
 
-    pub(super) fn choose(&self) -> Choice {
+    /// After a renewal, this opens a new connection. Calls in progress end on the old one.
+    pub(super) fn choose(&self) -> Result<Choice, Failure> {
         let position = self.preferred.load(Ordering::Relaxed) % self.all.len();
-        let (address, channel) = &self.all[position];
-        Choice { position, address: address.clone(), channel: channel.clone() }
+        let (mut choice, profile) = (lock(&self.all[position]), self.credentials.profile());
+        if !Arc::ptr_eq(&choice.profile, &profile) {
+            *choice = Choice::new(position, &choice.address, profile)?;
+        }
+        Ok(choice.clone())
     }
 
     /// Switches to the next endpoint, unless another call has already left the one at `position`.
@@ -81,8 +105,12 @@ impl Endpoints {
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.all.iter().map(|(address, _)| address.clone()).collect()
+        self.all.iter().map(|choice| lock(choice).address.to_string()).collect()
     }
+}
+
+fn lock(choice: &Mutex<Choice>) -> MutexGuard<'_, Choice> {
+    choice.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {
@@ -93,22 +121,19 @@ fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {
     check_address(address).map_err(|problem| invalid(format!("endpoint {problem}")))?;
     let endpoint = Endpoint::from_shared(format!("https://{address}"))
         .map_err(|error| invalid(format!("endpoint {address:?} is malformed: {error}")))?;
-    let mut tls = ClientTlsConfig::new()
-        .domain_name(&profile.server_name)
-        .ca_certificate(Certificate::from_pem(&profile.ca_pem))
-        .timeout(CONNECT_TIMEOUT);
+    let mut tls = ClientTlsConfig::new().domain_name(&profile.server_name).timeout(CONNECT_TIMEOUT);
     if !profile.certificate_pem.is_empty() {
         tls = tls.identity(Identity::from_pem(&profile.certificate_pem, &profile.key_pem));
     }
-    let endpoint = endpoint.tls_config(tls).map_err(|error| {
-        Failure::new(
-            Code::InvalidArgument,
-            format!("the profile's certificates cannot be used: {}", causes(&error)),
-        )
-        .hint(
-            "copy the profile from the machine that ran `ratoon init`, or from one where it works",
-        )
-    })?;
+    let unusable = |problem: &str| {
+        let message = format!("the profile's certificates cannot be used: {problem}");
+        Failure::new(Code::InvalidArgument, message)
+            .hint("copy the profile again from a machine where it works")
+    };
+    let verifier =
+        Verifier::new(&profile.ca_pem).ok_or_else(|| unusable("ca_pem contains none"))?;
+    let endpoint = endpoint.tls_config_with_verifier(tls, Arc::new(verifier));
+    let endpoint = endpoint.map_err(|error| unusable(&causes(&error)))?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

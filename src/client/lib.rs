@@ -21,10 +21,13 @@
 //! # Connecting
 //!
 //! A [`Profile`] contains the API endpoints of a cluster and the certificates for mutual authentication.
-//! `ratoon init` writes the first one, `default`, to `~/.config/ratoon/profiles/default.toml`; copy it to the
+//! `ratoon client create` writes one for an application; copy it to `~/.config/ratoon/profiles/` on the
 //! machine of the application, or build a `Profile` from your own secret store. [`Client::connect`] returns
 //! at once and connects on the first call. A client is cheap to clone, and its clones share connections and
 //! sessions: create one for the whole application.
+//!
+//! The client renews its certificate when the cluster asks for that, also after it has expired. It saves the
+//! new one in the file of the profile, if it may write there.
 //!
 //! # Records
 //!
@@ -134,8 +137,10 @@ mod pages;
 mod profile;
 mod read_lease;
 mod records;
+mod renewal;
 mod session;
 pub mod status;
+mod verifier;
 
 /// The generated gRPC client of each service, for calls that [`Client`] does not provide.
 pub mod grpc {
@@ -158,6 +163,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::endpoints::Endpoints;
+use self::renewal::Credentials;
 use self::session::Sessions;
 
 pub use self::pages::Pages;
@@ -237,7 +243,8 @@ impl Client {
 
     /// Like [`connect`](Client::connect), with explicit options.
     pub fn connect_with(profile: &Profile, options: ClientOptions) -> Result<Client, Failure> {
-        let endpoints = Arc::new(Endpoints::new(profile, &profile.endpoints)?);
+        let endpoints =
+            Arc::new(Endpoints::new(Arc::new(Credentials::new(profile)), &profile.endpoints)?);
         let sessions = Arc::new(Sessions::new(options.writes_max));
         Ok(Client {
             endpoints,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use ratoon_core::fault::{self, Point};
+use ratoon_core::proto::v1::Certificates;
 use ratoon_core::types::{ClusterId, Code, Failure, Name};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -18,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 ///
 /// Profiles are TOML files, `~/.config/ratoon/profiles/NAME.toml`; the variable `RATOON_CONFIG_DIR`
 /// replaces `~/.config/ratoon`. A profile contains a private key: protect the file.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
     /// API endpoints, `host:port`, tried in order.
@@ -34,6 +35,9 @@ pub struct Profile {
     /// Private key of the client certificate, PEM. Empty like the certificate.
     #[serde(default)]
     pub key_pem: String,
+    /// The file that the profile was read from. A client saves renewed certificates there.
+    #[serde(skip)]
+    pub file: Option<PathBuf>,
 }
 
 impl fmt::Debug for Profile {
@@ -74,9 +78,13 @@ impl Profile {
 
     /// Like [`load`](Profile::load), from another configuration directory.
     pub fn load_from(config_directory: &Path, name: &str) -> Result<Profile, Failure> {
-        let path = Profile::path_in(config_directory, name)?;
-        let shown = path.display();
-        let metadata = match fs::metadata(&path) {
+        Profile::read(&Profile::path_in(config_directory, name)?)
+    }
+
+    /// Like [`load`](Profile::load), from any file.
+    pub fn read(path: &Path) -> Result<Profile, Failure> {
+        let (name, shown) = (path.file_stem().unwrap_or_default(), path.display());
+        let metadata = match fs::metadata(path) {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(refused(
@@ -85,7 +93,7 @@ impl Profile {
                      a node's machine: `ratoon profile create --data DIR`",
                 ));
             }
-            Err(error) => return Err(unreadable(&path, &error)),
+            Err(error) => return Err(unreadable(path, &error)),
         };
         if metadata.len() > FILE_BYTES_MAX {
             return Err(refused(
@@ -93,15 +101,32 @@ impl Profile {
                 "this is not a profile; remove or replace the file",
             ));
         }
-        let text = fs::read_to_string(&path).map_err(|error| unreadable(&path, &error))?;
-        toml::from_str(&text).map_err(|error| {
+        let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
+        let profile = toml::from_str(&text).map_err(|error| {
             refused(
                 // Only the parser's message: the full error quotes the line, which may contain the
                 // key.
                 format!("the profile {shown} is malformed: {}", error.message()),
                 "its keys are endpoints, server_name, ca_pem, certificate_pem and key_pem",
             )
-        })
+        })?;
+        Ok(Profile { file: Some(path.to_owned()), ..profile })
+    }
+
+    /// This profile with other certificates.
+    pub fn with_certificates(self, certificates: &Certificates) -> Profile {
+        let Certificates { certificate_pem, ca_pem, .. } = certificates.clone();
+        Profile { certificate_pem, ca_pem, ..self }
+    }
+
+    /// Replaces the certificates in `file`, unless the file now contains another key.
+    pub(super) fn save_certificates(&self) -> Result<(), Failure> {
+        let Some(path) = &self.file else { return Ok(()) };
+        let saved = Profile::read(path)?;
+        match saved.key_pem == self.key_pem {
+            true => Profile { endpoints: saved.endpoints, ..self.clone() }.save_as(path),
+            false => Ok(()),
+        }
     }
 
     /// The path of the profile `name` below `config_directory`.
@@ -286,14 +311,19 @@ mod tests {
             certificate_pem: "-----BEGIN CERTIFICATE-----\nBB==\n-----END CERTIFICATE-----\n"
                 .into(),
             key_pem: "-----BEGIN PRIVATE KEY-----\nCC==\n-----END PRIVATE KEY-----\n".into(),
+            file: None,
         }
+    }
+
+    fn load(directory: &Path) -> Profile {
+        Profile { file: None, ..Profile::load_from(directory, "default").unwrap() }
     }
 
     #[test]
     fn a_saved_profile_loads_and_only_its_owner_may_read_it() {
         let directory = tempfile::tempdir().unwrap();
         let path = profile().save_to(directory.path(), "default").unwrap();
-        assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), profile());
+        assert_eq!(load(directory.path()), profile());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let parent = fs::metadata(path.parent().unwrap()).unwrap();
         assert_eq!(parent.permissions().mode() & 0o777, 0o700);
@@ -301,7 +331,7 @@ mod tests {
         let mut changed = profile();
         changed.endpoints.pop();
         changed.save_to(directory.path(), "default").unwrap();
-        assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), changed);
+        assert_eq!(load(directory.path()), changed);
         assert_eq!(Profile::list_in(directory.path()).unwrap(), ["default"]);
     }
 
@@ -333,7 +363,7 @@ mod tests {
             assert_eq!(failure.code, Code::AlreadyExists);
             assert!(failure.hint.contains("--profile NAME"), "{}", failure.hint);
         }
-        assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), profile());
+        assert_eq!(load(directory.path()), profile());
         assert!(Profile::is_staged_in(directory.path(), other), "its key is kept");
     }
 
@@ -346,7 +376,7 @@ mod tests {
         fs::write(&path, "").unwrap();
         Profile::refuse_existing(directory.path(), "default").unwrap();
         Profile::publish_in(directory.path(), "default", cluster).unwrap();
-        assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), profile());
+        assert_eq!(load(directory.path()), profile());
     }
 
     #[test]
@@ -359,7 +389,7 @@ mod tests {
         fs::hard_link(staged_path(directory.path(), cluster), &path).unwrap();
         assert_eq!(Profile::publish_in(directory.path(), "default", cluster).unwrap(), path);
         assert!(!Profile::is_staged_in(directory.path(), cluster));
-        assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), profile());
+        assert_eq!(load(directory.path()), profile());
     }
 
     #[test]
@@ -372,7 +402,7 @@ mod tests {
         std::os::unix::fs::symlink(&secret, &path).unwrap();
         for mode in [0o640, 0o444] {
             fs::set_permissions(&secret, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(Profile::load_from(directory.path(), "default").unwrap(), profile());
+            assert_eq!(load(directory.path()), profile());
         }
     }
 

@@ -13,6 +13,8 @@ use ratoon_core::types::{Code, Failure};
 /// In the header of each response: the time since the node's state contained everything that was committed,
 /// in milliseconds.
 pub const DATA_AGE_HEADER: &str = "ratoon-data-age-ms";
+/// A response has this header if the caller should renew its certificate.
+pub const RENEW_HEADER: &str = "ratoon-renew";
 
 const FAILURE_TYPE_URL: &str = "type.googleapis.com/ratoon.v1.Failure";
 
@@ -98,7 +100,7 @@ fn grpc_code(code: Code) -> tonic::Code {
         Code::PermissionDenied | Code::TokenUnknown | Code::TokenUsed | Code::TokenExpired => {
             tonic::Code::PermissionDenied
         }
-        Code::Unauthenticated => tonic::Code::Unauthenticated,
+        Code::Unauthenticated | Code::CertificateOutdated => tonic::Code::Unauthenticated,
         Code::MembershipBusy => tonic::Code::Aborted,
         Code::DiskFull | Code::LimitReached | Code::Overloaded => tonic::Code::ResourceExhausted,
         Code::Corrupt => tonic::Code::DataLoss,

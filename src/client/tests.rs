@@ -44,6 +44,7 @@ impl Trust {
             ca_pem: self.authority.pem(),
             certificate_pem,
             key_pem,
+            file: None,
         }
     }
 }

@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../proto");
     let names = ["clients", "cluster", "collections", "records", "snapshots", "types"]
         .map(|name| format!("v1/{name}"));
-    let internal = ["bulk", "entry", "peer"].map(|name| format!("internal/v1/{name}"));
+    let internal = ["bulk", "entry", "keys", "peer"].map(|name| format!("internal/v1/{name}"));
     let files = names.iter().chain(&internal).map(|name| format!("ratoon/{name}.proto"));
     let descriptors = protox::compile(files, ["../../proto"])?;
     let mut config = prost_build::Config::new();

@@ -331,6 +331,19 @@ pub const BULK_SEND_WINDOW_BYTES: usize = 32 * MIB;
 pub const BULK_DATAGRAM_BYTES_MAX: u16 = 6500;
 pub const RAFT_SOCKET_BUFFER_BYTES: usize = MIB;
 pub const BULK_SOCKET_BUFFER_BYTES: usize = 8 * MIB;
+/// Lifetime of the certificates of clients and of the API.
+pub const CERTIFICATE_LIFE_MS: u64 = 90 * 24 * 3_600_000;
+/// A certificate is renewed once less than this time is left.
+pub const CERTIFICATE_RENEWAL_MS: u64 = CERTIFICATE_LIFE_MS / 3 * 2;
+/// Time after a rotation in which client certificates of the previous CA may stay in use.
+pub const ROTATION_GRACE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+/// Rotations that a client may miss and still verify the nodes. rustls follows no longer chains.
+pub const CROSS_CERTIFICATES_MAX: usize = 6;
+/// Certificates that a node presents to other nodes: its own, and those of its latest sponsors.
+pub const NODE_CHAIN_MAX: usize = 16;
+/// Size of one key of a node, or of the cluster secret when it is encrypted for the node.
+pub const NODE_KEY_BYTES_MAX: usize = 128;
+pub const KEYRING_BYTES_MAX: usize = 64 * KIB;
 /// Size of a file in `identity/`, or of a certificate request.
 pub const IDENTITY_FILE_BYTES_MAX: usize = 64 * KIB;
 

@@ -67,6 +67,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CreateClient(Admin): CreateClientRequest::default();
             UpdateClient(Admin): UpdateClientRequest { name: "none".into(), ..Default::default() };
             DropClient(Admin): DropClientRequest { name: "none".into() };
+            RenewCertificate(Nothing): RenewCertificateRequest {};
             ListClients(Nothing): ListClientsRequest::default();
         }
         "Cluster": {
@@ -80,6 +81,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             RemoveNode(Admin): RemoveNodeRequest { id: 99 };
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
+            RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();
         }
         "Collections": {

@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
-use ratoon::net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey, certificate_pem};
+use ratoon::net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use ratoon_client::Profile;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{ClusterId, Code, JoinToken, Name, NodeId};
+use ratoon_core::types::{ClusterId, Code, JoinToken, Name};
 use serde_json::Value;
 
 use super::callers::{Api, KeyPair, bind, failure_of, name, profile, refused, runtime, wait_for};
@@ -41,19 +41,11 @@ fn foreign_certificates_are_refused_with_the_reason() {
     let runtime = runtime();
     runtime.block_on(async {
         check_peers(&cluster, &identity(&other, 1), "belongs to cluster").await;
-        check_peers(&cluster, &forged(ours), "is not trusted").await;
+        check_peers(&cluster, &Identity::first(ours).unwrap(), "is not trusted").await;
         check_clients(&cluster, &other, ours).await;
     });
     check_profiles(&cluster, &other);
     assert_unaffected(&mut cluster, &before);
-}
-
-/// An identity for this cluster id that another certificate authority has issued.
-fn forged(cluster: ClusterId) -> Identity {
-    let authority = CertificateAuthority::generate(cluster).unwrap();
-    let key = PrivateKey::generate().unwrap();
-    let certificate = authority.issue_node(NodeId(2), key.request_der()).unwrap();
-    Identity::new(authority.certificate_der(), &certificate, &key, [0; 32]).unwrap()
 }
 
 async fn check_peers(cluster: &Cluster, identity: &Identity, reason: &str) {
@@ -80,21 +72,19 @@ async fn check_clients(cluster: &Cluster, other: &Cluster, ours: ClusterId) {
     assert!(anonymous.message.contains("has no client certificate"), "{anonymous:?}");
 
     let node = identity(cluster, 2);
-    let pair: KeyPair = (node.certificate_chain_pem(), node.key_pem());
+    let pair: KeyPair = (node.certificate_chain_pem(), node.key().pem());
     let node = failure_of("a node", Api::with(cluster, 1, Some(pair)).records().get(get()).await);
     assert_eq!(node.code, Code::Unauthenticated);
     assert!(node.message.contains("belongs to node 2"), "{node:?}");
 
-    // Certificates of unknown authorities are refused in the TLS handshake, so there is no
-    // `Failure`.
     let of_other = profile(other);
     let (key, admin) = (PrivateKey::generate().unwrap(), Name::parse("client", "admin").unwrap());
-    let forged = CertificateAuthority::generate(ours).unwrap();
-    let forged = forged.issue_client(&admin, key.request_der()).unwrap();
-    let forged = (certificate_pem(&forged), key.key_pem());
+    let forged = CertificateAuthority::create(&Identity::first(ours).unwrap()).unwrap();
+    let forged =
+        (forged.issue_client(&admin, &key.public(), 0).unwrap().certificate_pem, key.pem());
     for pair in [(of_other.certificate_pem, of_other.key_pem), forged] {
         let result = Api::with(cluster, 1, Some(pair)).records().get(get()).await;
-        assert!(result.is_err(), "a client with a foreign certificate read a record: {result:?}");
+        refused("a foreign certificate", Code::Unauthenticated, result);
     }
     // Joining needs no certificate, but the node still checks the request.
     let request = v1::JoinRequest { cluster_id: "x".into(), ..Default::default() };

@@ -9,7 +9,7 @@ mod access;
 mod callers;
 mod certificates;
 mod moments;
-mod peers;
+pub mod peers;
 mod ports;
 mod requests;
 mod sessions;

@@ -161,7 +161,7 @@ pub async fn call_code(connection: &Connection, request: &[u8]) -> Code {
 }
 
 fn propose(request: Bytes) -> Bytes {
-    let call = ProposeCall { request, client: String::new() };
+    let call = ProposeCall { request };
     encode_call(&PeerRequest { body: Some(peer_request::Body::Propose(call)) })
 }
 

@@ -130,6 +130,7 @@ fn is_modelled(command: &Command) -> bool {
         Command::CreateToken { .. }
         | Command::RevokeToken(_)
         | Command::RedeemToken { .. }
+        | Command::RotateAuthority(_)
         | Command::SetNodeAddresses { .. }
         | Command::AddLearner(_)
         | Command::PromoteNode(_)

@@ -21,7 +21,7 @@ use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_core::transfer::{Sender, receiver, sender};
-use ratoon_core::types::{Addresses, Node, NodeId};
+use ratoon_core::types::{Addresses, Node, NodeId, NodeKey, Register};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -30,7 +30,7 @@ use super::clients::Response;
 use super::machine::{Disk, Machine, MachineEvent, Process};
 use super::staging::{StagedChunk, Staging};
 use super::tasks::FLUSH_EVERY_US;
-use super::{EPOCH_MS, Event, World};
+use super::{EPOCH_MS, Event, World, keys};
 
 /// Factor by which a boot raises the probability of a disk failure.
 const BOOT_FAILURES: u64 = 20;
@@ -52,8 +52,7 @@ pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
     Genesis {
         cluster,
         node: Node { id: FOUNDER, addresses: addresses(FOUNDER, 0), learner: false },
-        encrypted_ca_key: b"encrypted".to_vec(),
-        ca_certificate: b"certificate".to_vec(),
+        keyring: keys::first_keyring(),
         created_unix_ms: EPOCH_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
     }
@@ -70,14 +69,16 @@ impl World {
         let disk = Disk::empty(start, hard_state, BTreeSet::new(), self.settings.pin_policy());
         disk.data.directory().insert(1, &state);
         disk.data.directory().set_first_generation(1).expect("the generation exists");
-        self.add_machine(FOUNDER, disk);
+        self.add_machine(FOUNDER, Disk { chain: vec![(FOUNDER, keys::key(0))], ..disk });
     }
 
     /// Adds an enrolled node with an empty disk that boots soon.
-    pub(super) fn add_joiner(&mut self, node: NodeId, seeds: BTreeSet<NodeId>) {
+    pub(super) fn add_joiner(&mut self, own: NodeKey, sponsor: NodeId, seed_keys: Arc<Register>) {
+        let chain = [&[own], &self.machine(sponsor).disk.chain[..]].concat();
+        let seeds = self.members().into_iter().collect();
         let policy = self.settings.pin_policy();
         let disk = Disk::empty(LogStart::default(), HardState::default(), seeds, policy);
-        self.add_machine(node, disk);
+        self.add_machine(own.0, Disk { seed_keys, chain, ..disk });
     }
 
     fn add_machine(&mut self, node: NodeId, disk: Disk) {
@@ -128,6 +129,10 @@ impl World {
         (machine.paused_until_us, machine.delayed_requests) = (0, 0);
         machine.disk.data.log().set_unreadable(false);
         let Some((live, state)) = self.open_disk(node)? else { return Ok(()) };
+        if state.as_ref().is_some_and(|state| state.register().keyring.is_removed(node)) {
+            self.retire(node);
+            return Ok(());
+        }
         self.start_process(node, live, state)?;
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
@@ -178,7 +183,8 @@ impl World {
         let now = machine.now(now_us);
         let log = data.log().clone();
         machine.disk.store.forget_pins();
-        let running = Arc::new(Live::new(live.clone()));
+        let register = state.as_ref().map_or(&machine.disk.seed_keys, State::register).clone();
+        let running = Arc::new(Live::new(live.clone(), register));
         let snapshots = Arc::new(Snapshots::new(
             (cluster, node),
             Arc::new(data.clone()),
@@ -188,12 +194,11 @@ impl World {
         ));
         snapshots.log_starts_at(log.start().index);
         let boot = machine.disk.boot(state.as_ref(), live.as_ref(), snapshots.newest())?;
-        let is_back = machine.life > 1;
         self.checks.boot(node, log.hard_state(), &boot)?;
         self.checks.mirror_log(node, &log)?;
         self.trace.note(now_us, node, "boot", [boot.applied, boot.hard_state.term]);
         let is_alone = boot.conf_state.voters == [node.0];
-        self.figures.lone_voter_boots += u64::from(is_back && is_alone);
+        self.figures.lone_voter_boots += u64::from(self.machine(node).life > 1 && is_alone);
         let core = Core::new(config, boot, Box::new(log), now, &logger)
             .map_err(|halt| anyhow!("it halts at boot: {halt}"))?;
         let (bulk, source) = self.transfer_machines(node, boot_seed);
@@ -328,6 +333,8 @@ impl Disk {
             flipped_bits: BTreeSet::new(),
             staging: Staging::default(),
             seeds,
+            seed_keys: Arc::default(),
+            chain: Vec::new(),
         }
     }
 

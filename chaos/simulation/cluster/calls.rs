@@ -1,13 +1,13 @@
 //! Calls between nodes, and the handling of received messages.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::codec::peer::{decode_envelope, encode_call};
 use ratoon_core::proto::internal::v1::{PeerRequest, peer_request, peer_response};
 use ratoon_core::raft::Input;
 use ratoon_core::replica::calls::{self, Call, Known};
-use ratoon_core::replica::{Question, frames, refuse_removed};
-use ratoon_core::types::{Code, Failure, NodeId};
+use ratoon_core::replica::{Question, frames};
+use ratoon_core::types::{Admission, Code, Failure, NodeId};
 
 use super::boot::addresses;
 use super::clients::{Caller, Response};
@@ -162,7 +162,10 @@ impl World {
             return Ok(());
         }
         let Some(process) = &mut machine.process else { return Ok(()) };
-        let refused = refuse_removed(&process.live, &process.nodes, from);
+        let keyring = &process.live.register().keyring;
+        let admission = keyring.admit(&self.machine(from).disk.chain);
+        ensure!(admission != Admission::Unregistered, "node {to} refuses the key of node {from}");
+        let refused = keyring.refuse_removed(from);
         if refused.is_ok() && !matches!(packet, Packet::Reply { .. }) {
             self.hear(to, from);
         }
@@ -267,7 +270,7 @@ impl World {
     /// Whether a node refuses a peer because it was removed. Then it tells the peer.
     pub(super) fn refuses(&mut self, node: NodeId, peer: NodeId) -> bool {
         let process = self.machine_mut(node).alive();
-        let is_removed = refuse_removed(&process.live, &process.nodes, peer).is_err();
+        let is_removed = process.live.register().keyring.is_removed(peer);
         if is_removed {
             self.send_on_stream(node, peer, Packet::Removed);
         }
@@ -275,7 +278,7 @@ impl World {
     }
 
     /// The cluster answered that it has removed this node. The node stops permanently.
-    fn retire(&mut self, node: NodeId) {
+    pub(super) fn retire(&mut self, node: NodeId) {
         self.trace.note(self.now_us, node, "retire", []);
         self.figures.nodes_retired += 1;
         self.checks.retires(node);

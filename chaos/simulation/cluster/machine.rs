@@ -12,7 +12,7 @@ use ratoon_core::replica::{
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore};
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
 use ratoon_core::transfer::staging::DiskQueue;
-use ratoon_core::types::{Node, NodeId, Now, Pin, SnapshotId};
+use ratoon_core::types::{Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -61,6 +61,10 @@ pub struct Disk {
     pub staging: Staging,
     /// The members that this node learned of when it enrolled.
     pub seeds: BTreeSet<NodeId>,
+    /// The keys that it received then.
+    pub seed_keys: Arc<Register>,
+    /// Its own key, and those of its sponsors.
+    pub chain: Vec<NodeKey>,
 }
 
 pub struct Stored {

@@ -14,6 +14,7 @@ mod collector;
 mod experiments;
 mod faults;
 mod halts;
+mod keys;
 mod machine;
 mod network;
 mod operator;

@@ -1,17 +1,18 @@
 //! The operator: creates the collection, enrolls and removes nodes, and transfers the leadership.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use ratoon_core::raft::{Answer, ClientRequest};
 use ratoon_core::types::{
-    Code, CollectionCommand, Command, MembershipChange, NodeId, Reply, Retry, SessionSequence,
-    SettingsChange,
+    Code, CollectionCommand, Command, MembershipChange, NodeId, Register, Reply, Retry,
+    SessionSequence, SettingsChange,
 };
 
 use super::boot::addresses;
 use super::clients::{Caller, Response, collection, propose};
-use super::{Ask, Event, World};
+use super::{Ask, Event, World, keys};
 
 /// Time limit of a request.
 const PATIENCE_US: u64 = 8_000_000;
@@ -35,8 +36,17 @@ pub struct Operator {
 enum Step {
     OpenSession,
     CreateCollection,
-    CreateToken { number: u64, learner: bool },
-    RedeemToken { number: u64 },
+    CreateToken {
+        number: u64,
+        learner: bool,
+    },
+    /// This step and the next contain the register of the node that has prepared them. It may be old.
+    RedeemToken {
+        number: u64,
+        sponsor: NodeId,
+        register: Arc<Register>,
+    },
+    Rotate(Arc<Register>),
     Remove(NodeId),
     Promote(NodeId),
     Transfer(NodeId),
@@ -115,11 +125,20 @@ impl World {
         let may_change = settings.faults.operator_ms > 0;
         let enrol = count < settings.members_wanted
             || (may_change && count < settings.members_max && self.random.chance(400));
+        let sponsor = *self.random.pick(&members);
+        let Some(process) = &self.machine(sponsor).process else { return };
+        let register = process.live.register();
+        if may_change && self.random.chance(150) {
+            self.operator.next.push_back(Step::Rotate(register.clone()));
+        }
         if enrol {
             self.operator.tokens += 1;
             let number = self.operator.tokens;
             let learner = self.random.chance(settings.learners);
-            let steps = [Step::CreateToken { number, learner }, Step::RedeemToken { number }];
+            let steps = [
+                Step::CreateToken { number, learner },
+                Step::RedeemToken { number, sponsor, register },
+            ];
             self.operator.next.extend(steps);
         } else if may_change {
             let node = *self.random.pick(&members);
@@ -138,11 +157,6 @@ impl World {
             let session = operator.session.unwrap_or(0);
             propose(Some(SessionSequence { session, sequence: operator.sequence }), command)
         };
-        let secret = |number: u64| {
-            let mut hash = [0; 32];
-            hash[..8].copy_from_slice(&number.to_be_bytes());
-            hash
-        };
         match step {
             Step::OpenSession => propose(None, Command::OpenSession),
             Step::CreateCollection => {
@@ -152,15 +166,19 @@ impl World {
                 in_session(create.into())
             }
             Step::CreateToken { number, learner } => in_session(Command::CreateToken {
-                secret_hash: secret(*number),
+                secret_hash: keys::key(*number),
                 ttl_ms: 3 * 24 * 3_600_000,
                 learner: *learner,
                 host: String::new(),
             }),
-            Step::RedeemToken { number } => in_session(Command::RedeemToken {
-                secret_hash: secret(*number),
+            Step::RedeemToken { number, sponsor, register } => in_session(Command::RedeemToken {
+                secret_hash: keys::key(*number),
                 addresses: addresses(NodeId(operator.next_node + 2), 0),
+                keys: Box::new(keys::join_keys(*sponsor, &register.keyring, *number)),
             }),
+            Step::Rotate(register) => {
+                in_session(Command::RotateAuthority(keys::rotated(&register.keyring).into()))
+            }
             Step::Remove(node) => ClientRequest::Membership(MembershipChange::Remove(*node), None),
             Step::Promote(node) => {
                 ClientRequest::Membership(MembershipChange::Promote(*node), None)
@@ -179,6 +197,13 @@ impl World {
             Response::Answer(Ok(answer)) => self.step_done(&step, answer)?,
             // The clock of the cluster may have gone ahead. Another token is created next.
             Response::Answer(Err(failure)) if failure.code == Code::TokenExpired => {
+                self.operator.doing = None;
+            }
+            // The step was prepared with an old register.
+            Response::Answer(Err(failure))
+                if failure.code == Code::MembershipBusy
+                    && matches!(step, Step::RedeemToken { .. } | Step::Rotate(_)) =>
+            {
                 self.operator.doing = None;
             }
             Response::Answer(Err(failure)) if failure.retry == Retry::Never => {
@@ -213,10 +238,13 @@ impl World {
             (Step::Remove(node), Answer::Applied(..)) => {
                 self.figures.machines_replaced += u64::from(self.machine(*node).is_lost);
             }
-            (Step::RedeemToken { .. }, Answer::Applied(_, Reply::Node(node))) => {
+            (Step::Rotate(_), Answer::Applied(..)) => self.figures.rotations += 1,
+            (
+                Step::RedeemToken { number, sponsor, register },
+                Answer::Applied(_, Reply::Node(node)),
+            ) => {
                 self.operator.next_node += 1;
-                let seeds: BTreeSet<NodeId> = self.members().into_iter().collect();
-                self.add_joiner(node, seeds);
+                self.add_joiner((node, keys::key(*number)), *sponsor, register.clone());
                 self.figures.clusters_of_seven += u64::from(self.members().len() == 7);
             }
             (Step::CreateToken { .. } | Step::Promote(_), Answer::Applied(..))

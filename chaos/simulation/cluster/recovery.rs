@@ -203,6 +203,7 @@ impl World {
             if let Some((_, db)) = process.live.current()
                 && !self.checks.is_removed(*node)
             {
+                self.check_keys(*node)?;
                 self.checks.digest(*node, &content_digest(&*db.view())?)?;
                 self.checks.ends(&*db.view()).with_context(|| format!("node {node} in the end"))?;
             }

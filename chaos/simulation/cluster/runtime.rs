@@ -375,6 +375,7 @@ impl Runtime for SimulatedRuntime<'_> {
 
     fn nodes_changed(&mut self, nodes: Vec<Node>) -> Result<()> {
         self.world.machine_mut(self.node).alive().nodes = nodes;
+        self.world.check_keys(self.node)?;
         self.world.drop_removed_receivers(self.node)
     }
 

@@ -101,6 +101,7 @@ impl Reference {
         if !changed.values().any(|client| client.grants.admin && !client.disabled) {
             return Err(Code::InvalidArgument);
         }
+        self.leases.retain(|_, lease| lease.client.iter().all(|name| changed.contains_key(name)));
         self.clients = changed;
         Ok(Reply::Done)
     }

@@ -28,7 +28,12 @@ impl Reference {
     pub fn apply(&mut self, time: u64, request: &Request) -> Answer {
         self.skip(time);
         let index = self.index();
-        let client = request.client.as_ref();
+        let client = request.client.as_ref().map(|sender| &sender.name);
+        if let Some(sender) = &request.client
+            && self.clients.get(&sender.name).is_some_and(|known| known.key[..8] != sender.key)
+        {
+            return (index, Err(Code::Unauthenticated));
+        }
         if let Some(client) = client
             && let Err(code) = self.authorize(client, &request.command)
         {
@@ -37,7 +42,7 @@ impl Reference {
         let Some(SessionSequence { session: id, sequence }) = request.session else {
             return (index, self.execute(client, &request.command));
         };
-        let own = self.sessions.get_mut(&id).filter(|session| session.client == request.client);
+        let own = self.sessions.get_mut(&id).filter(|session| session.client.as_ref() == client);
         let Some(session) = own else {
             return (index, Err(Code::SessionExpired));
         };

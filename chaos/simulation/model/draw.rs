@@ -4,8 +4,8 @@ use bytes::Bytes;
 use ratoon_core::types::{
     Action, ClientCommand, CloneCollection, CollectCommand, CollectionCommand, CollectionName,
     Command, Condition, CopyBelow, CreateTag, DeleteRange, Dependants, Expiry, Grants, Index,
-    Moment, Name, NamespaceCommand, OpenLease, Purge, RetentionCommand, Right, SettingsChange,
-    Trim, Write, WriteBatch,
+    Moment, Name, NamespaceCommand, OpenLease, Principal, Purge, RetentionCommand, Right,
+    SettingsChange, Trim, Write, WriteBatch,
 };
 
 use super::records::keys_of;
@@ -127,8 +127,12 @@ impl<'a> Draw<'a> {
     }
 
     /// The client that sends a command, registered or not; None: a node.
-    pub fn sender(&mut self) -> Option<Name> {
-        self.random.chance(150).then(|| self.client())
+    pub fn sender(&mut self) -> Option<Principal> {
+        self.random.chance(150).then(|| Principal { name: self.client(), key: self.client_key() })
+    }
+
+    fn client_key<const N: usize>(&mut self) -> [u8; N] {
+        [u8::from(self.random.chance(100)); N]
     }
 
     fn client(&mut self) -> Name {
@@ -149,7 +153,12 @@ impl<'a> Draw<'a> {
                 let disabled = Some(self.random.chance(500));
                 ClientCommand::Update { name, key: None, grants: None, disabled }
             }
-            _ => ClientCommand::Update { name, key: None, grants: Some(grants), disabled: None },
+            _ => ClientCommand::Update {
+                name,
+                key: Some(self.client_key()),
+                grants: Some(grants),
+                disabled: None,
+            },
         }
     }
 

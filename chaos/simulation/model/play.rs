@@ -8,8 +8,8 @@ use ratoon_core::codec;
 use ratoon_core::kv::View;
 use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
 use ratoon_core::types::{
-    Addresses, ClusterId, Command, Committed, Failure, Node, NodeId, Payload, RegisteredClient,
-    Reply, Request, SessionSequence,
+    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
+    RegisteredClient, Reply, Request, SessionSequence,
 };
 
 use super::draw::Draw;
@@ -145,8 +145,7 @@ impl Stage {
         let founded = Genesis {
             cluster: ClusterId([7; 16]),
             node: Node { id: NodeId(1), addresses, learner: false },
-            encrypted_ca_key: vec![1],
-            ca_certificate: vec![2],
+            keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
         };

@@ -16,6 +16,7 @@ fn profiles() {
         ca_pem: "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n".into(),
         certificate_pem: "certificate".into(),
         key_pem: SECRET.into(),
+        file: None,
     };
     let path = whole.save_to(root.path(), "default").unwrap();
     let example = |profile: &Profile| profile.to_toml().unwrap().into_bytes();

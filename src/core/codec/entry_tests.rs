@@ -51,7 +51,8 @@ fn commands() -> Vec<Command> {
             host: String::new(),
         },
         Command::RevokeToken(TokenId([4; 8])),
-        Command::RedeemToken { secret_hash: [3; 32], addresses: addresses() },
+        Command::RedeemToken { secret_hash: [3; 32], addresses: addresses(), keys: Box::default() },
+        Command::RotateAuthority(crate::types::Keyring::of_node((NodeId(1), [2; 32])).into()),
         Command::SetNodeAddresses { node: NodeId(2), addresses: addresses() },
         Command::AddLearner(NodeId(2)),
         Command::PromoteNode(NodeId(2)),
@@ -107,7 +108,7 @@ fn commands_and_replies_round_trip() {
 #[test]
 fn the_encoding_of_an_entry_is_stable() {
     let request = encode_request(&Request {
-        client: Some(client()),
+        client: Some(crate::types::Principal { name: client(), key: [7; 8] }),
         session: Some(SessionSequence { session: 5, sequence: 6 }),
         command: Command::Write(WriteBatch {
             writes: vec![write("k", Condition::Always, put("v"))],
@@ -116,11 +117,11 @@ fn the_encoding_of_an_entry_is_stable() {
     let hex = data_encoding::HEXLOWER.encode(&encode_entry(1, &request));
     assert_eq!(
         hex,
-        "08011232\
+        "0801123c\
          0a0408051006\
          32240a220a0c0a0764656661756c74120163\
          12016b\
          220f0a0176120a746578742f706c61696e\
-         ba0203617070"
+         ba0203617070d1020707070707070707"
     );
 }

@@ -204,10 +204,7 @@ fn known_addresses() -> wire::KnownAddresses {
 #[test]
 fn calls() {
     use wire::peer_request::Body;
-    let propose = wire::ProposeCall {
-        request: Bytes::from_static(b"request"),
-        client: "client admin".into(),
-    };
+    let propose = wire::ProposeCall { request: Bytes::from_static(b"request") };
     let membership = wire::MembershipCall { kind: 2, node: 3, client: "a".into() };
     let bodies = [
         ("propose", Body::Propose(propose)),
@@ -295,7 +292,14 @@ fn commands() -> Vec<(&'static str, Command)> {
             "create-token",
             Command::CreateToken { secret_hash, ttl_ms: 9, learner: true, host: String::new() },
         ),
-        ("redeem-token", Command::RedeemToken { secret_hash, addresses: addresses.clone() }),
+        (
+            "redeem-token",
+            Command::RedeemToken {
+                secret_hash,
+                addresses: addresses.clone(),
+                keys: Box::default(),
+            },
+        ),
         ("set-node-addresses", Command::SetNodeAddresses { node, addresses }),
         ("add-learner", Command::AddLearner(node)),
         ("promote-node", Command::PromoteNode(node)),
@@ -613,8 +617,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     };
     let (code, message) = ("key_empty".to_owned(), "m".to_owned());
     let failed = Outcome::Failed { code, retry: 1, message, hint: String::new() };
-    let (id, ca_certificate, encrypted_ca_key) = ([0xab; 16], vec![1, 2], vec![3]);
-    let cluster = Cluster { id, created_unix_ms: 5, ca_certificate, encrypted_ca_key };
+    let cluster = Cluster { id: [0xab; 16], keyring: vec![1, 2] };
     let (raft, bulk, api) = ("a:1".to_owned(), "a:2".to_owned(), "a:3".to_owned());
     let deadline = RunningTime { ms: 6, assumed_ahead_ms: -7 };
     let applied = Applied {
@@ -647,7 +650,6 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         (
             "counters",
             encode(&Counters {
-                next_node: 4,
                 namespaces: 1,
                 collections: 2,
                 next_layer: 13,

@@ -6,6 +6,7 @@ pub mod digest_cache;
 mod entry;
 pub mod frame;
 mod install_plan;
+pub mod keys;
 pub mod local;
 pub mod manifest;
 mod outcome;

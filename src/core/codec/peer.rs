@@ -141,11 +141,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_and_calls_round_trip(raft: Vec<u8>, request: Vec<u8>, client: String) {
+        fn frames_and_calls_round_trip(raft: Vec<u8>, request: Vec<u8>) {
             let body = Some(envelope::Body::Raft(raft.into()));
             let envelope = Envelope { body, ..Envelope::default() };
             prop_assert_eq!(decode_envelope(encode_envelope(&envelope)).unwrap(), envelope);
-            let body = peer_request::Body::Propose(ProposeCall { request: request.into(), client });
+            let body = peer_request::Body::Propose(ProposeCall { request: request.into() });
             let call = PeerRequest { body: Some(body) };
             prop_assert_eq!(decode_call(encode_call(&call)).unwrap(), call);
         }

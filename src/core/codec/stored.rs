@@ -44,8 +44,8 @@ macro_rules! rows {
 rows! {
     Applied = "applied row", 2;
     ConfState = "conf state row", 1;
-    Cluster = "cluster row", 1;
-    Counters = "counters row", 6;
+    Cluster = "cluster row", 2;
+    Counters = "counters row", 7;
     Namespace = "namespace row", 1;
     CollectionEntry = "collection row", 3;
     Descriptor = "descriptor row", 3;
@@ -200,23 +200,16 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// Set when the cluster was created; never changes.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Cluster {
     pub id: [u8; 16],
-    /// By the clock of the first node.
-    pub created_unix_ms: u64,
-    /// DER.
-    pub ca_certificate: Vec<u8>,
-    /// Encrypted with the cluster secret, which is not in the state.
-    pub encrypted_ca_key: Vec<u8>,
+    /// See `codec::keys`.
+    pub keyring: Vec<u8>,
 }
 
 /// Numbers that would otherwise have to be counted.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Counters {
-    /// Raft id of the next node; never reused.
-    pub next_node: u64,
     pub namespaces: u64,
     /// Without dropped ones.
     pub collections: u64,

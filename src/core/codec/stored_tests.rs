@@ -48,25 +48,13 @@ fn the_encoding_of_cluster_rows_is_stable() {
         &mut Vec::new(),
     );
     golden(
-        &Cluster {
-            id: [0xab; 16],
-            created_unix_ms: 5,
-            ca_certificate: vec![1, 2],
-            encrypted_ca_key: vec![3],
-        },
-        "01abababababababababababababababab050201020103",
+        &Cluster { id: [0xab; 16], keyring: vec![1, 2] },
+        "02abababababababababababababababab020102",
         &mut Vec::new(),
     );
     golden(
-        &Counters {
-            next_node: 4,
-            namespaces: 1,
-            collections: 2,
-            next_layer: 5,
-            leases: 6,
-            audited: 7,
-        },
-        "06040102050607",
+        &Counters { namespaces: 1, collections: 2, next_layer: 5, leases: 6, audited: 7 },
+        "070102050607",
         &mut Vec::new(),
     );
     golden(

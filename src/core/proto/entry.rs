@@ -8,17 +8,19 @@ use super::common::{node_id, session_from};
 use super::internal::v1 as wire;
 use super::membership::addresses_from;
 use super::{DecodeError, v1};
-use crate::limits::ADDRESS_BYTES_MAX;
+use crate::codec::keys::{decode_keyring, encode_keyring};
+use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX};
 use crate::types::{
-    ClientCommand, CollectCommand, CollectionCommand, Command, Digest, Grants, Name,
-    NamespaceCommand, NodeId, Request, RetentionCommand, SnapshotId, TokenId, Trim,
+    ClientCommand, CollectCommand, CollectionCommand, Command, Digest, Grants, NamespaceCommand,
+    NodeId, Principal, Request, RetentionCommand, SnapshotId, TokenId, Trim,
 };
 
 impl From<&Request> for wire::Request {
     fn from(request: &Request) -> Self {
         wire::Request {
             session: request.session,
-            client: request.client.as_ref().map(Name::to_string).unwrap_or_default(),
+            client: request.client.as_ref().map(|it| it.name.to_string()).unwrap_or_default(),
+            client_key: request.client.as_ref().map_or(0, |it| u64::from_le_bytes(it.key)),
             command: Some((&request.command).into()),
         }
     }
@@ -33,7 +35,9 @@ impl TryFrom<wire::Request> for Request {
             message.command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))?;
         let client = match &*message.client {
             "" => None,
-            name => Some(client_from(name)?),
+            name => {
+                Some(Principal { name: client_from(name)?, key: message.client_key.to_le_bytes() })
+            }
         };
         let session = session_from(message.session)?;
         Ok(Request { session, client, command: command.try_into()? })
@@ -63,10 +67,16 @@ impl From<&Command> for wire::request::Command {
             Command::RevokeToken(id) => {
                 To::RevokeToken(wire::RevokeToken { id: Bytes::copy_from_slice(&id.0) })
             }
-            Command::RedeemToken { secret_hash, addresses } => To::RedeemToken(wire::RedeemToken {
-                secret_hash: Bytes::copy_from_slice(secret_hash),
-                addresses: Some(addresses.clone()),
-            }),
+            Command::RedeemToken { secret_hash, addresses, keys } => {
+                To::RedeemToken(wire::RedeemToken {
+                    secret_hash: Bytes::copy_from_slice(secret_hash),
+                    addresses: Some(addresses.clone()),
+                    keys: Some(wire::JoinKeys::clone(keys)),
+                })
+            }
+            Command::RotateAuthority(keyring) => {
+                To::RotateAuthority(encode_keyring(keyring).into())
+            }
             Command::SetNodeAddresses { node, addresses } => {
                 let (node, addresses) = (node.0, Some(addresses.clone()));
                 To::SetNodeAddresses(wire::SetNodeAddresses { node, addresses })
@@ -273,10 +283,8 @@ impl TryFrom<wire::request::Command> for Command {
                 Ok(id) => Ok(Command::RevokeToken(TokenId(id))),
                 Err(_) => Err(DecodeError::refused("the id of a token does not have 8 bytes")),
             },
-            From::RedeemToken(it) => Ok(Command::RedeemToken {
-                secret_hash: hash("secret hash", &it.secret_hash)?,
-                addresses: addresses_from(it.addresses)?,
-            }),
+            From::RedeemToken(request) => request.try_into(),
+            From::RotateAuthority(it) => Ok(Command::RotateAuthority(decode_keyring(&it)?.into())),
             From::SetNodeAddresses(it) => Ok(Command::SetNodeAddresses {
                 node: node_id(it.node)?,
                 addresses: addresses_from(it.addresses)?,
@@ -295,6 +303,24 @@ impl TryFrom<wire::request::Command> for Command {
                 Ok(Command::StepClock { by_ms, is_confirmed })
             }
         }
+    }
+}
+
+impl TryFrom<wire::RedeemToken> for Command {
+    type Error = DecodeError;
+
+    fn try_from(message: wire::RedeemToken) -> Result<Self, DecodeError> {
+        let keys = Box::new(message.keys.unwrap_or_default());
+        let parts = [&keys.key, &keys.encryption_key, &keys.encrypted_secret];
+        if parts.iter().any(|part| part.len() > NODE_KEY_BYTES_MAX) {
+            return Err(DecodeError::refused("a key of the joining node is too large"));
+        }
+        let secret_hash = hash("secret hash", &message.secret_hash)?;
+        Ok(Command::RedeemToken {
+            secret_hash,
+            addresses: addresses_from(message.addresses)?,
+            keys,
+        })
     }
 }
 

@@ -11,7 +11,8 @@ use super::{Answer, Output, PeerReport, RequestId};
 use crate::codec;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::types::{
-    Code, Command, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId, Request,
+    Code, Command, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId, Principal,
+    Request,
 };
 
 /// Interval between attempts to promote a learner.
@@ -236,6 +237,8 @@ impl Membership {
         single.node_id = node.0;
         let mut conf_change = ConfChangeV2::default();
         conf_change.mut_changes().push(single);
+        // The state cannot refuse a membership change, so it needs only the name, for the audit.
+        let client = client.map(|name| Principal { name, key: [0; 8] });
         let request = codec::encode_request(&Request { session: None, client, command });
         conf_change.context = codec::encode_entry(cx.clock.stamp(cx.now), &request);
         let proposed = cx.raw.propose_conf_change(Vec::new(), conf_change);

@@ -108,6 +108,7 @@ impl<S: Storage> Applier<S> {
                 || (self.options.digest_every > 0
                     && entry.index.is_multiple_of(self.options.digest_every));
             if is_digest_due || batch.bytes() >= self.options.batch_bytes {
+                self.live.set_register(state.register());
                 db.write(&batch)?;
                 self.cache.note_written(&batch);
                 view = self.cache.view(&latest);
@@ -125,6 +126,7 @@ impl<S: Storage> Applier<S> {
             });
         }
         if !batch.is_empty() {
+            self.live.set_register(state.register());
             db.write(&batch)?;
             self.cache.note_written(&batch);
         }
@@ -158,6 +160,7 @@ impl<S: Storage> Applier<S> {
             time: state.time(),
             unconfirmed_ms: state.clock_unconfirmed_ms(),
         };
+        self.live.set_register(state.register());
         self.state = Some(state);
         self.cache = MetaCache::default();
         let replaced = self.live.switch(plan.generation, db);

@@ -48,8 +48,7 @@ pub fn encode_request(request: &ClientRequest) -> Bytes {
     use membership_call::Kind;
     let body = match request {
         ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
-            let (request, client) = (request.clone(), String::new());
-            peer_request::Body::Propose(ProposeCall { request, client })
+            peer_request::Body::Propose(ProposeCall { request: request.clone() })
         }
         ClientRequest::Membership(change, client) => {
             let (kind, node) = match change {

@@ -1,13 +1,14 @@
 //! The live state, which serves reads, and the prepared state, which an install makes live.
 
-use std::sync::{Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use crate::state::State;
-use crate::types::SnapshotId;
+use crate::types::{Register, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
     current: RwLock<Option<(u64, S)>>,
+    register: RwLock<Arc<Register>>,
     prepared: Mutex<Option<Prepared<S>>>,
 }
 
@@ -20,8 +21,22 @@ pub struct Prepared<S> {
 }
 
 impl<S: Clone> Live<S> {
-    pub fn new(current: Option<(u64, S)>) -> Self {
-        Live { current: RwLock::new(current), prepared: Mutex::new(None) }
+    /// `register`: that of the state; without a state, the one that the node received when it joined.
+    pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
+        let (current, register) = (RwLock::new(current), RwLock::new(register));
+        Live { current, register, prepared: Mutex::new(None) }
+    }
+
+    /// The keys that this node accepts. They are never older than the rows of the live state.
+    pub fn register(&self) -> Arc<Register> {
+        self.register.read().expect("no code panics while it holds this lock").clone()
+    }
+
+    pub(super) fn set_register(&self, register: &Arc<Register>) {
+        if !Arc::ptr_eq(&self.register(), register) {
+            *self.register.write().expect("no code panics while it holds this lock") =
+                register.clone();
+        }
     }
 
     /// The number and the state of the live generation.

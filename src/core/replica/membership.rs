@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{AddressBook, Live};
+use super::AddressBook;
 use crate::codec;
 use crate::raft::{ClientRequest, RaftStatus};
-use crate::state::read;
-use crate::storage::StateStorage;
 use crate::types::{Code, Command, Failure, MembershipChange, Node, NodeId, Request, Role};
 
 /// Interval at which a node checks whether it must ask another node about its membership.
@@ -17,24 +15,6 @@ const ANSWERED_MS: u64 = 2_000;
 /// A node that has known no leader for this long asks the others where they are, and whether it was
 /// removed.
 const LEADERLESS_MS: u64 = 5_000;
-
-/// Refuses a removed node, whose certificate is still valid. A node that is only unknown is
-/// accepted, because this node may not have applied its enrollment yet.
-pub fn refuse_removed<S: StateStorage>(
-    live: &Live<S>,
-    nodes: &[Node],
-    from: NodeId,
-) -> Result<(), Failure> {
-    if nodes.iter().any(|node| node.id == from) {
-        return Ok(());
-    }
-    // Before its first state, a joining node knows no other node and can only trust certificates.
-    let Some((_, db)) = live.current() else { return Ok(()) };
-    let Some(index) = read::removed_at(&*db.view(), from)? else { return Ok(()) };
-    let message = format!("node {from} was removed from this cluster, at index {index}");
-    Err(Failure::new(Code::Unauthenticated, message)
-        .hint("to use the machine again, empty its data directory and join as a new node"))
-}
 
 /// A question of this node to the cluster.
 #[derive(Clone, PartialEq, Debug)]

@@ -31,7 +31,7 @@ pub use disk_use::DiskUse;
 pub use dispatcher::{Dispatcher, Runtime};
 pub use live::{Live, Prepared};
 pub use log_writer::{LogJob, LogOutput, LogWriter};
-pub use membership::{MembershipWatch, Question, refuse_removed};
+pub use membership::{MembershipWatch, Question};
 pub use readiness::{Readiness, data_age_ms};
 pub use snapshots::{PrepareError, Snapshots};
 pub use tasks::{Task, flush};

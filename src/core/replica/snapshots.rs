@@ -192,7 +192,7 @@ mod tests {
         let snapshots = Snapshots::new(
             (cluster, NodeId(1)),
             Arc::new(storage),
-            Arc::new(Live::new(None)),
+            Arc::new(Live::new(None, Arc::default())),
             Arc::clone(&store),
             Logger::root(slog::Discard, slog::o!()),
         );

@@ -176,9 +176,10 @@ impl Execution<'_> {
                 self.create_token(secret_hash, *ttl_ms, *learner, host)
             }
             Command::RevokeToken(id) => self.revoke_token(*id),
-            Command::RedeemToken { secret_hash, addresses } => {
-                self.redeem_token(secret_hash, addresses)
+            Command::RedeemToken { secret_hash, addresses, keys } => {
+                self.redeem_token(secret_hash, addresses, keys)
             }
+            Command::RotateAuthority(keyring) => self.rotate_authority(keyring),
             Command::SetNodeAddresses { node, addresses } => {
                 self.set_node_addresses(*node, addresses)
             }

@@ -4,8 +4,8 @@
 use crate::codec::stored::AuditEntry;
 use crate::limits::AUDIT_ENTRIES_MAX;
 use crate::types::{
-    ClientCommand, CollectionCommand, Command, NamespaceCommand, Reply, RetentionCommand, TokenId,
-    escape,
+    ClientCommand, CollectionCommand, Command, Digest, NamespaceCommand, Reply, RetentionCommand,
+    TokenId, escape,
 };
 
 use super::apply::Execution;
@@ -16,10 +16,11 @@ use super::rows;
 impl Execution<'_> {
     /// Adds an entry for an executed command. Routine commands get none.
     pub fn audit(&mut self, command: &Command, reply: &Reply) -> Result<(), StateError> {
-        let client = self.client_name();
         let Some((action, object)) = describe(command, reply) else { return Ok(()) };
-        // A node joins by itself; all other commands of nodes are routine.
-        if client.is_empty() && !matches!(command, Command::RedeemToken { .. }) {
+        let client = self.client_name().to_owned();
+        // Commands of nodes are routine, unless they admit a node or an administrator.
+        if client.is_empty() && !matches!(command, Command::RedeemToken { .. } | Command::Client(_))
+        {
             return Ok(());
         }
         match self.state.counters.audited >= AUDIT_ENTRIES_MAX {
@@ -85,6 +86,9 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             }
             _ => return None,
         },
+        Command::RotateAuthority(keyring) => {
+            ("rotate ca", Digest::of(&keyring.ca_certificate).to_string())
+        }
         Command::PromoteNode(node) => ("promote node", node.to_string()),
         Command::RemoveNode(node) => ("remove node", node.to_string()),
         Command::StepClock { is_confirmed: true, .. } => ("confirm clock", String::new()),

@@ -1,11 +1,13 @@
 //! The registered clients. A client's command is executed only if its rights at that entry permit it,
-//! so that nothing it writes is applied after it was disabled.
+//! so that nothing it writes is applied after it was disabled, or after its key was replaced.
 
 use std::sync::Arc;
 
 use crate::codec::stored;
 use crate::limits::CLIENTS_MAX;
-use crate::types::{ClientCommand, Code, Command, Failure, Name, RegisteredClient, Reply};
+use crate::types::{
+    ClientCommand, Code, Command, Failure, Name, Principal, RegisteredClient, Reply,
+};
 
 use super::apply::Execution;
 use super::error::RequestError;
@@ -14,17 +16,19 @@ use super::key::Key;
 impl Execution<'_> {
     /// Fails unless the client may execute the command now. From then on, the entry runs with the
     /// rights of this client.
-    pub fn authorize(&mut self, name: &Name, command: &Command) -> Result<(), Failure> {
-        let client = self.state.clients.get(name).cloned().ok_or_else(|| client_not_found(name))?;
-        client.require_enabled()?;
+    pub fn authorize(&mut self, sender: &Principal, command: &Command) -> Result<(), Failure> {
+        let Principal { name, key } = sender;
+        let client =
+            self.state.register.clients.get(name).cloned().ok_or_else(|| client_not_found(name))?;
+        client.require_key(key)?;
         client.permit(command)?;
         self.client = Some(client);
         Ok(())
     }
 
     /// The name of the client whose command is executed; empty for a node.
-    pub fn client_name(&self) -> String {
-        self.client.as_ref().map(|client| client.name.to_string()).unwrap_or_default()
+    pub fn client_name(&self) -> &str {
+        self.client.as_ref().map_or("", |client| client.name.as_str())
     }
 
     /// Whether the client may change what `owner` has created.
@@ -41,14 +45,14 @@ impl Execution<'_> {
                     grants: grants.clone(),
                     disabled: false,
                 };
-                match self.state.clients.get(name) {
+                match self.state.register.clients.get(name) {
                     // The answer to the first attempt was lost.
                     Some(known) if **known == client => return Ok(Reply::Done),
                     Some(_) => {
                         let message = format!("there is already a client {name}");
                         return Err(Failure::new(Code::AlreadyExists, message).into());
                     }
-                    None if self.state.clients.len() >= CLIENTS_MAX => {
+                    None if self.state.register.clients.len() >= CLIENTS_MAX => {
                         let message = format!("the cluster has its limit of {CLIENTS_MAX} clients");
                         return Err(Failure::new(Code::LimitReached, message).into());
                     }
@@ -56,7 +60,8 @@ impl Execution<'_> {
                 }
             }
             ClientCommand::Update { name, key, grants, disabled } => {
-                let known = self.state.clients.get(name).ok_or_else(|| client_not_found(name))?;
+                let known =
+                    self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
                 let mut client = RegisteredClient::clone(known);
                 client.key = key.unwrap_or(client.key);
                 client.grants = grants.clone().unwrap_or(client.grants);
@@ -64,12 +69,13 @@ impl Execution<'_> {
                 self.put_client(client)?;
             }
             ClientCommand::Drop(name) => {
-                if !self.state.clients.contains_key(name) {
+                if !self.state.register.clients.contains_key(name) {
                     return Err(client_not_found(name).into());
                 }
                 self.require_other_administrator(name)?;
+                self.end_leases_of(name)?;
                 self.transaction.delete(&Key::Client(name.clone()));
-                self.state.clients.remove(name);
+                Arc::make_mut(&mut self.state.register).clients.remove(name);
             }
         }
         Ok(Reply::Done)
@@ -81,13 +87,15 @@ impl Execution<'_> {
         }
         let key = Key::Client(client.name.clone());
         self.transaction.put(&key, &stored::Client::from(&client));
-        self.state.clients.insert(client.name.clone(), Arc::new(client));
+        Arc::make_mut(&mut self.state.register)
+            .clients
+            .insert(client.name.clone(), Arc::new(client));
         Ok(())
     }
 
     /// Fails if no other client is an administrator: only administrators can change clients.
     fn require_other_administrator(&self, than: &Name) -> Result<(), Failure> {
-        let mut others = self.state.clients.values().filter(|client| client.name != *than);
+        let mut others = self.state.register.clients.values().filter(|client| client.name != *than);
         match others.any(|client| client.is_administrator()) {
             true => Ok(()),
             false => Err(Failure::new(

@@ -121,7 +121,11 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
                     learner: false,
                     host: String::new(),
                 }),
-                plain(Command::RedeemToken { secret_hash, addresses: addresses("two") }),
+                plain(Command::RedeemToken {
+                    secret_hash,
+                    addresses: addresses("two"),
+                    keys: join_keys(),
+                }),
                 plain(Command::SetNodeAddresses { node: NodeId(2), addresses: addresses("x") }),
                 plain(pin),
                 plain(Command::ReleasePin(NodeId(2))),

@@ -3,10 +3,11 @@
 //! Its index is 1, so raft's log begins at index 2. Every node that joins later starts from a
 //! snapshot: if it replayed the log from an empty state, the entry that adds it would fail.
 
+use crate::codec::keys::encode_keyring;
 use crate::codec::stored::{self, Applied, ClockSteps, CommitTime, Counters};
 use crate::kv::Batch;
-use crate::limits::{ADDRESS_BYTES_MAX, KIB};
-use crate::types::{ClusterId, ConfState, Index, Name, Node, RegisteredClient, Term};
+use crate::limits::ADDRESS_BYTES_MAX;
+use crate::types::{ClusterId, ConfState, Index, Keyring, Name, Node, RegisteredClient, Term};
 
 use super::commits::time_row;
 use super::key::Key;
@@ -15,19 +16,15 @@ use super::key::Key;
 pub const DEFAULT_NAMESPACE: &str = "default";
 const GENESIS_INDEX: Index = 1;
 const GENESIS_TERM: Term = 1;
-/// Maximum size of the CA certificate, and of the encrypted CA key.
-const CA_BYTES_MAX: usize = 64 * KIB;
 
 /// Parameters of a new cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Genesis {
     pub cluster: ClusterId,
     /// The first node, and the only voter.
     pub node: Node,
-    /// The CA's key, encrypted with the cluster secret; at most 64 KiB.
-    pub encrypted_ca_key: Vec<u8>,
-    /// DER; at most 64 KiB.
-    pub ca_certificate: Vec<u8>,
+    /// Contains the keys of that node.
+    pub keyring: Keyring,
     /// By the clock of the first node.
     pub created_unix_ms: u64,
     /// The first client, which needs the grant admin.
@@ -37,11 +34,10 @@ pub struct Genesis {
 /// All rows of the genesis state, for an empty store: index 1, term 1, one voter, and the namespace
 /// `default`.
 pub fn genesis(genesis: &Genesis) -> Batch {
-    let Genesis { cluster, node, encrypted_ca_key, ca_certificate, created_unix_ms, client } =
-        genesis;
+    let Genesis { cluster, node, keyring, created_unix_ms, client } = genesis;
     assert!(client.is_administrator(), "the first client is an administrator");
     assert!(node.id.0 != 0, "id 0 means no node in raft");
-    assert!(encrypted_ca_key.len() <= CA_BYTES_MAX && ca_certificate.len() <= CA_BYTES_MAX);
+    assert!(keyring.node(node.id).is_some() && keyring.last_node == node.id.0);
     for address in [&node.addresses.raft, &node.addresses.bulk, &node.addresses.api] {
         assert!(address.len() <= ADDRESS_BYTES_MAX, "the configuration limits addresses");
     }
@@ -52,18 +48,12 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     let mut put = |key: Key, row: Vec<u8>| batch.put(key.family(), key.encode(), row);
     put(
         Key::Cluster,
-        stored::encode(&stored::Cluster {
-            id: cluster.0,
-            created_unix_ms: *created_unix_ms,
-            ca_certificate: ca_certificate.clone(),
-            encrypted_ca_key: encrypted_ca_key.clone(),
-        }),
+        stored::encode(&stored::Cluster { id: cluster.0, keyring: encode_keyring(keyring) }),
     );
     put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));
     put(
         Key::Counters,
         stored::encode(&Counters {
-            next_node: node.id.0 + 1,
             namespaces: 1,
             collections: 0,
             next_layer: 1,

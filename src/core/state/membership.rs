@@ -48,7 +48,7 @@ impl Execution<'_> {
         if let Ok(reply) = &changed {
             // The node that received the request has checked the rights. Raft has made the change
             // anyway.
-            self.client = client.and_then(|name| self.state.clients.get(&name).cloned());
+            self.client = client.and_then(|it| self.state.register.clients.get(&it.name).cloned());
             self.audit(&command, reply)?;
         }
         Ok(changed)
@@ -90,6 +90,7 @@ impl Execution<'_> {
             return Err(node_not_found(node));
         }
         self.nodes_changed = true;
+        self.remove_node_keys(node);
         self.transaction.delete(&Key::Node(node));
         let index = self.index();
         self.transaction.put(&Key::RemovedNode(node), &AtIndex { index });

@@ -27,6 +27,7 @@ mod error;
 mod gc;
 mod genesis;
 mod key;
+mod keyring;
 mod membership;
 pub mod read;
 mod rows;
@@ -48,8 +49,8 @@ use std::sync::Arc;
 use crate::codec::stored::{self, Counters};
 use crate::kv::{Batch, View};
 use crate::types::{
-    ClusterId, CommitTime, Committed, ConfState, Failure, Index, Name, Node, NodeId, Pin,
-    RegisteredClient, Reply, Term,
+    ClusterId, CommitTime, Committed, ConfState, Failure, Index, Node, NodeId, Pin, Register,
+    Reply, Term,
 };
 
 pub use digest::{ContentDigest, DigestRun, content_digest};
@@ -72,7 +73,8 @@ pub struct State {
     cluster: ClusterId,
     counters: Counters,
     nodes: BTreeMap<NodeId, Node>,
-    clients: BTreeMap<Name, Arc<RegisteredClient>>,
+    /// Shared with readers, and copied when it changes.
+    register: Arc<Register>,
     /// By receiver.
     pins: BTreeMap<NodeId, Pin>,
     /// The sessions of each client by the index of their last use, which is the order of eviction.
@@ -103,14 +105,16 @@ impl State {
             session_uses.entry(session.client).or_default().insert((session.last_use, id));
         }
         let clients = read::clients(view)?.into_iter();
+        let clients = clients.map(|client| (client.name.clone(), Arc::new(client))).collect();
+        let (cluster, keyring) = read::cluster(view)?;
         Ok(State {
-            cluster: read::cluster(view)?.id,
+            cluster,
             applied: rows::required(view, &Key::Applied)?,
             conf_state: read::conf_state(view)?,
             counters: rows::required(view, &Key::Counters)?,
             nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
             pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
-            clients: clients.map(|client| (client.name.clone(), Arc::new(client))).collect(),
+            register: Arc::new(Register { keyring: Arc::new(keyring), clients }),
             session_uses,
         })
     }
@@ -155,6 +159,10 @@ impl State {
     /// How far the time of day went ahead without a confirmation.
     pub fn clock_unconfirmed_ms(&self) -> u64 {
         self.applied.clock.unconfirmed_ms()
+    }
+
+    pub fn register(&self) -> &Arc<Register> {
+        &self.register
     }
 
     /// All pins, by receiver.

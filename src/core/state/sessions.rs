@@ -67,14 +67,15 @@ impl Execution<'_> {
 
     /// Moves a session to the end of the eviction order.
     fn touch(&mut self, id: u64, session: &mut stored::Session) {
-        let uses = self.state.session_uses.entry(session.client.clone()).or_default();
-        uses.remove(&(session.last_use, id));
-        session.last_use = self.state.applied.index;
-        uses.insert((session.last_use, id));
+        let last_use = std::mem::replace(&mut session.last_use, self.state.applied.index);
+        if let Some(uses) = self.state.session_uses.get_mut(&session.client) {
+            uses.remove(&(last_use, id));
+            uses.insert((session.last_use, id));
+        }
     }
 
     pub fn open_session(&mut self) -> Reply {
-        let client = self.client_name();
+        let client = self.client_name().to_owned();
         while self.state.session_uses.values().map(BTreeSet::len).sum::<usize>() >= SESSIONS_MAX
             && let Some(oldest) = self.take_oldest_session()
         {

@@ -12,6 +12,7 @@ use crate::proto::v1;
 use crate::storage::StateStorage;
 use crate::storage::memory::MemoryState;
 pub use crate::types::*;
+use crate::types::{JoinKeys, Keyring};
 
 use super::rows::KeyRange;
 use super::{
@@ -56,8 +57,7 @@ impl Replica {
         let batch = genesis(&Genesis {
             cluster: ClusterId([7; 16]),
             node: Node { id: NodeId(1), addresses: addresses("one"), learner: false },
-            encrypted_ca_key: vec![1, 2, 3],
-            ca_certificate: vec![4, 5],
+            keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
         });
@@ -206,7 +206,8 @@ impl Replica {
         })
         .unwrap();
         let addresses = addresses(host);
-        match self.run(Command::RedeemToken { secret_hash, addresses }).unwrap() {
+        match self.run(Command::RedeemToken { secret_hash, addresses, keys: join_keys() }).unwrap()
+        {
             Reply::Node(node) => node,
             other => panic!("a token gave {other:?}"),
         }
@@ -323,7 +324,7 @@ impl Replica {
             Command::Write(WriteBatch { writes: vec![put("a", "3"), delete("b")] }),
             Command::OpenSession,
             Command::CreateToken { secret_hash, ttl_ms: 5, learner: false, host: String::new() },
-            Command::RedeemToken { secret_hash, addresses: addresses("four") },
+            Command::RedeemToken { secret_hash, addresses: addresses("four"), keys: join_keys() },
             Command::drop_collection(collection("c")),
         ] {
             let request = Request::from(command);
@@ -350,6 +351,11 @@ pub fn listed(
 
 pub fn name(text: &str) -> Name {
     Name::parse("name", text).unwrap()
+}
+
+/// The keys of a node that joins through node 1.
+pub fn join_keys() -> Box<JoinKeys> {
+    Box::new(JoinKeys { sponsor: 1, ..JoinKeys::default() })
 }
 
 pub fn addresses(host: &str) -> Addresses {

@@ -10,7 +10,9 @@ use crate::kv::View;
 use crate::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
-use crate::types::{Addresses, Code, Failure, Node, NodeId, Reply, Retry, ShownDuration, TokenId};
+use crate::types::{
+    Addresses, Code, Failure, JoinKeys, Node, NodeId, Reply, Retry, ShownDuration, TokenId,
+};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -96,6 +98,7 @@ impl Execution<'_> {
         &mut self,
         secret_hash: &[u8; 32],
         addresses: &Addresses,
+        keys: &JoinKeys,
     ) -> Result<Reply, RequestError> {
         validate_addresses(addresses)?;
         let key = Key::Token(*secret_hash);
@@ -118,10 +121,7 @@ impl Execution<'_> {
                 .hint("remove a node first")
                 .into());
         }
-        let id = NodeId(self.state.counters.next_node);
-        self.state.counters.next_node =
-            id.0.checked_add(1)
-                .ok_or_else(|| StateError::corrupt("the counter of node ids overflows"))?;
+        let id = self.add_node_keys(keys)?;
         self.transaction.put(&key, &Token { used_by: Some(id.0), ..token });
         self.put_node(Node { id, addresses: addresses.clone(), learner: token.learner });
         Ok(Reply::Node(id))
@@ -193,7 +193,7 @@ fn validate_addresses(addresses: &Addresses) -> Result<(), Failure> {
 }
 
 pub fn token_unknown() -> RequestError {
-    refused(Code::TokenUnknown, "the cluster does not know the join token")
+    refused(Code::TokenUnknown, "the join token is unknown, or was revoked")
 }
 
 fn refused(code: Code, problem: &str) -> RequestError {

@@ -122,7 +122,21 @@ pub struct RegisteredClient {
     pub disabled: bool,
 }
 
+/// The client that sent a command, as a log entry names it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Principal {
+    pub name: Name,
+    /// The beginning of the key's hash. The node that received the command has compared the whole hash;
+    /// this part shows whether the key was replaced since.
+    pub key: [u8; 8],
+}
+
 impl RegisteredClient {
+    /// This client as the sender of a command.
+    pub fn principal(&self) -> Principal {
+        Principal { name: self.name.clone(), key: std::array::from_fn(|at| self.key[at]) }
+    }
+
     /// The client that a new cluster begins with: the administrator `admin`.
     pub fn first(key: [u8; 32]) -> RegisteredClient {
         let name = Name::parse("client", "admin").expect("the constant is a name");
@@ -134,20 +148,12 @@ impl RegisteredClient {
         self.grants.admin && !self.disabled
     }
 
-    /// Fails if the client is disabled.
-    pub fn require_enabled(&self) -> Result<(), Failure> {
-        match self.disabled {
-            true => Err(self.unauthenticated("is disabled")),
-            false => Ok(()),
-        }
-    }
-
-    /// Fails if the client is disabled, or has another key.
-    pub fn require_key(&self, key: &[u8; 32]) -> Result<(), Failure> {
-        self.require_enabled()?;
-        match self.key == *key {
-            true => Ok(()),
-            false => Err(self.unauthenticated("has another key now")),
+    /// Fails if the client is disabled, or if the hash of its key does not begin with `key`.
+    pub fn require_key<const N: usize>(&self, key: &[u8; N]) -> Result<(), Failure> {
+        match (self.key.starts_with(key), self.disabled) {
+            (false, _) => Err(self.unauthenticated("has another key now")),
+            (true, true) => Err(self.unauthenticated("is disabled")),
+            (true, false) => Ok(()),
         }
     }
 
@@ -236,6 +242,7 @@ impl RegisteredClient {
             | Command::CreateToken { .. }
             | Command::RevokeToken(_)
             | Command::RedeemToken { .. }
+            | Command::RotateAuthority(_)
             | Command::SetNodeAddresses { .. }
             | Command::AddLearner(_)
             | Command::PromoteNode(_)

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{
     Addresses, ClientCommand, CollectCommand, CollectionCommand, CollectionName, DeleteRange,
-    Dependants, Index, Name, NamespaceCommand, NodeId, RetentionCommand, SettingsChange,
-    SnapshotId, TokenId,
+    Dependants, Index, JoinKeys, Keyring, NamespaceCommand, NodeId, Principal, RetentionCommand,
+    SettingsChange, SnapshotId, TokenId,
 };
 
 pub use crate::proto::v1::SessionSequence;
@@ -16,7 +16,7 @@ pub struct Request {
     /// None: the command is executed each time it is sent.
     pub session: Option<SessionSequence>,
     /// The client that sent it; None: a node.
-    pub client: Option<Name>,
+    pub client: Option<Principal>,
     pub command: Command,
 }
 
@@ -58,7 +58,10 @@ pub enum Command {
     RedeemToken {
         secret_hash: [u8; 32],
         addresses: Addresses,
+        keys: Box<JoinKeys>,
     },
+    /// Replaces the certificate authority and the cluster secret with those of this keyring.
+    RotateAuthority(Box<Keyring>),
     /// Changes the addresses of a node.
     SetNodeAddresses {
         node: NodeId,
@@ -119,6 +122,7 @@ impl Command {
             | Command::CreateToken { .. }
             | Command::RevokeToken(_)
             | Command::RedeemToken { .. }
+            | Command::RotateAuthority(_)
             | Command::SetNodeAddresses { .. }
             | Command::AddLearner(_)
             | Command::PromoteNode(_)

@@ -82,6 +82,9 @@ codes! {
     WrongCluster = "wrong_cluster", Never;
     /// The caller has no client certificate of this cluster.
     Unauthenticated = "unauthenticated", Never;
+    /// The client's key is registered, but its certificate has expired, or is not from the current
+    /// certificate authority. The client library renews it and repeats the request.
+    CertificateOutdated = "certificate_outdated", Never;
     /// The client lacks a right that the request needs.
     PermissionDenied = "permission_denied", Never;
     /// No such client.
@@ -172,6 +175,9 @@ impl Code {
                 "`ratoon token create` on a member makes a new one"
             }
             Code::WrongCluster => "check --profile and --endpoint: they belong to another cluster",
+            Code::CertificateOutdated => {
+                "call Clients.RenewCertificate or run `ratoon profile renew`, then connect again"
+            }
             Code::Unauthenticated => {
                 "use a profile with a client certificate of this cluster: `ratoon profile list`"
             }

@@ -8,6 +8,7 @@ mod command;
 mod escape;
 mod failure;
 mod id;
+mod keyring;
 mod membership;
 mod name;
 mod pull;
@@ -19,7 +20,7 @@ mod token;
 #[cfg(test)]
 mod fuzz;
 
-pub use access::{ClientCommand, Grants, RegisteredClient, Right};
+pub use access::{ClientCommand, Grants, Principal, RegisteredClient, Right};
 pub use collection::{
     CloneCollection, CollectCommand, CollectionCommand, CopyBelow, CreateTag, DeleteRange,
     Dependants, NamespaceCommand, OpenLease, Purge, RetentionCommand, SettingsChange, Trim,
@@ -33,6 +34,7 @@ pub use id::{
     ClusterId, CollectionId, CommitTime, Digest, Index, LayerId, NodeId, Now, SnapshotId, Term,
     TokenId,
 };
+pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys, Register};
 pub use membership::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
 pub use name::{CollectionName, Name};
 pub use pull::{

@@ -5,7 +5,7 @@
 //! malformed message or an unknown method, to a `Failure`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +17,10 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use slog::{Logger, debug, info};
 use tonic::Status;
-use tonic::transport::server::TlsConnectInfo;
 
 use super::answers::Answers;
 use super::budget::{Budget, Reservation};
-use super::listener::ConnectionInfo;
+use super::listener::{ConnectionInfo, connection_of};
 use super::methods::{Access, Effect, Method, methods};
 use super::pool::{Pool, Units};
 use crate::net::{Certified, ConnectionLimiter, Permit, Subject, host_of};
@@ -73,17 +72,18 @@ impl Authorization {
 
     /// The subject of the caller's certificate, and the hash of its key; None for an anonymous caller
     /// of an open method.
-    fn authenticate(&self, request: &Request, is_open: bool) -> Result<Option<Certified>, Failure> {
-        let connection = request.extensions().get::<TlsConnectInfo<ConnectionInfo>>();
-        let certificates = connection.and_then(|connection| connection.peer_certs());
-        let leaf = certificates.as_deref().and_then(|chain| chain.first());
-        let Some((connection, leaf)) = connection.zip(leaf) else {
+    fn authenticate(
+        &self,
+        connection: &ConnectionInfo,
+        is_open: bool,
+    ) -> Result<Option<Certified>, Failure> {
+        let Some(leaf) = &connection.leaf else {
             if is_open {
                 return Ok(None);
             }
             return Err(unauthenticated("the call has no client certificate".to_owned()));
         };
-        match connection.get_ref().certificate(leaf) {
+        match &leaf.parsed {
             Ok((subject, _)) if subject.cluster() != self.cluster => Err(unauthenticated(format!(
                 "the certificate of {subject} belongs to cluster {}, but this is cluster {}",
                 subject.cluster(),
@@ -129,8 +129,7 @@ impl Authorization {
         if method.is_stream {
             return Ok(next.run(request).await);
         }
-        let connection = request.extensions().get::<TlsConnectInfo<ConnectionInfo>>();
-        let connection = connection.map(|connection| connection.get_ref().clone());
+        let connection = connection_of(request.extensions()).clone();
         let (permit, budget, mut answer_ms) = match client {
             Some(client) => {
                 let units = self.requests.share_of(client).try_take(1);
@@ -138,8 +137,7 @@ impl Authorization {
                 (Permits::Client(units), budget, limits::API_ANSWER_MS_MAX)
             }
             None => {
-                let from = connection.as_ref().and_then(|connection| connection.address);
-                let from = from.map_or(Ipv4Addr::UNSPECIFIED.into(), |from| host_of(from.ip()));
+                let from = host_of(connection.address.ip());
                 method.limit_ms = method.limit_ms.min(limits::ANONYMOUS_REQUEST_MS_MAX);
                 let budget = Budget::pool(2 * limits::ENROLLMENT_MESSAGE_BYTES_MAX).whole();
                 let permit = self.anonymous.acquire(from);
@@ -154,9 +152,8 @@ impl Authorization {
         if let Some(reserved) = &reserved {
             answer_ms += reserved.bytes() as u64 / limits::API_ANSWER_BYTES_PER_MS_MIN;
         }
-        let expected = connection.map(|connection| {
-            self.answers.expect(connection.close, Duration::from_millis(answer_ms))
-        });
+        let expected =
+            self.answers.expect(connection.close.clone(), Duration::from_millis(answer_ms));
         Ok(keep_until_sent(response, (permit, reserved, expected)))
     }
 
@@ -191,7 +188,9 @@ pub(super) async fn authorize(
             "method" => path, "reason" => failure.to_string());
         refusal(&failure)
     };
-    let certificate = match authorization.authenticate(&request, method.access == Access::Anyone) {
+    let connection = connection_of(request.extensions());
+    let certificate = match authorization.authenticate(connection, method.access == Access::Anyone)
+    {
         Ok(certificate) => certificate,
         Err(failure) => return refuse(failure),
     };

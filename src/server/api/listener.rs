@@ -6,11 +6,18 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use rustls_pki_types::CertificateDer;
 use slog::{Logger, debug, warn};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
@@ -26,6 +33,7 @@ const IDLE: Duration = Duration::from_millis(limits::API_IDLE_MS_MAX);
 
 pub(super) fn connections(
     listener: TcpListener,
+    tls: Arc<rustls::ServerConfig>,
     logger: Logger,
 ) -> impl futures::Stream<Item = Result<Connection, io::Error>> {
     let listener = Listener {
@@ -38,8 +46,24 @@ pub(super) fn connections(
         logger,
     };
     futures::stream::unfold(listener, |mut listener| async move {
-        Some((Ok(listener.accept().await), listener))
+        Some((listener.accept().await, listener))
     })
+    .map(move |(socket, address)| tokio::spawn(handshake(tls.clone().into(), socket, address)))
+    .buffer_unordered(limits::API_CONNECTIONS_MAX)
+    .filter_map(|ended| std::future::ready(ended.ok().flatten().map(Ok)))
+}
+
+/// None: the handshake failed or took too long. TLS sends the reason to the client.
+async fn handshake(tls: TlsAcceptor, socket: Socket, address: SocketAddr) -> Option<Connection> {
+    let close = socket.closer();
+    let limit = Duration::from_millis(limits::API_HANDSHAKE_MS_MAX);
+    let stream = tokio::time::timeout(limit, tls.accept(socket)).await.ok()?.ok()?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let leaf = leaf.map(|der| Leaf {
+        der: der.clone(),
+        parsed: parse_certificate(der).map_err(|error| error.to_string()),
+    });
+    Some(Connection { stream, info: Arc::new(ConnectionInfo { address, close, leaf }) })
 }
 
 struct Listener {
@@ -51,7 +75,7 @@ struct Listener {
 }
 
 impl Listener {
-    async fn accept(&mut self) -> Connection {
+    async fn accept(&mut self) -> (Socket, SocketAddr) {
         loop {
             let (stream, from) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
@@ -70,7 +94,7 @@ impl Listener {
                 // Without TCP_NODELAY only latency suffers.
                 debug!(self.logger, "no TCP_NODELAY"; "error" => error.to_string());
             }
-            return IdleStream::new(stream, IDLE, permit);
+            return (IdleStream::new(stream, IDLE, permit), from);
         }
     }
 
@@ -85,32 +109,65 @@ impl Listener {
 }
 
 /// A TCP connection that counts towards the limit.
-pub(super) type Connection = IdleStream<Permit<IpAddr>>;
+type Socket = IdleStream<Permit<IpAddr>>;
 
-impl Connected for Connection {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> ConnectionInfo {
-        // The address is unknown only if the client has already disconnected.
-        let address = self.tcp().peer_addr().ok();
-        ConnectionInfo { address, certificate: Arc::default(), close: self.closer() }
-    }
+pub(super) struct Connection {
+    stream: TlsStream<Socket>,
+    info: Arc<ConnectionInfo>,
 }
 
 /// Describes the connection of a request.
-#[derive(Clone)]
-pub struct ConnectionInfo {
+pub(super) struct ConnectionInfo {
     /// The client's address.
-    pub address: Option<SocketAddr>,
+    pub address: SocketAddr,
     /// Closes the connection.
     pub close: CancellationToken,
-    /// The subject and the hash of the key of the client's certificate, which is parsed only once.
-    certificate: Arc<OnceLock<Result<Certified, String>>>,
+    pub leaf: Option<Leaf>,
 }
 
-impl ConnectionInfo {
-    pub fn certificate(&self, certificate_der: &[u8]) -> &Result<Certified, String> {
-        self.certificate
-            .get_or_init(|| parse_certificate(certificate_der).map_err(|error| error.to_string()))
+/// The certificate of a client. The client has proved that it holds the key.
+pub(super) struct Leaf {
+    #[allow(dead_code)]
+    pub der: CertificateDer<'static>,
+    pub parsed: Result<Certified, String>,
+}
+
+pub(super) fn connection_of(request: &axum::http::Extensions) -> &Arc<ConnectionInfo> {
+    request.get().expect("the server adds the connection to every request")
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<ConnectionInfo>;
+
+    fn connect_info(&self) -> Arc<ConnectionInfo> {
+        self.info.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

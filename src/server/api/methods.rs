@@ -11,6 +11,8 @@ use ratoon_core::limits;
 pub(super) enum Access {
     /// Also callers without a certificate.
     Anyone,
+    /// Every client, even if its certificate is outdated.
+    RegisteredKey,
     /// Every client. The service checks its rights in the namespaces that the request concerns.
     Client,
     /// Clients with the grant `operate` or `admin`.
@@ -42,7 +44,7 @@ pub(super) struct Method {
 
 type Row = (&'static str, Access, Effect);
 
-use Access::{Administrator, Anyone, Client, Operator};
+use Access::{Administrator, Anyone, Client, Operator, RegisteredKey};
 use Effect::{Administration, Data, Nothing};
 
 const CLIENTS: &[Row] = &[
@@ -50,6 +52,7 @@ const CLIENTS: &[Row] = &[
     ("UpdateClient", Administrator, Administration),
     ("DropClient", Administrator, Administration),
     ("ListClients", Client, Nothing),
+    ("RenewCertificate", RegisteredKey, Nothing),
 ];
 
 const CLUSTER: &[Row] = &[
@@ -63,6 +66,7 @@ const CLUSTER: &[Row] = &[
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
     ("Digest", Operator, Nothing),
+    ("RotateAuthority", Administrator, Administration),
     ("ConfirmClock", Administrator, Administration),
 ];
 

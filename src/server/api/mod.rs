@@ -45,13 +45,8 @@ pub use server::Server;
 pub struct ApiOptions {
     /// TCP address; port 0 selects a free one.
     pub listen: SocketAddr,
-    /// Certificates of the node and its CA, PEM. The TLS handshake sends both, so that a joining
-    /// node can obtain the CA certificate.
-    pub certificate_chain_pem: String,
-    /// Private key of the node's certificate, PEM.
-    pub key_pem: String,
-    /// Certificate of the CA that issued the certificates of clients and nodes, PEM.
-    pub ca_pem: String,
+    /// Must offer the protocol `h2`.
+    pub tls: Arc<rustls::ServerConfig>,
 }
 
 /// Why the API could not start, or has stopped.
@@ -60,9 +55,6 @@ pub enum ApiError {
     /// The operator must free the address or configure another.
     #[error("cannot listen for the API on {address}: {cause}")]
     Listen { address: SocketAddr, cause: std::io::Error },
-    /// The operator must repair the node's identity.
-    #[error("the API's certificate, key or CA certificate cannot be used: {0}")]
-    Identity(String),
     /// A bug in ratoon: the node must halt.
     #[error("the API stopped: {0}")]
     Stopped(String),

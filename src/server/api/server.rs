@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tonic::transport::{Certificate, Identity, Server as TonicServer, ServerTlsConfig};
+use tonic::transport::Server as TonicServer;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
@@ -48,7 +48,7 @@ pub(super) async fn serve_routes(
 ) -> Result<Server, ApiError> {
     let listen = options.listen;
     let refused = |cause| ApiError::Listen { address: listen, cause };
-    let mut builder = builder(&options)?;
+    let mut builder = builder();
     let reporter = HealthReporter::new();
     health::set_all(&reporter, probe().not_ready.is_none()).await;
     let routes =
@@ -57,7 +57,7 @@ pub(super) async fn serve_routes(
     let tcp = TcpListener::bind(listen).await.map_err(refused)?;
     let address = tcp.local_addr().map_err(refused)?;
     info!(logger, "the API listens"; "address" => address.to_string());
-    let incoming = Box::pin(listener::connections(tcp, logger));
+    let incoming = Box::pin(listener::connections(tcp, options.tls, logger));
     let serving = builder
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, shutdown.clone().cancelled_owned());
@@ -80,31 +80,14 @@ fn stopped(ended: Result<(), tonic::transport::Error>) -> Result<(), ApiError> {
     ended.map_err(|error| ApiError::Stopped(causes(&error)))
 }
 
-fn builder(options: &ApiOptions) -> Result<TonicServer, ApiError> {
-    // The transport panics if the chain or the CA file contains no certificate.
-    for (what, pem) in
-        [("certificate chain", &options.certificate_chain_pem), ("CA certificate", &options.ca_pem)]
-    {
-        if !pem.contains("-----BEGIN CERTIFICATE-----") {
-            return Err(ApiError::Identity(format!("the {what} contains no PEM certificate")));
-        }
-    }
-    let tls = ServerTlsConfig::new()
-        .identity(Identity::from_pem(&options.certificate_chain_pem, &options.key_pem))
-        .client_ca_root(Certificate::from_pem(&options.ca_pem))
-        // A joining machine has no certificate yet. `authorize` requires one from all other
-        // callers.
-        .client_auth_optional(true)
-        .timeout(Duration::from_millis(limits::API_HANDSHAKE_MS_MAX));
-    Ok(TonicServer::builder()
-        .tls_config(tls)
-        .map_err(|error| ApiError::Identity(causes(&error)))?
+fn builder() -> TonicServer {
+    TonicServer::builder()
         .max_concurrent_streams(limits::API_STREAMS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(limits::API_HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
 }
 
 fn with_common_services(routes: Routes, reporter: &HealthReporter) -> Result<Routes, ApiError> {

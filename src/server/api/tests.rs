@@ -38,18 +38,12 @@ use ratoon_fuzz::unimplemented_methods;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// API options for node 1 of the authority's cluster, on a free loopback port.
-fn options(authority: &CertificateAuthority) -> ApiOptions {
+/// Node 1 of the authority's cluster.
+fn identity(authority: &CertificateAuthority) -> Identity {
     let key = PrivateKey::generate().unwrap();
     let certificate = authority.issue_node(NodeId(1), key.request_der()).unwrap();
     let root = authority.certificate_der();
-    let identity = Identity::new(root, &certificate, &key, [0; 32]).unwrap();
-    ApiOptions {
-        listen: "127.0.0.1:0".parse().unwrap(),
-        certificate_chain_pem: identity.certificate_chain_pem(),
-        key_pem: identity.key_pem(),
-        ca_pem: identity.ca_pem(),
-    }
+    Identity::new(root, &certificate, &key, [0; 32]).unwrap()
 }
 
 /// Knows every client; only `admin` has rights.
@@ -168,8 +162,10 @@ struct Bench {
 impl Bench {
     async fn start() -> Bench {
         let authority = CertificateAuthority::generate(CLUSTER).unwrap();
-        let options = options(&authority);
-        let ca_pem = options.ca_pem.clone();
+        let identity = identity(&authority);
+        let tls = crate::net::api_tls(&identity).unwrap();
+        let options = ApiOptions { listen: "127.0.0.1:0".parse().unwrap(), tls };
+        let ca_pem = identity.ca_pem();
         let routes = Routes::new(
             RecordsServer::new(MemoryRecords::default())
                 .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
@@ -291,8 +287,8 @@ async fn certificates_of_another_cluster_or_authority_are_refused() {
     let refused = RecordsClient::new(bench.channel(Some(forged))).put(put(b"k", vec![])).await;
     assert!(refused.is_err(), "TLS refuses a certificate of another authority");
 
-    let ApiOptions { certificate_chain_pem, key_pem, .. } = options(&bench.authority);
-    let node = bench.channel(Some((certificate_chain_pem, key_pem)));
+    let node = identity(&bench.authority);
+    let node = bench.channel(Some((node.certificate_chain_pem(), node.key_pem())));
     let status = RecordsClient::new(node.clone()).put(put(b"k", vec![])).await.unwrap_err();
     let failure = failure_in_status(&status).unwrap();
     assert_eq!(failure.code, Code::Unauthenticated, "a node is not a client");
@@ -460,34 +456,6 @@ async fn shutdown_ends_calls_in_progress_and_frees_the_port() {
     assert!(ended.unwrap().unwrap().is_ok());
     assert!(tokio::net::TcpListener::bind(bench.server.address).await.is_ok());
     hanging.abort();
-}
-
-#[tokio::test]
-async fn the_api_does_not_start_with_an_invalid_identity() {
-    let authority = CertificateAuthority::generate(CLUSTER).unwrap();
-    let (whole, other) = (options(&authority), options(&authority));
-    let broken = [
-        ApiOptions { certificate_chain_pem: String::new(), ..whole.clone() },
-        ApiOptions { key_pem: "garbage".into(), ..whole.clone() },
-        ApiOptions { key_pem: other.key_pem, ..whole.clone() },
-        ApiOptions { ca_pem: "garbage".into(), ..whole.clone() },
-    ];
-    for options in broken {
-        let logger = Logger::root(slog::Discard, slog::o!());
-        let probe = || Health { not_ready: None };
-        let token = CancellationToken::new();
-        let served = server::serve_routes(
-            options,
-            Routes::default(),
-            CLUSTER,
-            find_client(),
-            probe,
-            logger,
-            token,
-        )
-        .await;
-        assert!(matches!(served, Err(ApiError::Identity(_))), "{served:?}");
-    }
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
 use super::{
-    audit, chaos, client, clock, clone, collection, completions, delete, export, get, history,
+    audit, ca, chaos, client, clock, clone, collection, completions, delete, export, get, history,
     import, init, join, lease, namespace, node, patch, profile, put, scan, snapshot, start, status,
     tag, token, transfer,
 };
@@ -95,6 +95,9 @@ pub enum Verb {
     /// The clients that may use the cluster, and their rights.
     #[command(subcommand)]
     Client(client::Verb),
+    /// The certificate authority of the cluster.
+    #[command(subcommand)]
+    Ca(ca::Verb),
     /// The clock of the cluster.
     #[command(subcommand)]
     Clock(clock::Verb),
@@ -246,6 +249,8 @@ mod tests {
         "client enable shop",
         "client renew shop",
         "client drop shop",
+        "ca rotate --grace 7d",
+        "profile renew",
         "clock confirm",
         "namespace create prod --if-not-exists",
         "namespace list --stale",

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, text};
-use crate::net::{PrivateKey, certificate_pem};
+use crate::net::PrivateKey;
 use ratoon_client::{Client, Profile, v1};
 use ratoon_core::types::{Failure, Grants, Name};
 
@@ -99,7 +99,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Create { name, grants, output } => {
             let grants = Grants::parse(&grants)?;
             let profile = NewProfile::prepare(context, &name, output)?;
-            let request = profile.key.request_der();
+            let request = &profile.key.request().map_err(Failure::from)?;
             let certificate = client.create_client(&name, &grants, request).await?;
             note_missing_namespaces(context, &client, &grants).await;
             let path = profile.write(&certificate, &name)?;
@@ -132,10 +132,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Enable { name } => set_disabled(context, &client, &name, false).await,
         Verb::Renew { name, output } => {
             let profile = NewProfile::prepare(context, &name, output)?;
-            let certificate_request = profile.key.request_der().to_vec().into();
+            let certificate_request = profile.key.request().map_err(Failure::from)?.into();
             let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
             let updated = client.update_client(request).await?;
-            let path = profile.write(&updated.certificate_der, &name)?;
+            let path = profile.write(&updated.certificates.unwrap_or_default(), &name)?;
             let document = json!({"client": name.as_str(), "profile_path": path});
             context
                 .output
@@ -206,10 +206,9 @@ impl NewProfile {
         Ok(NewProfile { key, profile, path })
     }
 
-    fn write(mut self, certificate_der: &[u8], name: &Name) -> Result<String, Failure> {
-        self.profile.certificate_pem = certificate_pem(certificate_der);
-        self.profile.key_pem = self.key.key_pem();
-        let written = self.profile.save_as(&self.path);
+    fn write(self, certificates: &v1::Certificates, name: &Name) -> Result<String, Failure> {
+        let profile = Profile { key_pem: self.key.pem(), ..self.profile };
+        let written = profile.with_certificates(certificates).save_as(&self.path);
         written.map_err(|failure| {
             failure.hint(format!("the key is lost; make another: `ratoon client renew {name}`"))
         })?;

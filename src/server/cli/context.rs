@@ -272,6 +272,7 @@ mod tests {
             ca_pem: "ca".into(),
             certificate_pem: "certificate".into(),
             key_pem: "key".into(),
+            file: None,
         };
         profile.save_to(directory.path(), "lab").unwrap();
         let context = Context::new(GlobalFlags {

@@ -191,6 +191,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::TokenExpired
         | Code::WrongCluster
         | Code::Unauthenticated
+        | Code::CertificateOutdated
         | Code::PermissionDenied
         | Code::MembershipRefused
         | Code::LocalFault

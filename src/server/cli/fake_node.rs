@@ -90,7 +90,8 @@ impl FakeNode {
         let (certificate_pem, key_pem) = issue("client-test.ratoon");
         let endpoints = vec![address.to_string()];
         let server_name = "api.test.ratoon".to_owned();
-        let profile = Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem };
+        let profile =
+            Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem, file: None };
         profile.save_to(config_directory, "default").unwrap();
     }
 }

@@ -7,6 +7,7 @@
 mod address;
 mod arguments;
 mod audit;
+mod ca;
 mod chaos;
 mod client;
 mod clock;
@@ -236,6 +237,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Node(verb) => node::run(context, verb).await,
         Verb::Audit(arguments) => audit::run(context, arguments).await,
         Verb::Client(verb) => client::run(context, verb).await,
+        Verb::Ca(verb) => ca::run(context, &verb).await,
         Verb::Clock(verb) => clock::run(context, &verb).await,
         Verb::Namespace(verb) => namespace::run(context, verb).await,
         Verb::Collection(verb) => collection::run(context, verb).await,

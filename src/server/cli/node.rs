@@ -52,6 +52,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let mut endpoints: BTreeMap<u64, String> =
                 client.list_nodes().await?.into_iter().map(api).collect();
             let index = client.remove_node(node).await?;
+            if output.is_watched() {
+                output
+                    .note("if others may read the disk of that node, also run `ratoon ca rotate`");
+            }
             let removed = endpoints.remove(&node.0);
             let endpoints: Vec<String> = endpoints.into_values().collect();
             context.learn_endpoints(&endpoints, removed.as_deref());

@@ -1,4 +1,4 @@
-//! `profile list|create`: the profiles on this machine. Never prints private keys.
+//! `profile list|create|renew`: the profiles on this machine. Never prints private keys.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,6 +22,13 @@ Examples:
   ratoon profile create --data /var/lib/ratoon
   ratoon profile create --data /var/lib/ratoon --profile alice";
 
+const RENEW_HELP: &str = "\
+Every command renews the certificate when that is due. Use this one, for example daily, for the profile
+of a program that does not renew its certificate itself. It also works after the certificate has expired.
+
+Examples:
+  ratoon profile renew --profile shop";
+
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the profiles with their endpoints.
@@ -29,6 +36,9 @@ pub enum Verb {
     /// Create a profile with the rights of an administrator, from the data of a node.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArguments),
+    /// Renew the certificate in the profile now. The key stays the same.
+    #[command(after_help = RENEW_HELP)]
+    Renew,
 }
 
 #[derive(Debug, Args)]
@@ -41,6 +51,16 @@ pub struct CreateArguments {
 pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     match verb {
         Verb::List => list(context),
+        Verb::Renew => {
+            let expires_unix_ms =
+                context.default_client()?.renew_certificate().await?.expires_unix_ms;
+            let (name, expires) = (&context.global.profile, text::time(expires_unix_ms));
+            let text =
+                format!("renewed the certificate of profile {name}; it expires at {expires}");
+            context
+                .output
+                .result(json!({"profile": name, "expires_unix_ms": expires_unix_ms}), &text)
+        }
         Verb::Create(CreateArguments { data }) => {
             let options = service::InitOptions {
                 profile: context.global.profile.clone(),

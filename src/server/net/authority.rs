@@ -1,223 +1,139 @@
-//! The certificate authority of a cluster.
+//! The certificate authority (CA) of a cluster. It issues the certificates of the API and of clients.
+//! Nodes do not use it among themselves.
 //!
-//! Keys are ECDSA P-256. Only the public key of a certificate request is used. The authority stores
-//! nothing: its key is in the replicated state, encrypted, and its certificate in every identity.
+//! The authority stores nothing: its certificate and its encrypted key are in the replicated keyring.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use data_encoding::BASE64;
+use bytes::Bytes;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKey,
-    PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType,
 };
-use rustls_pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::NetError;
-use super::subject::Subject;
-use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::{ClusterId, Name, NodeId};
-
-/// Time from 1970 to 2026. A clock that shows an earlier time is wrong.
-const EARLIEST: Duration = Duration::from_secs(56 * 365 * 24 * 3600);
-const AUTHORITY_LIFE: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
-/// Lifetime of node and client certificates.
-const LEAF_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-
-/// A new private key with a certificate request for it.
-pub struct PrivateKey {
-    key: KeyPair,
-    request_der: Vec<u8>,
-}
-
-impl PrivateKey {
-    pub fn generate() -> Result<Self, NetError> {
-        let key = KeyPair::generate().map_err(key_material)?;
-        let mut params = CertificateParams::default();
-        // The authority uses nothing but the key.
-        params.distinguished_name = common_name("ratoon");
-        let request = params.serialize_request(&key).map_err(key_material)?;
-        Ok(PrivateKey { key, request_der: request.der().to_vec() })
-    }
-
-    /// PKCS#10, for the authority.
-    pub fn request_der(&self) -> &[u8] {
-        &self.request_der
-    }
-
-    /// PKCS#8. Secret.
-    pub fn key_der(&self) -> &[u8] {
-        self.key.serialized_der()
-    }
-
-    /// PKCS#8. Secret.
-    pub fn key_pem(&self) -> String {
-        pem("PRIVATE KEY", self.key_der())
-    }
-}
+use super::api_tls::ApiCertificate;
+use super::certificate::{PrivateKey, PublicKey, Subject, certificate_pem, key_material, params};
+use super::secrets::{
+    decrypt_ca_key, decrypt_secret, encrypt_ca_key, encrypt_secret, encryption_key,
+};
+use super::{Identity, NetError};
+use ratoon_core::limits::{CERTIFICATE_LIFE_MS, CROSS_CERTIFICATES_MAX};
+use ratoon_core::proto::v1::Certificates;
+use ratoon_core::types::{ClusterId, JoinKeys, Keyring, Name, NodeId};
 
 pub struct CertificateAuthority {
     cluster: ClusterId,
-    certificate: CertificateDer<'static>,
-    key: KeyPair,
+    keyring: Keyring,
+    secret: [u8; 32],
+    key: PrivateKey,
 }
 
 impl CertificateAuthority {
-    pub fn generate(cluster: ClusterId) -> Result<Self, NetError> {
-        let key = KeyPair::generate().map_err(key_material)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = common_name(&format!("ratoon cluster {cluster}"));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        set_validity(&mut params, Validity::starting_now(AUTHORITY_LIFE));
-        let certificate = params.self_signed(&key).map_err(key_material)?;
-        Ok(CertificateAuthority { cluster, certificate: certificate.der().clone(), key })
+    /// The first authority of a cluster.
+    pub fn create(first: &Identity) -> Result<Self, NetError> {
+        let mut keyring = Keyring::of_node((first.node(), first.key().public().hash()));
+        keyring.nodes[0].encryption_key = encryption_key(first.key())?.into();
+        CertificateAuthority::generate(first.cluster(), keyring)
     }
 
-    /// The key is PKCS#8.
-    pub fn from_der(
-        cluster: ClusterId,
-        certificate_der: &[u8],
-        key_der: &[u8],
-    ) -> Result<Self, NetError> {
-        let bad = |problem: &str| NetError::KeyMaterial(problem.to_owned());
-        let key = KeyPair::try_from(key_der).map_err(key_material)?;
-        let (_, certificate) = X509Certificate::from_der(certificate_der)
-            .map_err(|_| bad("the CA certificate cannot be parsed"))?;
-        if !certificate.is_ca() {
-            return Err(bad("the certificate is not a CA certificate"));
+    /// Decrypts the authority of a keyring with the key of one of its nodes.
+    pub fn open(keyring: &Keyring, identity: &Identity) -> Result<Self, NetError> {
+        let cluster = identity.cluster();
+        let own = keyring.node(identity.node()).ok_or(NetError::CaKeyUndecryptable)?;
+        let secret = decrypt_secret(cluster, identity.key(), &own.encrypted_secret)?;
+        let key =
+            PrivateKey::from_der(&decrypt_ca_key(cluster, &secret, &keyring.encrypted_ca_key)?)?;
+        Ok(CertificateAuthority { cluster, keyring: keyring.clone(), secret, key })
+    }
+
+    /// The successor of this authority, with a new key and a new cluster secret.
+    pub fn rotate(&self, grace_ends_unix_ms: u64) -> Result<Self, NetError> {
+        let keyring = Keyring {
+            rotations: self.keyring.rotations + 1,
+            previous_ca_certificate: self.keyring.ca_certificate.clone(),
+            grace_ends_unix_ms,
+            ..self.keyring.clone()
+        };
+        let mut next = CertificateAuthority::generate(self.cluster, keyring)?;
+        let cross = self.sign(&ca_params(self.cluster, &next.keyring), &next.key.public())?;
+        next.keyring.cross_certificates.insert(0, cross.into());
+        next.keyring.cross_certificates.truncate(CROSS_CERTIFICATES_MAX);
+        Ok(next)
+    }
+
+    fn generate(cluster: ClusterId, mut keyring: Keyring) -> Result<Self, NetError> {
+        let (key, secret) = (PrivateKey::generate()?, rand::random());
+        keyring.ca_certificate = key.sign_own(&ca_params(cluster, &keyring))?.into();
+        keyring.encrypted_ca_key = encrypt_ca_key(cluster, &secret, key.der())?.into();
+        for node in &mut keyring.nodes {
+            node.encrypted_secret = encrypt_secret(cluster, &node.encryption_key, &secret)?.into();
         }
-        if certificate.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
-            return Err(bad("the CA key belongs to another certificate"));
-        }
-        let certificate = CertificateDer::from(certificate_der.to_vec());
-        Ok(CertificateAuthority { cluster, certificate, key })
+        Ok(CertificateAuthority { cluster, keyring, secret, key })
     }
 
-    pub fn certificate_der(&self) -> &[u8] {
-        &self.certificate
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
     }
 
-    /// PKCS#8. Secret: stored only encrypted.
-    pub fn key_der(&self) -> &[u8] {
-        self.key.serialized_der()
-    }
-
-    /// BLAKE3 of the CA certificate, for join tokens.
-    pub fn fingerprint(&self) -> [u8; 32] {
-        fingerprint(&self.certificate)
-    }
-
-    /// Issues a node certificate (DER) for the key of a PKCS#10 request.
-    pub fn issue_node(&self, node: NodeId, request_der: &[u8]) -> Result<Vec<u8>, NetError> {
-        self.issue_node_valid(node, request_der, Validity::starting_now(LEAF_LIFE))
-    }
-
-    /// Issues a client certificate (DER) for the key of a PKCS#10 request.
-    pub fn issue_client(&self, name: &Name, request_der: &[u8]) -> Result<Vec<u8>, NetError> {
-        let subject = Subject::Client { cluster: self.cluster, name: name.clone() };
-        let mut params = leaf_params(&subject, Validity::starting_now(LEAF_LIFE))?;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(&params, &requested_key(request_der)?)
-    }
-
-    /// Like `issue_node`, with an explicit validity period.
-    pub(super) fn issue_node_valid(
+    /// Encrypts the cluster secret for a joining node.
+    pub fn join_keys(
         &self,
-        node: NodeId,
-        request_der: &[u8],
-        validity: Validity,
-    ) -> Result<Vec<u8>, NetError> {
-        let mut params = leaf_params(&Subject::Node { cluster: self.cluster, node }, validity)?;
-        let server_name = self.cluster.server_name().try_into().map_err(key_material)?;
-        params.subject_alt_names.push(SanType::DnsName(server_name));
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(&params, &requested_key(request_der)?)
+        sponsor: NodeId,
+        key: &PublicKey,
+        encryption_key: Bytes,
+    ) -> Result<JoinKeys, NetError> {
+        Ok(JoinKeys {
+            sponsor: sponsor.0,
+            rotations: self.keyring.rotations,
+            key: key.hash().to_vec().into(),
+            encrypted_secret: encrypt_secret(self.cluster, &encryption_key, &self.secret)?.into(),
+            encryption_key,
+        })
     }
 
-    fn sign(
+    pub fn issue_client(
         &self,
-        params: &CertificateParams,
-        public_key: &impl PublicKeyData,
-    ) -> Result<Vec<u8>, NetError> {
-        let issuer =
-            Issuer::from_ca_cert_der(&self.certificate, &self.key).map_err(key_material)?;
-        let certificate = params.signed_by(public_key, &issuer).map_err(key_material)?;
-        Ok(certificate.der().to_vec())
+        name: &Name,
+        key: &PublicKey,
+        now_unix_ms: u64,
+    ) -> Result<Certificates, NetError> {
+        let mut params = Subject::Client { cluster: self.cluster, name: name.clone() }.params()?;
+        let expires_unix_ms = set_expiry(&mut params, now_unix_ms);
+        Ok(Certificates {
+            certificate_pem: certificate_pem(&self.sign(&params, key)?),
+            ca_pem: certificate_pem(&self.keyring.ca_certificate),
+            expires_unix_ms,
+        })
+    }
+
+    /// A certificate for the API of a node, with a new key.
+    pub fn issue_api(&self, now_unix_ms: u64) -> Result<ApiCertificate, NetError> {
+        let (key, mut params) = (PrivateKey::generate()?, params("API"));
+        let name = self.cluster.server_name().try_into().map_err(key_material)?;
+        params.subject_alt_names = vec![SanType::DnsName(name)];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let expires_unix_ms = set_expiry(&mut params, now_unix_ms);
+        let mut chain = vec![self.sign(&params, &key.public())?];
+        chain.extend(self.keyring.cross_certificates.iter().map(|der| der.to_vec()));
+        // For joining machines. It comes last, because OpenSSL follows the first issuer that fits.
+        chain.push(self.keyring.ca_certificate.to_vec());
+        ApiCertificate::new(&chain, &key, self.keyring.rotations, expires_unix_ms)
+    }
+
+    fn sign(&self, params: &CertificateParams, key: &PublicKey) -> Result<Vec<u8>, NetError> {
+        self.key.sign(&self.keyring.ca_certificate, params, key)
     }
 }
 
-/// The key of a certificate request. Nothing else in the request is used.
-fn requested_key(request_der: &[u8]) -> Result<PublicKey, NetError> {
-    if request_der.len() > IDENTITY_FILE_BYTES_MAX {
-        return Err(NetError::RequestRefused(format!("{} bytes", request_der.len())));
-    }
-    // This verifies the signature, which proves that the caller has the private key.
-    let request = CertificateSigningRequestParams::from_der(&request_der.into())
-        .map_err(|error| NetError::RequestRefused(error.to_string()))?;
-    if request.public_key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
-        return Err(NetError::RequestRefused("the key is not ECDSA P-256".to_owned()));
-    }
-    Ok(request.public_key)
+fn ca_params(cluster: ClusterId, keyring: &Keyring) -> CertificateParams {
+    let mut params = params(&format!("CA {} of {cluster}", keyring.rotations));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Validity {
-    pub from: SystemTime,
-    pub until: SystemTime,
-}
-
-impl Validity {
-    /// The clock of this machine, and those of others, may be wrong until NTP answers.
-    fn starting_now(life: Duration) -> Self {
-        let now = SystemTime::now().max(UNIX_EPOCH + EARLIEST);
-        Validity { from: UNIX_EPOCH, until: now + life }
-    }
-}
-
-pub(super) fn fingerprint(certificate_der: &[u8]) -> [u8; 32] {
-    *blake3::hash(certificate_der).as_bytes()
-}
-
-pub fn certificate_pem(der: &[u8]) -> String {
-    pem("CERTIFICATE", der)
-}
-
-/// PEM text of `der`, in lines of 64 characters.
-pub(super) fn pem(label: &str, der: &[u8]) -> String {
-    let encoded = BASE64.encode(der);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for line in encoded.as_bytes().chunks(64) {
-        text.push_str(std::str::from_utf8(line).expect("base64 is ASCII"));
-        text.push('\n');
-    }
-    text.push_str(&format!("-----END {label}-----\n"));
-    text
-}
-
-fn key_material(error: rcgen::Error) -> NetError {
-    NetError::KeyMaterial(error.to_string())
-}
-
-fn common_name(text: &str) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, text);
-    name
-}
-
-fn set_validity(params: &mut CertificateParams, validity: Validity) {
-    params.not_before = validity.from.into();
-    params.not_after = validity.until.into();
-}
-
-fn leaf_params(subject: &Subject, validity: Validity) -> Result<CertificateParams, NetError> {
-    let mut params = CertificateParams::new(vec![subject.dns_name()]).map_err(key_material)?;
-    params.distinguished_name = common_name(&format!("ratoon {subject}"));
-    params.is_ca = IsCa::ExplicitNoCa;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.use_authority_key_identifier_extension = true;
-    set_validity(&mut params, validity);
-    Ok(params)
+/// Returns the expiry, Unix ms.
+fn set_expiry(params: &mut CertificateParams, now_unix_ms: u64) -> u64 {
+    let seconds = (now_unix_ms + CERTIFICATE_LIFE_MS) / 1000;
+    params.not_after = (UNIX_EPOCH + Duration::from_secs(seconds)).into();
+    seconds * 1000
 }

@@ -115,7 +115,7 @@ impl Channel {
             Channel::Raft => "ratoon 2026-01 QUIC stateless reset, raft channel",
             Channel::Bulk => "ratoon 2026-01 QUIC stateless reset, bulk channel",
         };
-        let reset_key = blake3::derive_key(context, identity.key_der());
+        let reset_key = blake3::derive_key(context, identity.key().der());
         let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &reset_key);
         let mut config = EndpointConfig::new(Arc::new(key));
         config.cid_generator(|| Box::new(RandomConnectionIds));

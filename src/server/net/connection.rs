@@ -4,12 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
+use rustls_pki_types::CertificateDer;
+use tokio::sync::oneshot;
 
+use super::identity::verify_chain;
 use super::limiter::Permit;
 use super::stream::{RecvStream, SendStream};
+use super::tls::{Credentials, unregistered};
 use super::{Channel, NetError};
 use ratoon_core::limits::CONNECTIONS_PER_IDENTITY_MAX;
-use ratoon_core::types::NodeId;
+use ratoon_core::types::{Admission, Keyring, NodeId, NodeKey};
 
 /// Application error codes of a closed connection.
 const CLOSE_NORMAL: u32 = 0;
@@ -32,10 +36,53 @@ pub struct Connection {
 /// Closes the connection when the last clone or stream drops it.
 pub(super) struct Inner {
     link: quinn::Connection,
-    peer: NodeId,
+    peer: Peer,
     channel: Channel,
     /// Present on accepted connections.
     _permit: Option<Permit<NodeId>>,
+}
+
+/// The node at the other end of a connection. While this value exists, a task closes the connection as
+/// soon as the keyring no longer admits the node.
+pub(super) struct Peer {
+    pub node: NodeId,
+    _watched: oneshot::Sender<()>,
+}
+
+impl Peer {
+    pub fn admit(link: &quinn::Connection, credentials: &Credentials) -> Result<Peer, NetError> {
+        let chain = link
+            .peer_identity()
+            .and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let chain = verify_chain(&chain.unwrap_or_default(), credentials.cluster)?;
+        let (node, link, mut keyring) = (chain[0].0, link.clone(), credentials.keyring.clone());
+        if !keep_or_close(&link, &chain, &keyring.borrow_and_update()) {
+            return Err(unregistered(node));
+        }
+        let (_watched, mut dropped) = oneshot::channel();
+        tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    Ok(()) = keyring.changed() => keep_or_close(&link, &chain, &keyring.borrow()),
+                    _ = &mut dropped => return,
+                };
+            }
+        });
+        Ok(Peer { node, _watched })
+    }
+}
+
+/// Returns false if it has closed the connection. A removed node receives `NetError::Removed`.
+fn keep_or_close(link: &quinn::Connection, chain: &[NodeKey], keyring: &Keyring) -> bool {
+    let (node, _) = chain[0];
+    let (code, reason) = match keyring.admit(chain) {
+        Admission::Accepted => return true,
+        Admission::Removed => (CLOSE_REMOVED, format!("node {node} was removed from this cluster")),
+        Admission::Unregistered => (CLOSE_NORMAL, unregistered(node).to_string()),
+    };
+    link.close(code.into(), reason.as_bytes());
+    false
 }
 
 impl fmt::Debug for Connection {
@@ -45,7 +92,7 @@ impl fmt::Debug for Connection {
             f,
             "Connection({:?}, node {} at {})",
             inner.channel,
-            inner.peer,
+            inner.peer.node,
             self.remote_address()
         )
     }
@@ -54,7 +101,7 @@ impl fmt::Debug for Connection {
 impl Connection {
     pub(super) fn new(
         link: quinn::Connection,
-        peer: NodeId,
+        peer: Peer,
         channel: Channel,
         permit: Option<Permit<NodeId>>,
     ) -> Self {
@@ -63,7 +110,7 @@ impl Connection {
 
     /// The peer, authenticated by its certificate.
     pub fn peer(&self) -> NodeId {
-        self.inner.peer
+        self.inner.peer.node
     }
 
     /// The peer's current address.
@@ -102,12 +149,6 @@ impl Connection {
     /// Unacknowledged bytes may be lost.
     pub fn close(&self, reason: &str) {
         self.inner.link.close(CLOSE_NORMAL.into(), reason.as_bytes());
-    }
-
-    /// Closes the connection because the peer was removed from the cluster. The peer receives
-    /// `NetError::Removed`.
-    pub fn close_removed(&self, reason: &str) {
-        self.inner.link.close(CLOSE_REMOVED.into(), reason.as_bytes());
     }
 
     /// Waits until the connection ends and returns the reason. Cancellation safe.

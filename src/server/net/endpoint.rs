@@ -10,15 +10,13 @@ use std::sync::Mutex as SyncMutex;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use rustls_pki_types::CertificateDer;
 use slog::{Logger, debug, o, warn};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
 
 use super::channel::{ChannelRuntime, Transports};
-use super::connection::{Connection, connection_error, refuse_excess};
+use super::connection::{Connection, Peer, connection_error, refuse_excess};
 use super::limiter::{ConnectionLimiter, host_of};
-use super::subject::{Subject, parse_subject};
 use super::tls::{Credentials, Refusal};
 use super::{Channel, Identity, NetError};
 use ratoon_core::limits::{
@@ -26,7 +24,7 @@ use ratoon_core::limits::{
     HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
     RESOLVED_ADDRESSES_MAX, RESOLVED_NAMES_MAX,
 };
-use ratoon_core::types::{ClusterId, NodeId};
+use ratoon_core::types::{Keyring, NodeId};
 
 /// How long `close` waits for the close frames to be delivered.
 const CLOSE_WAIT: Duration = Duration::from_millis(500);
@@ -39,7 +37,6 @@ pub struct Endpoint {
 
 struct Shared {
     channel: Channel,
-    cluster: ClusterId,
     socket: quinn::Endpoint,
     credentials: Credentials,
     transports: Transports,
@@ -56,16 +53,29 @@ impl Drop for Shared {
 }
 
 impl Endpoint {
-    /// Binds a socket and starts to accept connections. Must be called inside a tokio runtime,
-    /// which then runs the endpoint and all its connections.
+    /// Like `bind_with`, for a program without a state. It accepts the oldest sponsor of `identity`,
+    /// and all nodes that descend from that one.
     pub fn bind(
         channel: Channel,
         listen: SocketAddr,
         identity: &Identity,
         logger: &Logger,
     ) -> Result<Self, NetError> {
+        let (_, keyring) = watch::channel(Arc::new(identity.oldest_keyring()));
+        Endpoint::bind_with(channel, listen, identity, keyring, logger)
+    }
+
+    /// Binds a socket for connections with the nodes that `keyring` admits. Must be called inside a tokio
+    /// runtime, which then runs the endpoint and all its connections.
+    pub fn bind_with(
+        channel: Channel,
+        listen: SocketAddr,
+        identity: &Identity,
+        keyring: watch::Receiver<Arc<Keyring>>,
+        logger: &Logger,
+    ) -> Result<Self, NetError> {
         let logger = logger.new(o!("channel" => format!("{channel:?}")));
-        let credentials = Credentials::new(identity)?;
+        let credentials = Credentials::new(identity, keyring)?;
         let transports = channel.transports();
         let udp = channel.socket(listen, &logger)?;
         let handle = tokio::runtime::Handle::current();
@@ -93,7 +103,6 @@ impl Endpoint {
         drop(handle.spawn(accept_all(socket.clone(), Arc::new(acceptor), accepted_sender)));
         let shared = Shared {
             channel,
-            cluster: identity.cluster(),
             socket,
             credentials,
             transports,
@@ -220,11 +229,7 @@ impl Endpoint {
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         config.transport_config(transports.to(address));
 
-        let cluster = self.shared.cluster;
-        let name = match peer {
-            Some(node) => Subject::Node { cluster, node }.dns_name(),
-            None => cluster.server_name(),
-        };
+        let name = credentials.cluster.server_name();
         let connecting =
             socket.connect_with(config, address, &name).map_err(|error| match error {
                 quinn::ConnectError::EndpointStopping => NetError::Closed,
@@ -235,7 +240,7 @@ impl Endpoint {
         let link = connecting
             .await
             .map_err(|error| refusal.take().unwrap_or_else(|| connection_error(error, *channel)))?;
-        let peer = authenticated_node(&link)?;
+        let peer = Peer::admit(&link, credentials)?;
         let connection = Connection::new(link, peer, *channel, None);
         connection.receive_welcome().await?;
         Ok(connection)
@@ -303,10 +308,11 @@ impl Acceptor {
             |error| refusal.take().unwrap_or_else(|| connection_error(error, self.channel));
         let link =
             incoming.accept_with(Arc::new(config)).map_err(refused)?.await.map_err(refused)?;
-        let peer = authenticated_node(&link)?;
-        let Some(permit) = self.connections.acquire(peer) else {
+        let peer = Peer::admit(&link, &self.credentials)?;
+        let node = peer.node;
+        let Some(permit) = self.connections.acquire(node) else {
             refuse_excess(&link);
-            return Err(NetError::PeerBusy(format!("node {peer} has too many connections here")));
+            return Err(NetError::PeerBusy(format!("node {node} has too many connections here")));
         };
         let connection = Connection::new(link, peer, self.channel, Some(permit));
         connection.send_welcome().await?;
@@ -328,18 +334,6 @@ impl Acceptor {
                 warn!(self.logger, "refused a connection"; "from" => %address, "reason" => %error);
             }
         }
-    }
-}
-
-fn authenticated_node(link: &quinn::Connection) -> Result<NodeId, NetError> {
-    let strange = || NetError::CertificateStrange("the peer sent no certificate".to_owned());
-    let chain = link
-        .peer_identity()
-        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .ok_or_else(strange)?;
-    match parse_subject(chain.first().ok_or_else(strange)?)? {
-        Subject::Node { node, .. } => Ok(node),
-        Subject::Client { name, .. } => Err(NetError::NotANode(name.to_string())),
     }
 }
 

@@ -15,6 +15,9 @@ pub enum NetError {
     /// The operator: the identity cannot be used; enrol the machine as a new node.
     #[error("{} is damaged: {problem}", path.display())]
     IdentityDamaged { path: PathBuf, problem: String },
+    /// The operator: export the data with the build that wrote it.
+    #[error("{} was written by an earlier build of ratoon", path.display())]
+    IdentityOutdated { path: PathBuf },
     /// The operator: an identity is never overwritten.
     #[error("{} already exists; this machine is a node of a cluster", path.display())]
     IdentityExists { path: PathBuf },
@@ -25,7 +28,7 @@ pub enum NetError {
     #[error("bad key material: {0}")]
     KeyMaterial(String),
     /// Reject: the key was encrypted with another secret or for another cluster, or is damaged.
-    #[error("the CA key cannot be decrypted with this cluster's secret")]
+    #[error("the CA key cannot be decrypted with the key of this node")]
     CaKeyUndecryptable,
     /// Reject: the certificate request is malformed or requests an invalid name.
     #[error("certificate request refused: {0}")]
@@ -42,14 +45,14 @@ pub enum NetError {
     /// Reject: client certificates are not valid between nodes.
     #[error("client {0} is not a node")]
     NotANode(String),
-    /// The operator: the certificate is expired or not yet valid, or a clock is wrong.
-    #[error("certificate of {subject} is expired or not yet valid")]
-    CertificateExpired { subject: String },
-    /// Reject: the certificate is not signed by the cluster's CA, or not valid for this use.
+    /// Reject: nodes do not use the API.
+    #[error("the certificate belongs to node {0}, not to a client")]
+    NotAClient(NodeId),
+    /// Reject: a signature is wrong, or the key is not registered.
     #[error("certificate of {subject} is not trusted: {problem}")]
     CertificateUntrusted { subject: String, problem: String },
     /// Reject: the endpoint does not present the CA certificate with the token's fingerprint.
-    #[error("{endpoint} does not present the CA certificate named in the join token")]
+    #[error("{endpoint} does not have the certificate authority that the join token names")]
     FingerprintMismatch { endpoint: String },
     /// Retry: the address does not resolve at the moment.
     #[error("address {address:?} does not resolve: {problem}")]
@@ -120,7 +123,7 @@ impl NetError {
             NetError::NotANode(_)
             | NetError::WrongNode { .. }
             | NetError::CertificateStrange(_)
-            | NetError::CertificateExpired { .. }
+            | NetError::NotAClient(_)
             | NetError::CertificateUntrusted { .. }
             | NetError::Removed(_) => Code::Unauthenticated,
             NetError::RequestRefused(_) | NetError::KeyMaterial(_) => Code::InvalidArgument,
@@ -129,7 +132,7 @@ impl NetError {
             | NetError::IdentityDamaged { .. }
             | NetError::CaKeyUndecryptable => Code::Corrupt,
             NetError::Io { cause, .. } if is_full(cause) => Code::DiskFull,
-            NetError::Io { .. } => Code::LocalFault,
+            NetError::Io { .. } | NetError::IdentityOutdated { .. } => Code::LocalFault,
             _ => Code::Unavailable,
         }
     }

@@ -7,8 +7,9 @@ use std::fs;
 use bytes::Bytes;
 
 use super::frame::{FrameAssembler, header};
-use super::testing::{authority, client, identity};
-use super::{Identity, NetError, PrivateKey, decrypt_ca_key, encrypt_ca_key, parse_subject};
+use super::secrets::{decrypt_ca_key, encrypt_ca_key};
+use super::testing::{authority, client, founder, identity};
+use super::{Identity, NetError, PrivateKey, PublicKey, parse_certificate};
 use ratoon_core::types::{ClusterId, NodeId};
 use ratoon_fuzz::{Target, Verdict, bounded};
 
@@ -65,15 +66,15 @@ fn frames() {
 #[test]
 fn certificates() {
     let authority = authority(1);
-    let node = identity(&authority, 2);
+    let node = identity(&founder(1), 2);
     let (client_pem, _) = client(&authority, "admin");
     let base64: String = client_pem.lines().filter(|line| !line.starts_with('-')).collect();
     let client = data_encoding::BASE64.decode(base64.as_bytes()).unwrap();
-    let examples = vec![("node", node.certificate_der().to_vec()), ("client", client)];
+    let examples = vec![("node", node.chain()[0].clone()), ("client", client)];
     Target::new("certificate", examples).run(|input| {
-        let subject = bounded(input, || parse_subject(input));
-        if let Ok(subject) = &subject {
-            let parsed = super::Subject::parse(&subject.dns_name());
+        let subject = bounded(input, || parse_certificate(input));
+        if let Ok((subject, _)) = &subject {
+            let parsed = super::Subject::parse(&subject.uri());
             assert_eq!(parsed.as_ref(), Some(subject));
         }
         Verdict::of(&subject)
@@ -82,13 +83,13 @@ fn certificates() {
 
 #[test]
 fn certificate_requests() {
-    let authority = authority(1);
-    let request = PrivateKey::generate().unwrap().request_der().to_vec();
+    let founder = founder(1);
+    let request = PrivateKey::generate().unwrap().request().unwrap();
     Target::new("certificate-request", vec![("node", request)]).run(|input| {
-        let result = bounded(input, || authority.issue_node(NodeId(2), input));
-        if let Ok(certificate) = &result {
+        let result = bounded(input, || founder.sponsor(NodeId(2), &PublicKey::of_request(input)?));
+        if let Ok(chain) = &result {
             // The certificate names only this node, whatever was requested.
-            let subject = parse_subject(certificate).unwrap();
+            let (subject, _) = parse_certificate(&chain[0]).unwrap();
             assert_eq!(subject.to_string(), "node 2");
             assert_eq!(subject.cluster(), ClusterId([1; 16]));
         }
@@ -117,13 +118,13 @@ fn encrypted_ca_keys() {
 fn files_of_an_identity() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("identity");
-    identity(&authority(1), 2).create(&directory).unwrap();
+    identity(&founder(1), 2).create(&directory).unwrap();
     let mut paths: Vec<_> =
         fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let contents: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).unwrap()).collect();
     // The first byte of an input selects the file to replace; the rest is its new content.
-    let names = ["first", "second", "third", "fourth"];
+    let names = ["first", "second"];
     assert_eq!(names.len(), contents.len());
     let examples = (0..)
         .zip(&contents)

@@ -1,5 +1,4 @@
-//! The identity of this node on disk: its certificate and key, the CA certificate, and the cluster
-//! secret.
+//! The identity of this node on disk: its key, its certificate, and the certificates of its sponsors.
 //!
 //! The identity is a directory (mode 0700) of small files (mode 0600), created atomically by a
 //! rename, and never changed. The certificate contains the node id and the cluster id.
@@ -9,96 +8,78 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use data_encoding::HEXLOWER;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
-use super::authority::{PrivateKey, fingerprint, pem};
-use super::subject::{Subject, parse_subject};
-use super::{NetError, tls};
+use super::NetError;
+use super::certificate::{
+    PrivateKey, PublicKey, Subject, certificate_pem, is_signed_by, key_material, parse_certificate,
+};
 use ratoon_core::fault::{self, Point};
-use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::{ClusterId, NodeId};
+use ratoon_core::limits::{IDENTITY_FILE_BYTES_MAX, NODE_CHAIN_MAX};
+use ratoon_core::types::{ClusterId, Keyring, NodeId, NodeKey};
 
-const CA_FILE: &str = "ca.pem";
 const CERTIFICATE_FILE: &str = "node.pem";
 const KEY_FILE: &str = "node.key.pem";
-const SECRET_FILE: &str = "cluster-secret";
-/// First token of the secret's file; identifies the format of the whole directory.
-const FORMAT: &str = "ratoon-identity-1";
+/// Only identities of an earlier format have this file.
+const OUTDATED_FILE: &str = "cluster-secret";
 
 #[derive(Clone)]
 pub struct Identity {
     cluster: ClusterId,
-    node: NodeId,
-    ca_certificate_der: Vec<u8>,
-    certificate_der: Vec<u8>,
-    key_der: Vec<u8>,
-    cluster_secret: [u8; 32],
+    /// DER: the certificate of this node, that of its sponsor, and so on.
+    chain: Vec<Vec<u8>>,
+    /// What these certificates state.
+    keys: Vec<NodeKey>,
+    key: Arc<PrivateKey>,
 }
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Keys must not appear in logs.
-        write!(f, "Identity(node {} of cluster {})", self.node, self.cluster)
+        write!(f, "Identity(node {} of cluster {})", self.node(), self.cluster)
     }
 }
 
 impl Identity {
-    /// The certificate must be a node's, signed by the CA, for this key.
-    pub fn new(
-        ca_certificate_der: &[u8],
-        certificate_der: &[u8],
-        key: &PrivateKey,
-        cluster_secret: [u8; 32],
-    ) -> Result<Self, NetError> {
-        Identity::assemble(
-            ca_certificate_der.to_vec(),
-            certificate_der.to_vec(),
-            key.key_der().to_vec(),
-            cluster_secret,
-        )
-    }
-
-    fn assemble(
-        ca_certificate_der: Vec<u8>,
-        certificate_der: Vec<u8>,
-        key_der: Vec<u8>,
-        cluster_secret: [u8; 32],
-    ) -> Result<Self, NetError> {
-        let (cluster, node) = match parse_subject(&certificate_der)? {
-            Subject::Node { cluster, node } => (cluster, node),
-            Subject::Client { name, .. } => return Err(NetError::NotANode(name.to_string())),
-        };
-        let identity = Identity {
-            cluster,
-            node,
-            ca_certificate_der,
-            certificate_der,
-            key_der,
-            cluster_secret,
-        };
-        tls::check_own(&identity)?;
-        Ok(identity)
-    }
-
-    /// An identity whose parts need not match, for tests.
-    #[cfg(test)]
-    pub(super) fn unchecked(
-        cluster: ClusterId,
-        ca_certificate_der: &[u8],
-        certificate_der: &[u8],
-        key_der: &[u8],
-    ) -> Self {
-        Identity {
-            cluster,
-            node: NodeId(1),
-            ca_certificate_der: ca_certificate_der.to_vec(),
-            certificate_der: certificate_der.to_vec(),
-            key_der: key_der.to_vec(),
-            cluster_secret: [0; 32],
+    /// `chain`: the certificate for `key`, followed by those of its sponsors.
+    pub fn new(chain: Vec<Vec<u8>>, key: PrivateKey) -> Result<Self, NetError> {
+        let (subject, public) = parse_certificate(chain.first().map_or(&[], Vec::as_slice))?;
+        if public != key.public() {
+            return Err(key_material("the key belongs to another certificate"));
         }
+        let keys = verify_chain(&chain, subject.cluster())?;
+        Ok(Identity { cluster: subject.cluster(), chain, keys, key: Arc::new(key) })
+    }
+
+    /// Node 1 of a new cluster, which has no sponsor.
+    pub fn first(cluster: ClusterId) -> Result<Self, NetError> {
+        let key = PrivateKey::generate()?;
+        let certificate = key.sign_own(&Subject::Node { cluster, node: NodeId(1) }.params()?)?;
+        Identity::new(vec![certificate], key)
+    }
+
+    /// The certificate chain for a node that this one has enrolled.
+    pub fn sponsor(&self, node: NodeId, key: &PublicKey) -> Result<Vec<Vec<u8>>, NetError> {
+        let params = Subject::Node { cluster: self.cluster, node }.params()?;
+        let mut chain = vec![self.key.sign(&self.chain[0], &params, key)?];
+        chain.extend(self.chain.iter().take(NODE_CHAIN_MAX - 1).cloned());
+        Ok(chain)
+    }
+
+    /// Like `sponsor`, with a new key, for a node in the same process.
+    pub fn sponsored(&self, node: NodeId) -> Result<Identity, NetError> {
+        let key = PrivateKey::generate()?;
+        Identity::new(self.sponsor(node, &key.public())?, key)
+    }
+
+    /// This identity with the certificates and the key of another, for tests.
+    #[cfg(test)]
+    pub(super) fn presenting(&self, chain: &[Vec<u8>], key: &PrivateKey) -> Self {
+        let key = Arc::new(PrivateKey::from_der(key.der()).expect("it is a key"));
+        Identity { chain: chain.to_vec(), key, ..self.clone() }
     }
 
     /// Writes the identity to `directory` (DATA/identity), which must not exist. After a crash the
@@ -114,12 +95,9 @@ impl Identity {
             .create(&staged)
             .map_err(|error| NetError::io(format!("create {}", staged.display()), error))?;
         fault::point(Point::IdentityDirectoryMade);
-        for (name, text) in [
-            (CA_FILE, self.ca_pem()),
-            (CERTIFICATE_FILE, pem("CERTIFICATE", &self.certificate_der)),
-            (KEY_FILE, self.key_pem()),
-            (SECRET_FILE, format!("{FORMAT} {}\n", HEXLOWER.encode(&self.cluster_secret))),
-        ] {
+        for (name, text) in
+            [(CERTIFICATE_FILE, self.certificate_chain_pem()), (KEY_FILE, self.key.pem())]
+        {
             write_file(&staged.join(name), &text)?;
             fault::point(Point::IdentityFileWritten);
         }
@@ -131,24 +109,17 @@ impl Identity {
         sync_directory(directory.parent().unwrap_or(Path::new(".")))
     }
 
-    /// Loads an identity. Rejects files that do not match. Does not check whether the certificate
-    /// has expired; the peers do.
+    /// Rejects files that do not match.
     pub fn load(directory: &Path) -> Result<Self, NetError> {
         check_kind(directory, fs::Metadata::is_dir)?;
-        let ca_certificate_der = read_pem::<CertificateDer<'static>>(directory, CA_FILE)?;
-        let certificate_der = read_pem::<CertificateDer<'static>>(directory, CERTIFICATE_FILE)?;
-        let key_der = read_pem::<PrivatePkcs8KeyDer<'static>>(directory, KEY_FILE)?;
-        let cluster_secret = read_secret(&directory.join(SECRET_FILE))?;
-        Identity::assemble(
-            ca_certificate_der.to_vec(),
-            certificate_der.to_vec(),
-            key_der.secret_pkcs8_der().to_vec(),
-            cluster_secret,
-        )
-        .map_err(|error| NetError::IdentityDamaged {
-            path: directory.to_owned(),
-            problem: error.to_string(),
-        })
+        if directory.join(OUTDATED_FILE).exists() {
+            return Err(NetError::IdentityOutdated { path: directory.to_owned() });
+        }
+        let chain = read_pem::<CertificateDer<'static>>(directory, CERTIFICATE_FILE)?;
+        let keys = read_pem::<PrivatePkcs8KeyDer<'static>>(directory, KEY_FILE)?;
+        PrivateKey::from_der(keys[0].secret_pkcs8_der())
+            .and_then(|key| Identity::new(chain.iter().map(|der| der.to_vec()).collect(), key))
+            .map_err(|error| damaged(directory, &error.to_string()))
     }
 
     /// A secret file in `directory` that every user of this machine can read.
@@ -156,8 +127,8 @@ impl Identity {
         let allows = |path: &Path, mode: u32| {
             fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & mode != 0)
         };
-        let mut secrets = [KEY_FILE, SECRET_FILE].into_iter().map(|name| directory.join(name));
-        secrets.find(|path| allows(directory, 0o001) && allows(path, 0o004))
+        Some(directory.join(KEY_FILE))
+            .filter(|path| allows(directory, 0o001) && allows(path, 0o004))
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -165,46 +136,54 @@ impl Identity {
     }
 
     pub fn node(&self) -> NodeId {
-        self.node
+        self.keys[0].0
     }
 
-    /// The secret with which the CA key is encrypted.
-    pub fn cluster_secret(&self) -> &[u8; 32] {
-        &self.cluster_secret
+    pub fn key(&self) -> &PrivateKey {
+        &self.key
     }
 
-    pub fn ca_certificate_der(&self) -> &[u8] {
-        &self.ca_certificate_der
+    pub(super) fn chain(&self) -> &[Vec<u8>] {
+        &self.chain
     }
 
-    /// BLAKE3 of the CA certificate, as in join tokens.
-    pub fn ca_fingerprint(&self) -> [u8; 32] {
-        fingerprint(&self.ca_certificate_der)
-    }
-
-    pub fn certificate_der(&self) -> &[u8] {
-        &self.certificate_der
-    }
-
-    /// PKCS#8. Secret.
-    pub fn key_der(&self) -> &[u8] {
-        &self.key_der
-    }
-
-    /// Certificates of the node and of the CA. The API presents both; joining nodes take the CA
-    /// certificate from there.
     pub fn certificate_chain_pem(&self) -> String {
-        format!("{}{}", pem("CERTIFICATE", &self.certificate_der), self.ca_pem())
+        self.chain.iter().map(|der| certificate_pem(der)).collect()
     }
 
-    /// PKCS#8. Secret.
-    pub fn key_pem(&self) -> String {
-        pem("PRIVATE KEY", &self.key_der)
+    /// A keyring that contains only the oldest node of the chain.
+    pub(super) fn oldest_keyring(&self) -> Keyring {
+        Keyring::of_node(self.keys[self.keys.len() - 1])
     }
+}
 
-    pub fn ca_pem(&self) -> String {
-        pem("CERTIFICATE", &self.ca_certificate_der)
+/// Checks that all certificates belong to nodes of `cluster`, and that each one is signed by the next.
+/// Returns what they state, which is never empty. `Keyring::admit` decides whether to believe it.
+pub(super) fn verify_chain(
+    chain: &[impl AsRef<[u8]>],
+    cluster: ClusterId,
+) -> Result<Vec<NodeKey>, NetError> {
+    if !(1..=NODE_CHAIN_MAX).contains(&chain.len()) {
+        return Err(NetError::CertificateStrange(format!(
+            "a chain of {} certificates",
+            chain.len()
+        )));
     }
+    let verify = |at: usize| {
+        let der = chain[at].as_ref();
+        let (subject, key) = parse_certificate(der)?;
+        subject.require_cluster(cluster)?;
+        if chain.get(at + 1).is_some_and(|sponsor| !is_signed_by(der, sponsor.as_ref())) {
+            let (subject, problem) =
+                (subject.to_string(), "its sponsor has not signed it".to_owned());
+            return Err(NetError::CertificateUntrusted { subject, problem });
+        }
+        match subject {
+            Subject::Node { node, .. } => Ok((node, key.hash())),
+            Subject::Client { name, .. } => Err(NetError::NotANode(name.to_string())),
+        }
+    };
+    (0..chain.len()).map(verify).collect()
 }
 
 fn remove_leftover(staged: &Path) -> Result<(), NetError> {
@@ -256,21 +235,13 @@ fn read_file(path: &Path) -> Result<Vec<u8>, NetError> {
     Ok(bytes)
 }
 
-fn read_pem<T: PemObject>(directory: &Path, name: &str) -> Result<T, NetError> {
+/// Returns at least one object.
+fn read_pem<T: PemObject>(directory: &Path, name: &str) -> Result<Vec<T>, NetError> {
     let path = directory.join(name);
-    T::from_pem_slice(&read_file(&path)?).map_err(|error| damaged(&path, &error.to_string()))
-}
-
-fn read_secret(path: &Path) -> Result<[u8; 32], NetError> {
-    let text = String::from_utf8(read_file(path)?).map_err(|_| damaged(path, "it is not text"))?;
-    let hex = text
-        .strip_suffix('\n')
-        .and_then(|line| line.strip_prefix(FORMAT))
-        .and_then(|rest| rest.strip_prefix(' '))
-        .ok_or_else(|| damaged(path, "its format is unknown"))?;
-    let secret =
-        HEXLOWER.decode(hex.as_bytes()).map_err(|_| damaged(path, "it is not hexadecimal"))?;
-    secret.try_into().map_err(|_| damaged(path, "the secret does not have 32 bytes"))
+    match T::pem_slice_iter(&read_file(&path)?).collect::<Result<Vec<T>, _>>() {
+        Ok(objects) if objects.is_empty() => Err(damaged(&path, "it contains no PEM")),
+        read => read.map_err(|error| damaged(&path, &error.to_string())),
+    }
 }
 
 fn damaged(path: &Path, problem: &str) -> NetError {

@@ -3,8 +3,9 @@
 //! This is the only module that uses quinn and rustls. It transports frames and bytes, bounded and
 //! in order, without interpreting them.
 
+mod api_tls;
 mod authority;
-mod ca_key;
+mod certificate;
 mod channel;
 mod congestion;
 mod connection;
@@ -16,12 +17,13 @@ mod identity;
 mod idle;
 mod limiter;
 mod probe;
+mod secrets;
 mod stream;
-mod subject;
 mod tls;
 
-pub use authority::{CertificateAuthority, PrivateKey, certificate_pem};
-pub use ca_key::{decrypt_ca_key, encrypt_ca_key};
+pub use api_tls::{ApiCertificate, ClientCertificate, Validity, api_tls};
+pub use authority::CertificateAuthority;
+pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_certificate};
 pub use channel::Channel;
 pub use connection::Connection;
 pub use endpoint::Endpoint;
@@ -31,8 +33,8 @@ pub use identity::Identity;
 pub use idle::IdleStream;
 pub use limiter::{ConnectionLimiter, Permit, host_of};
 pub use probe::{Probed, probe_ca};
+pub use secrets::encryption_key;
 pub use stream::{RecvStream, SendStream};
-pub use subject::{Certified, Subject, parse_certificate, parse_subject};
 
 #[cfg(test)]
 mod fuzz;

@@ -4,14 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls_pki_types::ServerName;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::NetError;
-use super::tls::{FingerprintVerifier, Refusal};
+use super::certificate::{VALID_FROM, key_material};
+use super::tls::{PROVIDER, Refusal, Verifier};
 use ratoon_core::limits::HANDSHAKE_MS_MAX;
-use ratoon_core::types::ClusterId;
+use ratoon_core::types::{ClusterId, Digest};
 
 pub struct Probed {
     /// The cluster's CA certificate.
@@ -39,23 +42,33 @@ async fn probe(
     cluster: ClusterId,
     ca_fingerprint: [u8; 32],
 ) -> Result<Probed, NetError> {
-    let name = ServerName::try_from(cluster.server_name())
-        .map_err(|error| NetError::KeyMaterial(error.to_string()))?;
-
-    let refusal = Refusal::default();
-    let verifier = FingerprintVerifier::new(endpoint, cluster, ca_fingerprint, refusal.clone());
-    let found = verifier.found();
-    let connector = TlsConnector::from(Arc::new(verifier.into_config()?));
-
+    let name = ServerName::try_from(cluster.server_name()).map_err(key_material)?;
+    // The probe sends nothing, so it can check the chain after the handshake.
+    let config = Verifier::new(Refusal::default(), |_| Ok(())).client_config(b"h2")?;
     let unconnected = |error| NetError::ConnectionLost(format!("connect to {endpoint}: {error}"));
     let socket = TcpStream::connect(endpoint).await.map_err(unconnected)?;
     let address = socket.peer_addr().map_err(unconnected)?;
-    connector.connect(name, socket).await.map_err(|error| {
-        let lost = || NetError::ConnectionLost(format!("TLS with {endpoint}: {error}"));
-        refusal.take().unwrap_or_else(lost)
-    })?;
-    let ca = found.lock().expect("no code panics while it holds this lock").take();
-    let ca_certificate_der =
-        ca.expect("a handshake succeeds only after the verifier has found the CA");
-    Ok(Probed { ca_certificate_der, address })
+    let stream = TlsConnector::from(Arc::new(config)).connect(name.clone(), socket).await;
+    let stream = stream
+        .map_err(|error| NetError::ConnectionLost(format!("TLS with {endpoint}: {error}")))?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let ca = chain.iter().find(|certificate| Digest::of(certificate).0 == ca_fingerprint);
+    match ca {
+        Some(ca) if verify(&chain[0], ca, &name).is_ok() => {
+            Ok(Probed { ca_certificate_der: ca.to_vec(), address })
+        }
+        _ => Err(NetError::FingerprintMismatch { endpoint: endpoint.to_owned() }),
+    }
+}
+
+fn verify(
+    leaf: &CertificateDer<'_>,
+    ca: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+) -> Result<(), rustls::Error> {
+    let (leaf, mut roots) = (ParsedCertificate::try_from(leaf)?, rustls::RootCertStore::empty());
+    roots.add(ca.clone())?;
+    verify_server_name(&leaf, name)?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &[], VALID_FROM, algorithms)
 }

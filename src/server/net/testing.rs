@@ -8,32 +8,39 @@ use std::time::Duration;
 
 use slog::{Discard, Logger, o};
 
-use super::{
-    CertificateAuthority, Channel, Endpoint, Identity, NetError, PrivateKey, certificate_pem,
-};
+use super::{CertificateAuthority, Channel, Endpoint, Identity, NetError, PrivateKey};
 use ratoon_core::types::{ClusterId, Name, NodeId};
 
 pub fn logger() -> Logger {
     Logger::root(Discard, o!())
 }
 
-/// An authority whose cluster id consists of the byte `seed`.
+/// Node 1 of a cluster whose id consists of the byte `seed`.
+pub fn founder(seed: u8) -> Identity {
+    Identity::first(ClusterId([seed; 16])).unwrap()
+}
+
 pub fn authority(seed: u8) -> CertificateAuthority {
-    CertificateAuthority::generate(ClusterId([seed; 16])).unwrap()
+    CertificateAuthority::create(&founder(seed)).unwrap()
+}
+
+pub fn now_unix_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
 
 /// A client's certificate and key, PEM.
 pub fn client(authority: &CertificateAuthority, name: &str) -> (String, String) {
     let key = PrivateKey::generate().unwrap();
     let name = Name::parse("client", name).unwrap();
-    let certificate = authority.issue_client(&name, key.request_der()).unwrap();
-    (certificate_pem(&certificate), key.key_pem())
+    let issued = authority.issue_client(&name, &key.public(), now_unix_ms()).unwrap();
+    (issued.certificate_pem, key.pem())
 }
 
-pub fn identity(authority: &CertificateAuthority, node: u64) -> Identity {
-    let key = PrivateKey::generate().unwrap();
-    let certificate = authority.issue_node(NodeId(node), key.request_der()).unwrap();
-    Identity::new(authority.certificate_der(), &certificate, &key, [7; 32]).unwrap()
+pub fn identity(founder: &Identity, node: u64) -> Identity {
+    match node {
+        1 => founder.clone(),
+        _ => founder.sponsored(NodeId(node)).unwrap(),
+    }
 }
 
 /// An endpoint on loopback, at a free port.

@@ -7,21 +7,23 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::authority::Validity;
-use super::testing::{authority, client, endpoint, endpoint_at, identity};
+use super::secrets::{decrypt_ca_key, encrypt_ca_key};
+use super::testing::{authority, client, endpoint, endpoint_at, founder, identity, logger};
 use super::*;
-use ratoon_core::limits::{CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB};
-use ratoon_core::types::{ClusterId, NodeId};
+use ratoon_core::limits::{
+    CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, NODE_CHAIN_MAX,
+};
+use ratoon_core::types::{ClusterId, Digest, Keyring, NodeId};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY_MS: u64 = 24 * 3_600_000;
 
 fn address(endpoint: &Endpoint) -> String {
     endpoint.local_address().to_string()
@@ -29,37 +31,25 @@ fn address(endpoint: &Endpoint) -> String {
 
 /// Two connected nodes of one cluster; the dialler's end comes first.
 async fn linked(channel: Channel) -> (Endpoint, Endpoint, Connection, Connection) {
-    let ca = authority(1);
+    let sponsor = founder(1);
     let (first, second) =
-        (endpoint(channel, &identity(&ca, 1)), endpoint(channel, &identity(&ca, 2)));
+        (endpoint(channel, &identity(&sponsor, 1)), endpoint(channel, &identity(&sponsor, 2)));
     let here = first.connect(NodeId(2), &address(&second)).await.unwrap();
     let there = second.accept().await.unwrap();
     (first, second, here, there)
-}
-
-fn expired(ca: &CertificateAuthority, node: u64) -> Identity {
-    let key = PrivateKey::generate().unwrap();
-    let now = SystemTime::now();
-    let validity = Validity { from: now - 2 * DAY, until: now - DAY };
-    let certificate = ca.issue_node_valid(NodeId(node), key.request_der(), validity).unwrap();
-    Identity::new(ca.certificate_der(), &certificate, &key, [0; 32]).unwrap()
 }
 
 #[test]
 fn an_identity_survives_a_reload() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("identity");
-    let ca = authority(1);
-    let created = identity(&ca, 3);
+    let sponsor = founder(1);
+    let created = identity(&sponsor, 3);
     created.create(&path).unwrap();
 
     let loaded = Identity::load(&path).unwrap();
     assert_eq!((loaded.node(), loaded.cluster()), (NodeId(3), ClusterId([1; 16])));
-    assert_eq!(loaded.certificate_der(), created.certificate_der());
-    assert_eq!(loaded.key_der(), created.key_der());
-    assert_eq!(loaded.cluster_secret(), created.cluster_secret());
-    assert_eq!(loaded.ca_certificate_der(), ca.certificate_der());
-    assert_eq!(loaded.ca_fingerprint(), ca.fingerprint());
+    assert_eq!((loaded.chain(), loaded.key().der()), (created.chain(), created.key().der()));
     assert!(!format!("{loaded:?}").contains('['), "no key bytes in logs");
 }
 
@@ -67,13 +57,13 @@ fn an_identity_survives_a_reload() {
 fn an_identity_is_never_overwritten_unless_it_is_incomplete() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("identity");
-    let ca = authority(1);
+    let sponsor = founder(1);
     fs::create_dir(path.with_extension("partial")).unwrap();
-    fs::write(path.with_extension("partial").join("ca.pem"), "half").unwrap();
+    fs::write(path.with_extension("partial").join("node.pem"), "half").unwrap();
     assert!(matches!(Identity::load(&path), Err(NetError::IdentityMissing { .. })));
 
-    identity(&ca, 3).create(&path).unwrap();
-    let again = identity(&ca, 4).create(&path);
+    identity(&sponsor, 3).create(&path).unwrap();
+    let again = identity(&sponsor, 4).create(&path);
     assert!(matches!(again, Err(NetError::IdentityExists { .. })));
     assert_eq!(Identity::load(&path).unwrap().node(), NodeId(3));
 }
@@ -82,7 +72,7 @@ fn an_identity_is_never_overwritten_unless_it_is_incomplete() {
 fn an_identity_loads_whatever_its_mode_and_a_secret_for_everybody_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("identity");
-    identity(&authority(1), 3).create(&path).unwrap();
+    identity(&founder(1), 3).create(&path).unwrap();
     let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
     let key = path.join("node.key.pem");
     for (directory_mode, key_mode, exposed) in
@@ -99,12 +89,12 @@ fn an_identity_loads_whatever_its_mode_and_a_secret_for_everybody_is_named() {
 fn errors_name_the_damaged_or_missing_file_of_an_identity() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("identity");
-    let (ca, other) = (authority(1), authority(2));
-    identity(&ca, 3).create(&path).unwrap();
-    for name in ["ca.pem", "node.pem", "node.key.pem", "cluster-secret"] {
+    let sponsor = founder(1);
+    identity(&sponsor, 3).create(&path).unwrap();
+    for name in ["node.pem", "node.key.pem"] {
         let file = path.join(name);
         let good = fs::read(&file).unwrap();
-        for bad in [&good[..good.len() / 2], b"", &[0xff; 100], &vec![b'a'; 100_000]] {
+        for bad in [&good[..good.len() / 3], b"", &[0xff; 100], &vec![b'a'; 100_000]] {
             fs::write(&file, bad).unwrap();
             let result = Identity::load(&path);
             assert!(matches!(result, Err(NetError::IdentityDamaged { .. })), "{name}: {result:?}");
@@ -115,78 +105,63 @@ fn errors_name_the_damaged_or_missing_file_of_an_identity() {
         fs::write(&file, good).unwrap();
     }
     // Undamaged files that do not match each other.
-    let ca_file = fs::read(path.join("ca.pem")).unwrap();
-    fs::write(path.join("ca.pem"), identity(&other, 1).ca_pem()).unwrap();
-    assert!(matches!(Identity::load(&path), Err(NetError::IdentityDamaged { .. })));
-    fs::write(path.join("ca.pem"), ca_file).unwrap();
-    fs::write(path.join("node.key.pem"), identity(&ca, 3).key_pem()).unwrap();
+    fs::write(path.join("node.key.pem"), identity(&sponsor, 3).key().pem()).unwrap();
     assert!(matches!(Identity::load(&path), Err(NetError::IdentityDamaged { .. })));
 }
 
 #[test]
 fn certificates_contain_their_subject() {
-    let ca = authority(5);
-    let cluster = ClusterId([5; 16]);
-    let node = parse_subject(identity(&ca, 42).certificate_der()).unwrap();
+    let (authority, cluster) = (authority(5), ClusterId([5; 16]));
+    let (node, _) = parse_certificate(&identity(&founder(5), 42).chain()[0]).unwrap();
     assert_eq!(node, Subject::Node { cluster, node: NodeId(42) });
-    let (certificate, key) = client(&ca, "ops.team-1");
-    let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
-    PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    match parse_subject(&certificate).unwrap() {
-        Subject::Client { cluster: found, name } => {
-            assert_eq!((found, name.as_str()), (cluster, "ops.team-1"));
-        }
-        other => panic!("{other:?}"),
+    for name in ["ops.team-1", "a.._-", &"x".repeat(63)] {
+        let der = CertificateDer::from_pem_slice(client(&authority, name).0.as_bytes()).unwrap();
+        assert_eq!(ClientCertificate::parse(&der, cluster).unwrap().name.as_str(), name);
     }
-    assert!(matches!(parse_subject(ca.certificate_der()), Err(NetError::CertificateStrange(_))));
+    let of_authority = parse_certificate(&authority.keyring().ca_certificate);
+    assert!(matches!(of_authority, Err(NetError::CertificateStrange(_))));
 }
 
 #[test]
-fn a_joining_node_cannot_get_a_certificate_of_another() {
-    let ca = authority(1);
-    let forged = format!("node-1.{}.ratoon", ClusterId([1; 16]));
-    // Everything in a request except its key is ignored.
-    let greedy = rcgen::CertificateParams::new(vec![forged]).unwrap();
-    let greedy_key = rcgen::KeyPair::generate().unwrap();
-    let request = greedy.serialize_request(&greedy_key).unwrap();
-    let certificate = ca.issue_node(NodeId(9), request.der()).unwrap();
-    let cluster = ClusterId([1; 16]);
-    assert_eq!(parse_subject(&certificate).unwrap(), Subject::Node { cluster, node: NodeId(9) });
-}
-
-#[test]
-fn a_certificate_request_with_a_bad_signature_is_refused() {
-    let ca = authority(1);
+fn a_certificate_request_yields_only_its_key_and_needs_a_valid_signature() {
     let key = PrivateKey::generate().unwrap();
-    let mut request = key.request_der().to_vec();
+    let mut request = key.request().unwrap();
+    assert_eq!(PublicKey::of_request(&request).unwrap(), key.public());
     *request.last_mut().unwrap() ^= 1;
     for bad in [&request[..], &request[..40], b"", &[0x30; 100_000]] {
-        let result = ca.issue_node(NodeId(9), bad);
-        assert!(matches!(result, Err(NetError::RequestRefused(_))));
+        assert!(matches!(PublicKey::of_request(bad), Err(NetError::RequestRefused(_))));
     }
 }
 
 #[test]
-fn an_authority_can_be_restored_from_its_encrypted_key() {
-    let ca = authority(1);
-    let cluster = ClusterId([1; 16]);
-    let encrypted = encrypt_ca_key(cluster, &[9; 32], ca.key_der()).unwrap();
-    assert_ne!(
-        encrypted,
-        encrypt_ca_key(cluster, &[9; 32], ca.key_der()).unwrap(),
-        "the nonce is fresh"
-    );
-    assert!(!encrypted.windows(16).any(|bytes| bytes == &ca.key_der()[40..56]));
+fn only_the_key_of_an_enrolled_node_opens_the_authority() {
+    let node = founder(1);
+    let rotated = CertificateAuthority::create(&node).unwrap().rotate(0).unwrap();
+    let opened = CertificateAuthority::open(rotated.keyring(), &node).unwrap();
+    let der = CertificateDer::from_pem_slice(client(&opened, "a").0.as_bytes()).unwrap();
+    assert!(certificate::is_signed_by(&der, &rotated.keyring().ca_certificate));
+    for other in [founder(1), identity(&node, 2)] {
+        let refused = CertificateAuthority::open(rotated.keyring(), &other);
+        assert!(matches!(refused, Err(NetError::CaKeyUndecryptable)));
+    }
+    // With such a key in the keyring, every rotation would fail.
+    for unusable in [&[0; 32][..], &[9; 31], &[]] {
+        assert!(opened.join_keys(NodeId(1), &node.key().public(), unusable.into()).is_err());
+    }
+}
 
-    let key = decrypt_ca_key(cluster, &[9; 32], &encrypted).unwrap();
-    let revived = CertificateAuthority::from_der(cluster, ca.certificate_der(), &key).unwrap();
-    let node_key = PrivateKey::generate().unwrap();
-    let certificate = revived.issue_node(NodeId(2), node_key.request_der()).unwrap();
-    Identity::new(ca.certificate_der(), &certificate, &node_key, [9; 32]).unwrap();
-
-    let other = authority(1);
-    let mixed = CertificateAuthority::from_der(cluster, other.certificate_der(), &key);
-    assert!(matches!(mixed, Err(NetError::KeyMaterial(_))));
+#[test]
+fn the_certificate_of_the_api_is_renewed_after_30_days_a_rotation_or_a_wrong_clock() {
+    use Validity::*;
+    let authority = authority(1);
+    let certificate = authority.issue_api(1000 * DAY_MS).unwrap();
+    for (day, expected) in
+        [(1000, Valid), (1029, Valid), (1031, RenewalDue), (1090, Outdated), (600, RenewalDue)]
+    {
+        assert_eq!(certificate.validity(authority.keyring(), day * DAY_MS), expected, "day {day}");
+    }
+    let next = authority.rotate(0).unwrap();
+    assert_eq!(certificate.validity(next.keyring(), 1000 * DAY_MS), RenewalDue);
 }
 
 proptest! {
@@ -216,20 +191,20 @@ proptest! {
         at in any::<prop::sample::Index>(),
     ) {
         static REAL: std::sync::OnceLock<Vec<u8>> = std::sync::OnceLock::new();
-        let real = REAL.get_or_init(|| identity(&authority(1), 1).certificate_der().to_vec());
-        prop_assert!(parse_subject(&bytes).is_err());
+        let real = REAL.get_or_init(|| identity(&founder(1), 1).chain()[0].clone());
+        prop_assert!(parse_certificate(&bytes).is_err());
         let mut mixed = real.clone();
         let at = at.index(mixed.len());
         let end = mixed.len().min(at + bytes.len());
         mixed[at..end].copy_from_slice(&bytes[..end - at]);
         // Either result is valid, as long as nothing panics.
-        drop(parse_subject(&mixed));
+        drop(parse_certificate(&mixed));
     }
 
     #[test]
-    fn a_subject_has_one_spelling(text in "(node|client)-[a-z0-9.]{1,8}\\.(01){16}\\.ratoon") {
+    fn a_subject_has_one_spelling(text in "ratoon://(01){16}/(node|client|x)/[+0-2a.]{1,3}") {
         if let Some(subject) = Subject::parse(&text) {
-            prop_assert_eq!(subject.dns_name(), text);
+            prop_assert_eq!(subject.uri(), text);
         }
     }
 }
@@ -296,7 +271,7 @@ async fn an_oversized_frame_is_refused_and_a_truncated_one_is_an_error() {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_by_both_sides() {
-    let (ours, theirs) = (authority(1), authority(2));
+    let (ours, theirs) = (founder(1), founder(2));
     let server = endpoint(Channel::Raft, &identity(&ours, 1));
     let outsider = endpoint(Channel::Raft, &identity(&theirs, 2));
     match outsider.connect(NodeId(1), &address(&server)).await {
@@ -307,12 +282,7 @@ async fn a_node_of_another_cluster_is_refused_by_both_sides() {
     }
     // If the dialler trusts this cluster all the same, the acceptor rejects it and reports why.
     let foreign = identity(&theirs, 2);
-    let lenient = Identity::unchecked(
-        ClusterId([1; 16]),
-        ours.certificate_der(),
-        foreign.certificate_der(),
-        foreign.key_der(),
-    );
+    let lenient = ours.presenting(foreign.chain(), foreign.key());
     match endpoint(Channel::Raft, &lenient).connect(NodeId(1), &address(&server)).await {
         Err(NetError::RefusedByPeer(why)) => assert!(why.contains("belongs to cluster"), "{why}"),
         other => panic!("{other:?}"),
@@ -321,29 +291,29 @@ async fn a_node_of_another_cluster_is_refused_by_both_sides() {
 
 #[tokio::test]
 async fn a_forged_node_certificate_is_refused_by_both_sides() {
-    let real = authority(1);
-    let forger = authority(1);
+    let real = founder(1);
+    let forger = founder(1);
     let server = endpoint(Channel::Raft, &identity(&real, 1));
     let dialler = endpoint(Channel::Raft, &identity(&forger, 2));
     let result = dialler.connect(NodeId(1), &address(&server)).await;
     assert!(matches!(result, Err(NetError::CertificateUntrusted { .. })), "{result:?}");
 
     let forged = identity(&forger, 2);
-    let lenient = Identity::unchecked(
-        ClusterId([1; 16]),
-        real.certificate_der(),
-        forged.certificate_der(),
-        forged.key_der(),
-    );
-    let result = endpoint(Channel::Raft, &lenient).connect(NodeId(1), &address(&server)).await;
-    assert!(matches!(&result, Err(NetError::RefusedByPeer(why)) if why.contains("not trusted")));
+    // The certificate of the real sponsor is public, but its signature is missing.
+    for chain in [forged.chain(), &[forged.chain()[0].clone(), real.chain()[0].clone()]] {
+        let dialler = endpoint(Channel::Raft, &real.presenting(chain, forged.key()));
+        let result = dialler.connect(NodeId(1), &address(&server)).await;
+        assert!(
+            matches!(&result, Err(NetError::RefusedByPeer(why)) if why.contains("not trusted"))
+        );
+    }
 }
 
 #[tokio::test]
 async fn the_wrong_node_at_an_address_is_refused() {
-    let ca = authority(1);
-    let dialler = endpoint(Channel::Raft, &identity(&ca, 1));
-    let server = endpoint(Channel::Raft, &identity(&ca, 2));
+    let sponsor = founder(1);
+    let dialler = endpoint(Channel::Raft, &identity(&sponsor, 1));
+    let server = endpoint(Channel::Raft, &identity(&sponsor, 2));
     match dialler.connect(NodeId(3), &address(&server)).await {
         Err(NetError::WrongNode { expected: NodeId(3), found: NodeId(2) }) => {}
         other => panic!("{other:?}"),
@@ -352,53 +322,56 @@ async fn the_wrong_node_at_an_address_is_refused() {
 
 #[tokio::test]
 async fn a_client_certificate_is_refused_between_nodes() {
-    let ca = authority(1);
-    let server = endpoint(Channel::Raft, &identity(&ca, 1));
-    let (certificate, key) = client(&ca, "ops");
+    let sponsor = founder(1);
+    let server = endpoint(Channel::Raft, &identity(&sponsor, 1));
+    let (certificate, key) = client(&authority(1), "ops");
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
     let key = PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    let client = Identity::unchecked(
-        ClusterId([1; 16]),
-        ca.certificate_der(),
-        &certificate,
-        key.secret_pkcs8_der(),
-    );
+    let key = PrivateKey::from_der(key.secret_pkcs8_der()).unwrap();
+    let client = sponsor.presenting(&[certificate.to_vec()], &key);
     let client = endpoint(Channel::Raft, &client);
     match client.connect(NodeId(1), &address(&server)).await {
         Err(NetError::RefusedByPeer(why)) => assert!(why.contains("client ops is not a node")),
         other => panic!("{other:?}"),
     }
     // A client cannot impersonate a node that is dialled, either.
-    let dialler = endpoint(Channel::Raft, &identity(&ca, 2));
+    let dialler = endpoint(Channel::Raft, &identity(&sponsor, 2));
     let result = dialler.connect(NodeId(1), &address(&client)).await;
     assert!(matches!(&result, Err(NetError::NotANode(name)) if name == "ops"), "{result:?}");
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused_by_both_sides() {
-    let ca = authority(1);
-    let good = endpoint(Channel::Raft, &identity(&ca, 1));
-    let stale = endpoint(Channel::Raft, &expired(&ca, 2));
-    let result = good.connect(NodeId(2), &address(&stale)).await;
-    assert!(matches!(result, Err(NetError::CertificateExpired { .. })), "{result:?}");
-    match stale.connect(NodeId(1), &address(&good)).await {
-        Err(NetError::RefusedByPeer(why)) => assert!(why.contains("expired"), "{why}"),
-        other => panic!("{other:?}"),
-    }
+async fn a_removal_closes_the_connections_of_the_node_and_of_nodes_that_it_made_up() {
+    let first = founder(1);
+    let (keyring, watched) = tokio::sync::watch::channel(Arc::new(first.oldest_keyring()));
+    let any = "127.0.0.1:0".parse().unwrap();
+    let server = Endpoint::bind_with(Channel::Raft, any, &first, watched, &logger()).unwrap();
+    let second = identity(&first, 2);
+    // It has the longest chain that still reaches node 1.
+    let made_up =
+        (3..=NODE_CHAIN_MAX as u64).fold(second.clone(), |sponsor, id| identity(&sponsor, id));
+    let (second, made_up) = (endpoint(Channel::Raft, &second), endpoint(Channel::Raft, &made_up));
+    let own = second.connect(NodeId(1), &address(&server)).await.unwrap();
+    let forged = made_up.connect(NodeId(1), &address(&server)).await.unwrap();
+    keyring.send_replace(Arc::new(Keyring { last_node: 2, ..first.oldest_keyring() }));
+    assert!(matches!(own.closed().await, NetError::Removed(_)));
+    assert!(matches!(forged.closed().await, NetError::ClosedByPeer(_)));
+    let dialled = server.connect(NodeId(2), &address(&second)).await;
+    assert!(matches!(dialled, Err(NetError::CertificateUntrusted { .. })), "{dialled:?}");
 }
 
 #[tokio::test]
 async fn a_dialler_of_the_other_channel_is_refused() {
-    let ca = authority(1);
-    let bulk = endpoint(Channel::Bulk, &identity(&ca, 1));
-    let raft = endpoint(Channel::Raft, &identity(&ca, 2));
+    let sponsor = founder(1);
+    let bulk = endpoint(Channel::Bulk, &identity(&sponsor, 1));
+    let raft = endpoint(Channel::Raft, &identity(&sponsor, 2));
     let result = raft.connect(NodeId(1), &address(&bulk)).await;
     assert!(matches!(result, Err(NetError::RefusedByPeer(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn bad_addresses_are_typed_errors_and_silence_is_a_timeout() {
-    let dialler = endpoint(Channel::Raft, &identity(&authority(1), 1));
+    let dialler = endpoint(Channel::Raft, &identity(&founder(1), 1));
     for bad in ["", "nowhere", "localhost:99999", "127.0.0.1:0"] {
         let result = dialler.connect(NodeId(2), bad).await;
         assert!(matches!(result, Err(NetError::Address { .. })), "{bad}: {result:?}");
@@ -411,9 +384,9 @@ async fn bad_addresses_are_typed_errors_and_silence_is_a_timeout() {
 
 #[tokio::test]
 async fn the_number_of_connections_per_identity_is_limited() {
-    let ca = authority(1);
-    let server = endpoint(Channel::Bulk, &identity(&ca, 1));
-    let greedy = endpoint(Channel::Bulk, &identity(&ca, 2));
+    let sponsor = founder(1);
+    let server = endpoint(Channel::Bulk, &identity(&sponsor, 1));
+    let greedy = endpoint(Channel::Bulk, &identity(&sponsor, 2));
     let mut held = Vec::new();
     for _ in 0..CONNECTIONS_PER_IDENTITY_MAX {
         let here = greedy.connect(NodeId(1), &address(&server)).await.unwrap();
@@ -422,7 +395,7 @@ async fn the_number_of_connections_per_identity_is_limited() {
     let result = greedy.connect(NodeId(1), &address(&server)).await;
     assert!(matches!(result, Err(NetError::PeerBusy(_))), "{result:?}");
     // Other identities are not affected, and a released slot can be used again.
-    let other = endpoint(Channel::Bulk, &identity(&ca, 3));
+    let other = endpoint(Channel::Bulk, &identity(&sponsor, 3));
     other.connect(NodeId(1), &address(&server)).await.unwrap();
     let (here, there) = held.pop().unwrap();
     here.close("done");
@@ -433,8 +406,8 @@ async fn the_number_of_connections_per_identity_is_limited() {
 
 #[tokio::test]
 async fn garbage_datagrams_do_not_affect_connections() {
-    let ca = authority(1);
-    let server = endpoint(Channel::Raft, &identity(&ca, 1));
+    let sponsor = founder(1);
+    let server = endpoint(Channel::Raft, &identity(&sponsor, 1));
     let noise = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for round in 0..2000usize {
         let mut datagram: Vec<u8> =
@@ -445,7 +418,7 @@ async fn garbage_datagrams_do_not_affect_connections() {
         }
         noise.send_to(&datagram, server.local_address()).await.unwrap();
     }
-    let dialler = endpoint(Channel::Raft, &identity(&ca, 2));
+    let dialler = endpoint(Channel::Raft, &identity(&sponsor, 2));
     let here = dialler.connect(NodeId(1), &address(&server)).await.unwrap();
     assert_eq!(server.accept().await.unwrap().peer(), NodeId(2));
     assert!(!here.is_closed());
@@ -469,18 +442,18 @@ async fn one_way(server: SocketAddr) -> String {
 
 #[tokio::test]
 async fn hanging_handshakes_do_not_delay_others() {
-    let ca = authority(1);
-    let server = endpoint(Channel::Raft, &identity(&ca, 1));
+    let sponsor = founder(1);
+    let server = endpoint(Channel::Raft, &identity(&sponsor, 1));
     let mut hanging = Vec::new();
     for _ in 0..HANDSHAKES_UNVALIDATED_MAX + 4 {
-        let dialler = endpoint(Channel::Raft, &identity(&ca, 2));
+        let dialler = endpoint(Channel::Raft, &identity(&sponsor, 2));
         let path = one_way(server.local_address()).await;
         hanging.push(tokio::spawn(async move { dialler.connect(NodeId(1), &path).await }));
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     // At this load, the server validates unknown addresses. This dialler passes the validation.
     let begun = Instant::now();
-    let dialler = endpoint(Channel::Raft, &identity(&ca, 3));
+    let dialler = endpoint(Channel::Raft, &identity(&sponsor, 3));
     dialler.connect(NodeId(1), &address(&server)).await.unwrap();
     assert_eq!(server.accept().await.unwrap().peer(), NodeId(3));
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
@@ -492,8 +465,8 @@ async fn hanging_handshakes_do_not_delay_others() {
 
 #[test]
 fn peers_of_a_killed_node_learn_of_its_restart_before_the_idle_timeout() {
-    let ca = authority(1);
-    let (survivor_identity, victim_identity) = (identity(&ca, 1), identity(&ca, 2));
+    let sponsor = founder(1);
+    let (survivor_identity, victim_identity) = (identity(&sponsor, 1), identity(&sponsor, 2));
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
     };
@@ -524,18 +497,11 @@ fn peers_of_a_killed_node_learn_of_its_restart_before_the_idle_timeout() {
     });
 }
 
-/// A TLS server like the API's that presents `chain` and requests no certificate.
-async fn api(chain: Vec<Vec<u8>>, key_der: &[u8]) -> String {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let chain = chain.into_iter().map(CertificateDer::from).collect();
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key_der.to_vec()));
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+/// A TLS server like the API's.
+async fn api(authority: &CertificateAuthority) -> String {
+    let certificate = authority.issue_api(0).unwrap();
+    let acceptor =
+        tokio_rustls::TlsAcceptor::from(api_tls(move || Some(certificate.clone())).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -548,33 +514,31 @@ async fn api(chain: Vec<Vec<u8>>, key_der: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_joining_node_accepts_only_the_ca_certificate_named_in_its_token() {
-    let (ca, other) = (authority(1), authority(1));
-    let node = identity(&ca, 1);
-    let chain = |leaf: &Identity, ca: &CertificateAuthority| {
-        vec![leaf.certificate_der().to_vec(), ca.certificate_der().to_vec()]
-    };
-    let honest = api(chain(&node, &ca), node.key_der()).await;
+    let authority = authority(1);
+    let ca_certificate = authority.keyring().ca_certificate.clone();
+    let (honest, fingerprint) = (api(&authority).await, Digest::of(&ca_certificate).0);
     let probe_ca = async |endpoint: &str, fingerprint| {
         let probed = probe_ca(endpoint, ClusterId([1; 16]), fingerprint).await?;
         Ok::<_, NetError>((probed.ca_certificate_der, probed.address.to_string()))
     };
-    let expected = (ca.certificate_der().to_vec(), honest.clone());
-    assert_eq!(probe_ca(&honest, ca.fingerprint()).await.unwrap(), expected);
+    let expected = (ca_certificate.to_vec(), honest.clone());
+    assert_eq!(probe_ca(&honest, fingerprint).await.unwrap(), expected);
     // The certificate names no host.
     let port = honest.rsplit_once(':').unwrap().1;
-    let by_name = probe_ca(&format!("localhost:{port}"), ca.fingerprint()).await;
+    let by_name = probe_ca(&format!("localhost:{port}"), fingerprint).await;
     assert_eq!(by_name.unwrap(), expected);
 
-    let result = probe_ca(&honest, other.fingerprint()).await;
+    let result = probe_ca(&honest, [7; 32]).await;
     assert!(matches!(result, Err(NetError::FingerprintMismatch { .. })), "{result:?}");
     // An impostor presents the right CA certificate, which is public, with a leaf of its own.
-    let impostor = identity(&other, 1);
-    let forged = api(chain(&impostor, &ca), impostor.key_der()).await;
-    let result = probe_ca(&forged, ca.fingerprint()).await;
-    assert!(matches!(result, Err(NetError::CertificateUntrusted { .. })), "{result:?}");
+    let impostor = founder(1);
+    let keyring = CertificateAuthority::create(&impostor).unwrap().keyring().clone();
+    let forged = CertificateAuthority::open(&Keyring { ca_certificate, ..keyring }, &impostor);
+    let result = probe_ca(&api(&forged.unwrap()).await, fingerprint).await;
+    assert!(matches!(result, Err(NetError::FingerprintMismatch { .. })), "{result:?}");
 
     for nowhere in ["127.0.0.1", "127.0.0.1:1"] {
-        let result = probe_ca(nowhere, ca.fingerprint()).await;
+        let result = probe_ca(nowhere, fingerprint).await;
         assert!(matches!(result, Err(NetError::ConnectionLost(_))), "{result:?}");
     }
 }

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::execute;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use super::Handle;
 use super::shared::Shared;
-use crate::net::{NetError, Subject, parse_certificate};
+use crate::net::ClientCertificate;
 use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::state::read;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClientCommand, Code, Failure, Grants, Name, Request, Retry};
+use ratoon_core::types::{ClientCommand, Code, Command, Failure, Grants, Name, Retry};
 
 /// Interval of the search for new certificates.
 const EVERY: Duration = Duration::from_millis(250);
@@ -50,8 +51,7 @@ pub(super) async fn register(shared: Arc<Shared>) {
     }
 }
 
-async fn register_one(shared: &Shared, path: &Path) -> Result<Name, Failure> {
-    let refused = |error: NetError| Failure::new(error.code(), error.to_string());
+async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure> {
     let invalid = |problem: &str| Failure::new(Code::InvalidArgument, problem);
     // The node tries again, because it deletes a certificate that it refuses.
     let unreadable = |error: io::Error| Failure::new(Code::Unavailable, error.to_string());
@@ -59,17 +59,11 @@ async fn register_one(shared: &Shared, path: &Path) -> Result<Name, Failure> {
     if metadata.len() > IDENTITY_FILE_BYTES_MAX as u64 {
         return Err(invalid("the file is too large"));
     }
-    let certificate = fs::read(path).map_err(unreadable)?;
-    let (Subject::Client { cluster, name }, key) =
-        parse_certificate(&certificate).map_err(refused)?
-    else {
-        return Err(invalid("the certificate belongs to a node"));
-    };
-    if cluster != shared.identity.cluster() {
-        return Err(invalid("the certificate belongs to another cluster"));
-    }
-    let (_, db) = shared.live.current().ok_or_else(super::shared::not_ready)?;
-    let command = match read::client(&db.latest(), &name)? {
+    let pem = fs::read(path).map_err(unreadable)?;
+    let certificate = CertificateDer::from_pem_slice(&pem).map_err(|_| invalid("it is not PEM"))?;
+    let ClientCertificate { name, key_hash: key, .. } =
+        ClientCertificate::parse(&certificate, shared.identity.cluster())?;
+    let command = match shared.live.register().clients.get(&name) {
         None => ClientCommand::Create { name: name.clone(), key, grants: Grants::admin() },
         Some(known) if known.grants.admin => {
             let (key, disabled) = (Some(key), Some(false));
@@ -77,6 +71,6 @@ async fn register_one(shared: &Shared, path: &Path) -> Result<Name, Failure> {
         }
         Some(_) => return Err(invalid("another client has this name")),
     };
-    execute(shared, &Request::from(ratoon_core::types::Command::Client(command))).await?;
+    Handle { shared: shared.clone() }.execute_here(Command::Client(command).into()).await?;
     Ok(name)
 }

@@ -21,22 +21,15 @@ use ratoon_core::transfer::Sender;
 use ratoon_core::transfer::sender::{
     Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame,
 };
-use ratoon_core::types::{
-    ByteRange, ChunkHeader, Code, Digest, Failure, NodeId, PullRequest, PullResponse, SnapshotId,
-};
+use ratoon_core::types::{ByteRange, ChunkHeader, Digest, PullRequest, PullResponse, SnapshotId};
 
 /// Queued messages from the node to the driver.
 const COMMANDS_MAX: usize = 64;
 /// Maximum number of quarantined snapshots in the report to the node. When it is reached, a new one
 /// replaces another, which the node has normally handled already.
 const QUARANTINED_MAX: usize = 64;
-/// How often the source checks whether its receivers may still be served, ms.
-const ADMISSION_MS: u64 = 1_000;
 /// Read size when a whole part is verified.
 const CHECK_BYTES: usize = 1 << 20;
-
-/// Fails if a node may not be served.
-pub type Authorize = Arc<dyn Fn(NodeId) -> Result<(), Failure> + Send + Sync>;
 
 /// Handle to the snapshot source, which stops when the last clone is dropped.
 #[derive(Clone)]
@@ -46,13 +39,11 @@ pub struct BulkSender {
 }
 
 impl BulkSender {
-    /// Starts the source in the current runtime. Receivers are authorized when they connect, on each
-    /// request, and regularly while they are served.
+    /// Starts the source in the current runtime. The endpoint decides which nodes may connect.
     pub fn start(
         options: SenderOptions,
         endpoint: Endpoint,
         store: Arc<dyn SnapshotStore>,
-        authorize: Authorize,
         logger: Logger,
     ) -> Self {
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
@@ -62,7 +53,6 @@ impl BulkSender {
             sender: Sender::new(options),
             clock: BulkClock::new(),
             parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
-            authorize,
             snapshots: BTreeMap::new(),
             connections: BTreeMap::new(),
             writers: BTreeMap::new(),
@@ -116,7 +106,6 @@ struct Driver {
     sender: Sender,
     clock: BulkClock,
     parts: Arc<StoredParts>,
-    authorize: Authorize,
     snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
     connections: BTreeMap<u64, Connection>,
     writers: BTreeMap<u64, Writer>,
@@ -133,16 +122,10 @@ impl Driver {
         mut commands: mpsc::Receiver<Input>,
         mut messages: mpsc::Receiver<Message>,
     ) {
-        let mut admitted_ms = 0;
         loop {
             let now_ms = self.clock.now().monotonic_ms;
-            if now_ms >= admitted_ms + ADMISSION_MS {
-                self.drop_refused();
-                admitted_ms = now_ms;
-            }
-            let idle_ms = if self.connections.is_empty() { 60_000 } else { ADMISSION_MS };
             let due_ms = self.sender.next_timer_ms(now_ms).unwrap_or(u64::MAX);
-            let due_ms = due_ms.min(now_ms + idle_ms);
+            let due_ms = due_ms.min(now_ms + 60_000);
             select! {
                 biased;
                 command = commands.recv() => match command {
@@ -194,34 +177,12 @@ impl Driver {
         self.last_id
     }
 
-    /// Closes the connection if its receiver may not be served.
-    fn admit(&self, connection: &Connection) -> bool {
-        let Err(failure) = (self.authorize)(connection.peer()) else { return true };
-        warn!(self.logger, "refused a receiver"; "receiver" => connection.peer().0,
-            "reason" => %failure);
-        match failure.code {
-            Code::Unauthenticated => connection.close_removed(&failure.message),
-            _ => connection.close(&failure.message),
-        }
-        false
-    }
-
-    /// A request may take minutes, and its receiver may be removed in the meantime.
-    fn drop_refused(&mut self) {
-        let refused = self.connections.iter().filter(|(_, connection)| !self.admit(connection));
-        for connection in refused.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.handle(Input::Closed { connection });
-        }
-    }
-
     fn handle_accepted(&mut self, connection: Connection) {
-        if self.admit(&connection) {
-            let id = self.next_id();
-            let receiver = connection.peer();
-            self.connections.insert(id, connection.clone());
-            tokio::spawn(accept_streams(connection, id, self.messages.clone()));
-            self.handle(Input::Connected { connection: id, receiver });
-        }
+        let id = self.next_id();
+        let receiver = connection.peer();
+        self.connections.insert(id, connection.clone());
+        tokio::spawn(accept_streams(connection, id, self.messages.clone()));
+        self.handle(Input::Connected { connection: id, receiver });
     }
 
     fn handle_request(
@@ -231,9 +192,6 @@ impl Driver {
         request: Result<PullRequest, String>,
     ) {
         let Some(link) = self.connections.get(&connection) else { return };
-        if !self.admit(link) {
-            return self.handle(Input::Closed { connection });
-        }
         if let Err(problem) = &request {
             warn!(self.logger, "refused a malformed request"; "receiver" => link.peer().0,
                 "error" => problem);

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{BulkReceiver, BulkSender};
-use crate::net::testing::{authority, endpoint, identity, logger};
-use crate::net::{CertificateAuthority, Channel, Endpoint};
+use crate::net::testing::{endpoint, founder, identity, logger};
+use crate::net::{Channel, Endpoint, Identity};
 use crate::snapshot_store::{
     BuildOptions, DiskOptions, DiskSnapshotStore, SnapshotStore, Staging, StagingOptions,
     build_manifest,
@@ -50,7 +50,7 @@ fn content(bytes: usize) -> Vec<u8> {
 }
 
 impl Source {
-    fn start(authority: &CertificateAuthority, node: u64, bytes: usize) -> Source {
+    fn start(founder: &Identity, node: u64, bytes: usize) -> Source {
         let root = TempDir::new().unwrap();
         let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
         let store = DiskSnapshotStore::open(&root.path().join("s"), options, logger()).unwrap();
@@ -72,11 +72,10 @@ impl Source {
         let manifest = build_manifest(&directory, options, store.digests()).unwrap();
         let id = store.save(&directory, &manifest, 0).unwrap().id;
         let store = Arc::new(store);
-        let endpoint = endpoint(Channel::Bulk, &identity(authority, node));
+        let endpoint = endpoint(Channel::Bulk, &identity(founder, node));
         let served: Arc<dyn SnapshotStore> = store.clone();
         let options = SenderOptions::default();
-        let sender =
-            BulkSender::start(options, endpoint.clone(), served, Arc::new(|_| Ok(())), logger());
+        let sender = BulkSender::start(options, endpoint.clone(), served, logger());
         Source { root, store, endpoint, sender, id, content }
     }
 
@@ -108,7 +107,7 @@ struct Sink {
     endpoint: Endpoint,
 }
 
-fn start_sink(authority: &CertificateAuthority, root: &Path, free: &Arc<AtomicU64>) -> Sink {
+fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     let free = Arc::clone(free);
     let options = StagingOptions {
         reserve_bytes: 0,
@@ -118,7 +117,7 @@ fn start_sink(authority: &CertificateAuthority, root: &Path, free: &Arc<AtomicU6
     let staging = Staging::open(&incoming, options, logger()).unwrap();
     let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
     let store = DiskSnapshotStore::open(&root.join("snapshots"), options, logger()).unwrap();
-    let endpoint = endpoint(Channel::Bulk, &identity(authority, 9));
+    let endpoint = endpoint(Channel::Bulk, &identity(founder, 9));
     let mut options = ReceiverOptions::new(NodeId(9), CLUSTER, 1);
     options.disk_retry_ms = 50;
     let (receiver, events) =
@@ -166,10 +165,10 @@ impl Sink {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, 20 * MIB + 12_345);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 20 * MIB + 12_345);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     assert!(sink.offer(source.reference(&[(1, &source)])));
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
@@ -188,10 +187,10 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream() {
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, 24 * MIB);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 24 * MIB);
     let root = TempDir::new().unwrap();
-    let sink = start_sink(&authority, root.path(), &plenty());
+    let sink = start_sink(&founder, root.path(), &plenty());
     // Slow enough that the disconnects happen during the pull.
     assert!(sink.receiver.limit(8 * MIB as u64));
     assert!(sink.offer(source.reference(&[(1, &source)])));
@@ -209,7 +208,7 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
     sink.endpoint.close().await;
     drop(sink);
     sleep(Duration::from_millis(50)).await;
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
     let status = sink.receiver.status().unwrap();
@@ -221,14 +220,14 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_quarantined_and_pulled_from_another_source() {
-    let authority = authority(5);
-    let damaged = Source::start(&authority, 1, 5 * MIB);
-    let good = Source::start(&authority, 2, 5 * MIB);
+    let founder = founder(5);
+    let damaged = Source::start(&founder, 1, 5 * MIB);
+    let good = Source::start(&founder, 2, 5 * MIB);
     assert_eq!(damaged.id, good.id);
     let file = fs::OpenOptions::new().write(true).open(damaged.part_path()).unwrap();
     file.write_all_at(&[0], 3 * MIB as u64 + 5).unwrap();
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     let reference = good.reference(&[(1, &damaged), (2, &good)]);
     assert!(sink.offer(reference));
     let parts = sink.durable().await;
@@ -239,11 +238,11 @@ async fn a_damaged_snapshot_is_quarantined_and_pulled_from_another_source() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_pauses_on_a_full_disk_and_resumes_when_space_is_free() {
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, 8 * MIB);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 8 * MIB);
     let root = TempDir::new().unwrap();
     let free = Arc::new(AtomicU64::new(MIB as u64));
-    let mut sink = start_sink(&authority, root.path(), &free);
+    let mut sink = start_sink(&founder, root.path(), &free);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     sink.until(|status| status.stall_reason.starts_with("disk full")).await;
     assert_eq!(sink.receiver.status().unwrap().state, TransferState::Planning);
@@ -254,10 +253,10 @@ async fn a_pull_pauses_on_a_full_disk_and_resumes_when_space_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_staged_data_is_fetched_again_after_a_restart() {
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, 12 * MIB);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 12 * MIB);
     let root = TempDir::new().unwrap();
-    let sink = start_sink(&authority, root.path(), &plenty());
+    let sink = start_sink(&founder, root.path(), &plenty());
     assert!(sink.receiver.limit(6 * MIB as u64));
     assert!(sink.offer(source.reference(&[(1, &source)])));
     sink.until(|status| status.done_bytes > 4 * MIB as u64).await;
@@ -269,7 +268,7 @@ async fn damaged_staged_data_is_fetched_again_after_a_restart() {
     let file = fs::OpenOptions::new().write(true).open(staged.join("partial/000012.sst")).unwrap();
     file.write_all_at(&[0; 16], MIB as u64 + 100).unwrap();
     fs::write(staged.join("manifest"), b"garbage").unwrap();
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
     let status = sink.receiver.status().unwrap();
@@ -279,10 +278,10 @@ async fn damaged_staged_data_is_fetched_again_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_snapshot_is_refused_and_the_receiver_requests_a_new_offer() {
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, MIB);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     let reference = source.reference(&[(1, &source)]);
     source.store.remove(source.id).unwrap();
     assert!(sink.offer(reference));
@@ -302,10 +301,10 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
     // The source has a writer task for each stream. When a connection closes, its writers must end,
     // even while they wait for their turn to send. Until then, the source counts the connection
     // towards the limit per receiver.
-    let authority = authority(5);
-    let source = Source::start(&authority, 1, 4 * MIB);
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 4 * MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&authority, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path(), &plenty());
     assert!(source.sender.limit(BULK_RATE_MIN));
     assert!(sink.offer(source.reference(&[(1, &source)])));
     let mut received = 0;

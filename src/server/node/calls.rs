@@ -124,7 +124,7 @@ pub(super) async fn answer(
     caller: IpAddr,
     request: Bytes,
 ) -> Bytes {
-    let call = shared.members.refuse_removed(from).and_then(|()| calls::decode(request));
+    let call = shared.refuse_removed(from).and_then(|()| calls::decode(request));
     let body = match call {
         Ok(Call::Client { request, forwarded }) => {
             return calls::encode_result(ask_core(shared, request, forwarded).await);

@@ -1,125 +1,101 @@
-//! Join tokens, and certificates for new nodes.
-//!
-//! Any node with state can do both: the CA key is replicated, encrypted with a secret that only
-//! nodes have.
+//! Join tokens, and the enrollment of new nodes. Any node with state can do both.
 
 use std::net::IpAddr;
 
-use super::calls::execute;
-use super::shared::{Shared, not_ready};
-use super::status;
-use crate::net::{
-    CertificateAuthority, NetError, decrypt_ca_key, is_own_address, parse_certificate,
-};
-use ratoon_core::kv::View;
+use bytes::Bytes;
+
+use super::{Handle, status};
+use crate::net::{PublicKey, is_own_address};
+use ratoon_core::codec::keys::encode_join_register;
 use ratoon_core::proto::v1;
 use ratoon_core::replica::refuse_loopback;
-use ratoon_core::state;
-use ratoon_core::storage::StateStorage;
+use ratoon_core::state::read;
 use ratoon_core::types::{
-    Addresses, Code, Command, Digest, Failure, JoinToken, Name, NodeId, Reply, Request,
+    Addresses, Code, Command, Consistency, Digest, Failure, JoinToken, RegisteredClient, Reply,
+    Request,
 };
 
-/// Creates a single-use token; returns it with its expiry. The API and the state both bound
-/// `ttl_ms`.
-pub(super) async fn create_token(
-    shared: &Shared,
-    client: &Name,
-    ttl_ms: u64,
-    learner: bool,
-    host: String,
-) -> Result<(JoinToken, u64), Failure> {
-    let secret: [u8; 32] = rand::random();
-    let secret_hash = Digest::of(&secret).0;
-    let command = Command::CreateToken { secret_hash, ttl_ms, learner, host };
-    execute(shared, &Request { session: None, client: Some(client.clone()), command }).await?;
-    let expires_unix_ms = shared.commit_clock.now(shared.clock.now()).after(ttl_ms).unix_ms;
-    let mut endpoints = vec![shared.options.addresses.api.clone()];
-    endpoints.extend(
-        shared
-            .nodes
-            .borrow()
-            .iter()
-            .filter(|node| node.id != shared.id())
-            .map(|node| node.addresses.api.clone()),
-    );
-    let token = JoinToken {
-        cluster: shared.identity.cluster(),
-        ca_fingerprint: shared.identity.ca_fingerprint(),
-        secret,
-        endpoints,
-    };
-    Ok((token, expires_unix_ms))
+/// A join request, validated as far as possible without the state.
+pub struct Joining {
+    pub secret: [u8; 32],
+    pub addresses: Addresses,
+    pub certificate_request: Bytes,
+    pub encryption_key: Bytes,
 }
 
-/// Redeems a token and signs the new node's certificate request. `caller`: the address from which
-/// the machine calls.
-pub(super) async fn enroll(
-    shared: &Shared,
-    caller: IpAddr,
-    secret: [u8; 32],
-    addresses: Addresses,
-    certificate_request: &[u8],
-) -> Result<v1::JoinResponse, Failure> {
-    if !is_own_address(caller) {
-        // From now on the cluster extends over several machines.
-        refuse_loopback("the new node", &addresses)?;
-        for node in &*shared.nodes.borrow() {
-            refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
-        }
+impl Handle {
+    /// Creates a single-use join token valid for `ttl_ms`; returns it with its expiry (Unix ms).
+    pub async fn create_token(
+        &self,
+        client: &RegisteredClient,
+        ttl_ms: u64,
+        learner: bool,
+        host: String,
+    ) -> Result<(JoinToken, u64), Failure> {
+        let shared = &self.shared;
+        let secret: [u8; 32] = rand::random();
+        let secret_hash = Digest::of(&secret).0;
+        let command = Command::CreateToken { secret_hash, ttl_ms, learner, host };
+        // Afterwards this node knows the authority that the token must name.
+        self.execute_here(Request { session: None, client: Some(client.principal()), command })
+            .await?;
+        let ca_fingerprint = Digest::of(&shared.live.register().keyring.ca_certificate).0;
+        let expires_unix_ms = shared.commit_clock.now(shared.clock.now()).after(ttl_ms).unix_ms;
+        let mut endpoints = vec![shared.options.addresses.api.clone()];
+        let nodes = shared.nodes.borrow();
+        let others = nodes.iter().filter(|node| node.id != shared.id());
+        endpoints.extend(others.map(|node| node.addresses.api.clone()));
+        Ok((
+            JoinToken { cluster: self.cluster(), ca_fingerprint, secret, endpoints },
+            expires_unix_ms,
+        ))
     }
-    let authority = authority(shared)?;
-    // Sign first: an invalid request must not consume the token.
-    authority.issue_node(NodeId(u64::MAX), certificate_request).map_err(refused)?;
-    let secret_hash = Digest::of(&secret).0;
-    let command = Command::RedeemToken { secret_hash, addresses };
-    let node = match execute(shared, &Request::from(command)).await? {
-        (_, Reply::Node(node)) => node,
-        (_, other) => {
-            return Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}")));
+
+    /// Redeems a token, and signs the new node's certificate. `caller`: the address from which the
+    /// machine calls.
+    pub async fn enroll(
+        &self,
+        caller: IpAddr,
+        joining: Joining,
+    ) -> Result<v1::JoinResponse, Failure> {
+        let Joining { secret, addresses, certificate_request, encryption_key } = joining;
+        let (shared, secret_hash) = (&self.shared, Digest::of(&secret).0);
+        self.require_token(&secret_hash).await?;
+        if !is_own_address(caller) {
+            // From now on the cluster extends over several machines.
+            refuse_loopback("the new node", &addresses)?;
+            for node in &*shared.nodes.borrow() {
+                refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
+            }
         }
-    };
-    let certificate = authority.issue_node(node, certificate_request).map_err(refused)?;
-    slog::info!(shared.logger, "enrolled a node"; "node" => node.0,
-        "from" => %caller);
-    Ok(v1::JoinResponse {
-        node_id: node.0,
-        certificate_der: certificate.into(),
-        ca_certificate_der: authority.certificate_der().to_vec().into(),
-        cluster_secret: shared.identity.cluster_secret().to_vec().into(),
-        nodes: status::nodes(shared),
-    })
-}
+        let key = PublicKey::of_request(&certificate_request)?;
+        let keys = Box::new(self.authority()?.join_keys(shared.id(), &key, encryption_key)?);
+        let command = Command::RedeemToken { secret_hash, addresses, keys };
+        // Afterwards the register of this node contains the new node.
+        let node = match self.execute_here(command.into()).await? {
+            (_, Reply::Node(node)) => node,
+            (_, other) => {
+                return Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}")));
+            }
+        };
+        let chain = shared.identity.sponsor(node, &key)?;
+        slog::info!(shared.logger, "enrolled a node"; "node" => node.0, "from" => %caller);
+        Ok(v1::JoinResponse {
+            node_id: node.0,
+            certificates_der: chain.into_iter().map(Bytes::from).collect(),
+            register: encode_join_register(&shared.live.register()).into(),
+            nodes: status::nodes(shared),
+        })
+    }
 
-/// See `Handle::issue_client`.
-pub(super) fn issue_client(
-    shared: &Shared,
-    name: &Name,
-    certificate_request: &[u8],
-) -> Result<(Vec<u8>, [u8; 32]), Failure> {
-    let issued = authority(shared)?.issue_client(name, certificate_request).map_err(refused)?;
-    let (_, key) = parse_certificate(&issued).map_err(refused)?;
-    Ok((issued, key))
-}
-
-fn authority(shared: &Shared) -> Result<CertificateAuthority, Failure> {
-    let (_, db) = shared.live.current().ok_or_else(not_ready)?;
-    authority_in(&*db.view(), shared.identity.cluster_secret())
-}
-
-/// The cluster's authority, from the state and the secret that its nodes share.
-pub fn authority_in(
-    view: &dyn View,
-    cluster_secret: &[u8; 32],
-) -> Result<CertificateAuthority, Failure> {
-    let internal = |error: String| Failure::new(Code::Internal, error);
-    let cluster = state::read::cluster(view)?;
-    let key = decrypt_ca_key(cluster.id, cluster_secret, &cluster.encrypted_ca_key)
-        .map_err(|e| internal(e.to_string()))?;
-    CertificateAuthority::from_der(cluster.id, &cluster.ca_certificate, &key)
-        .map_err(|e| internal(e.to_string()))
-}
-
-fn refused(error: NetError) -> Failure {
-    Failure::new(error.code(), error.to_string())
+    /// Anonymous clients may ask to join, so an invalid token must not cost a log entry.
+    async fn require_token(&self, secret_hash: &[u8; 32]) -> Result<(), Failure> {
+        let here = self.view(Consistency::Stale { min_index: 0 }).await?;
+        if read::require_token(&*here.view, secret_hash).is_err() {
+            // This node may lag behind: the newest state decides.
+            let newest = self.view(Consistency::Linearizable).await?;
+            read::require_token(&*newest.view, secret_hash)?;
+        }
+        Ok(())
+    }
 }

@@ -3,7 +3,6 @@
 //! Cheap to clone. Every method is cancellation safe: a dropped future stops waiting, but a command
 //! already proposed may still be applied.
 
-use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use super::calls::{self, ask_core, shutting_down};
 use super::pending::Outcome;
 use super::shared::{Shared, not_ready};
-use super::{enroll, metrics, status};
+use super::{metrics, status};
 use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
@@ -20,8 +19,8 @@ use ratoon_core::state::read;
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Addresses, ClusterId, Code, Command, Consistency, Digest, Failure, Grants, Index, JoinToken,
-    MembershipChange, Moment, Name, NodeId, RegisteredClient, Reply, Request,
+    ClusterId, Code, Command, Consistency, Failure, Index, MembershipChange, Moment, NodeId,
+    RegisteredClient, Reply, Request,
 };
 
 /// How long a stale read waits for the index it requires.
@@ -83,6 +82,16 @@ impl Handle {
         calls::execute(&self.shared, &request).await
     }
 
+    /// Like `execute`, but also waits until this node has applied the command.
+    pub async fn execute_here(&self, request: Request) -> Result<(Index, Reply), Failure> {
+        let (index, reply) = self.execute(request).await?;
+        self.await_applied(index).await.map_err(|_| {
+            let message = format!("the command was executed at index {index}, but this node lags");
+            Failure::new(Code::OutcomeUnknown, message).hint("`ratoon audit` shows the command")
+        })?;
+        Ok((index, reply))
+    }
+
     /// Returns a view with the requested consistency.
     pub async fn view(&self, consistency: Consistency) -> Result<StateView, Failure> {
         self.wait_for(consistency).await?;
@@ -140,10 +149,13 @@ impl Handle {
     /// Changes the membership; returns the index at which the change was applied.
     pub async fn change_membership(
         &self,
-        client: &Name,
+        client: &RegisteredClient,
         change: MembershipChange,
     ) -> Result<Index, Failure> {
-        let request = ClientRequest::Membership(change, Some(client.clone()));
+        // Raft adopts the change before the state could refuse it, so the newest rights are checked here.
+        self.await_read_index().await?;
+        self.confirm_client(client)?;
+        let request = ClientRequest::Membership(change, Some(client.name.clone()));
         match (ask_core(&self.shared, request, false).await, change) {
             (Ok(Answer::Applied(index, _)), _) => Ok(index),
             (Ok(other), _) => Err(unexpected(&other)),
@@ -185,72 +197,6 @@ impl Handle {
             })
         });
         Ok(v1::DigestResponse { index, digests: futures::future::join_all(digests).await })
-    }
-
-    /// The registered client with a certificate for this name and key.
-    pub async fn client(&self, name: &Name, key: &[u8; 32]) -> Result<RegisteredClient, Failure> {
-        let Some((_, db)) = self.shared.live.current() else {
-            // Until this node has a state, it can only show and control its own transfer. The cluster's
-            // authority has signed the certificate.
-            let grants = Grants { operate: true, ..Grants::default() };
-            return Ok(RegisteredClient { name: name.clone(), key: *key, grants, disabled: false });
-        };
-        if let Ok(client) = registered(&db.latest(), name, key) {
-            return Ok(client);
-        }
-        // This node may lag behind: the newest state decides.
-        self.await_read_index().await?;
-        let found = registered(&db.latest(), name, key);
-        if found.is_err() && self.is_registering() {
-            let message = "this node still registers a new administrator";
-            return Err(Failure::new(Code::NotReady, message).hint("try again in a moment"));
-        }
-        found
-    }
-
-    /// Whether an administrator that was created on this machine is not registered yet.
-    fn is_registering(&self) -> bool {
-        self.shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty())
-    }
-
-    /// Issues a certificate for the key of a certificate request. Returns it with the hash of the key,
-    /// which the caller registers.
-    pub fn issue_client(
-        &self,
-        name: &Name,
-        certificate_request: &[u8],
-    ) -> Result<(Vec<u8>, [u8; 32]), Failure> {
-        enroll::issue_client(&self.shared, name, certificate_request)
-    }
-
-    /// Creates a single-use join token valid for `ttl_ms`; returns it with its expiry (Unix ms).
-    pub async fn create_token(
-        &self,
-        client: &Name,
-        ttl_ms: u64,
-        learner: bool,
-        host: String,
-    ) -> Result<(JoinToken, u64), Failure> {
-        enroll::create_token(&self.shared, client, ttl_ms, learner, host).await
-    }
-
-    /// Redeems a token's secret and issues a certificate for the request (PKCS#10 DER).
-    pub async fn enroll(
-        &self,
-        caller: IpAddr,
-        secret: [u8; 32],
-        addresses: Addresses,
-        certificate_request: Vec<u8>,
-    ) -> Result<v1::JoinResponse, Failure> {
-        // Anonymous clients may call this, so an invalid secret must not cost a log entry. If this
-        // node does not know the token, the node may lag: check the newest state, too.
-        let secret_hash = Digest::of(&secret).0;
-        let here = self.view(Consistency::Stale { min_index: 0 }).await?;
-        if read::require_token(&*here.view, &secret_hash).is_err() {
-            let newest = self.view(Consistency::Linearizable).await?;
-            read::require_token(&*newest.view, &secret_hash)?;
-        }
-        enroll::enroll(&self.shared, caller, secret, addresses, &certificate_request).await
     }
 
     /// Cluster id, for messages and for rejecting requests meant for other clusters.
@@ -354,15 +300,6 @@ impl Handle {
             collected: self.shared.collected.figures(),
         })
     }
-}
-
-fn registered(view: &dyn View, name: &Name, key: &[u8; 32]) -> Result<RegisteredClient, Failure> {
-    let client = read::client(view, name)?.ok_or_else(|| {
-        Failure::new(Code::Unauthenticated, format!("the cluster has no client {name}"))
-            .hint("ask an administrator of the cluster")
-    })?;
-    client.require_key(key)?;
-    Ok(client)
 }
 
 fn unexpected(answer: &Answer) -> Failure {

@@ -24,7 +24,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
     while let Some(next) = inbound.recv().await {
         match next {
             Inbound::Frame { from, address, bytes } => {
-                if shared.members.refuse_removed(from).is_err() {
+                if shared.refuse_removed(from).is_err() {
                     continue;
                 }
                 // If this node lags far behind, its state may not contain the leader yet.
@@ -40,7 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
             Inbound::Call { from, address, request, respond } => {
                 // A learner never campaigns. After a restart at another address, only its calls
                 // reveal the new address.
-                if shared.members.refuse_removed(from).is_ok() {
+                if shared.refuse_removed(from).is_ok() {
                     shared.peers.learn_address(from, address);
                 }
                 let Ok(permit) = calls.clone().acquire_owned().await else { return };
@@ -61,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
             }
             Inbound::Removed { by } => {
                 // A node that was removed itself cannot remove others.
-                if shared.members.refuse_removed(by).is_ok() {
+                if shared.refuse_removed(by).is_ok() {
                     shared.end_removed();
                 }
             }

@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::members::Members;
 use crate::net::{Connection, Endpoint, NetError, RecvStream, SendStream};
 use ratoon_core::limits::{
     CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
@@ -106,7 +105,6 @@ struct Context {
     logger: Logger,
     runtime: Handle,
     inbound: mpsc::Sender<Inbound>,
-    members: Members,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Peers to report as unreachable as soon as `inbound` has space.
     reports: Mutex<BTreeSet<NodeId>>,
@@ -174,22 +172,13 @@ fn permits(bytes: usize) -> u32 {
 impl Peers {
     /// Starts to accept peers. Must be called inside a tokio runtime, which runs all tasks. The
     /// other methods may be called from any thread.
-    ///
-    /// `members` knows which nodes were removed. A connection of such a node is closed with this
-    /// reason.
-    pub fn start(
-        endpoint: Endpoint,
-        members: Members,
-        logger: Logger,
-        inbound: mpsc::Sender<Inbound>,
-    ) -> Peers {
+    pub fn start(endpoint: Endpoint, logger: Logger, inbound: mpsc::Sender<Inbound>) -> Peers {
         let stop = CancellationToken::new();
         let context = Arc::new(Context {
             endpoint,
             logger,
             runtime: Handle::current(),
             inbound,
-            members,
             peers: RwLock::default(),
             reports: Mutex::default(),
             reports_changed: Notify::new(),
@@ -252,17 +241,11 @@ impl Peers {
         }
     }
 
-    /// Closes the link to a node that is not in the state, and stops dialling it. If the node was
-    /// removed, it receives this reason.
+    /// Closes the link to a node that is not in the state, and stops dialling it.
     pub fn forget(&self, node: NodeId) {
         let mut peers =
             self.context.peers.write().expect("no code panics while it holds this lock");
         if let Some(peer) = peers.remove(&node) {
-            if let (Link::Up(connection), Some(reason)) =
-                (&*peer.link.borrow(), self.context.members.removal_of(node))
-            {
-                connection.close_removed(&reason);
-            }
             peer.stop.cancel();
             // Wake callers that wait for the link; otherwise they would wait until they time out.
             peer.link.send_replace(Link::Down("it was removed".to_owned()));
@@ -556,14 +539,8 @@ async fn accept_all(context: Arc<Context>) {
 /// Starts a task for each stream of an accepted connection, until the connection closes. The
 /// transport limits the streams per peer.
 async fn serve(context: Arc<Context>, connection: Connection) {
-    let removal = context.members.wait_for_removal(connection.peer());
-    tokio::pin!(removal);
     let error = loop {
         select! {
-            reason = &mut removal => {
-                info!(context.logger, "refused a removed node"; "peer" => connection.peer().0);
-                return connection.close_removed(&reason);
-            }
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let reading = receive_frames(context.clone(), connection.clone(), stream);

@@ -1,6 +1,6 @@
 //! State shared by all parts of a running node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
@@ -8,17 +8,16 @@ use tokio::sync::{mpsc, watch};
 use super::collector::Collected;
 use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
-use super::members::Members;
 use super::peers::Peers;
 use super::pending::PendingRequests;
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
-use crate::net::Identity;
+use crate::net::{ApiCertificate, Identity};
 use crate::storage::{self, StateDb};
 use ratoon_core::raft::{Core, RaftStatus};
 use ratoon_core::replica::{AddressBook, CommitClock, Live, Task};
-use ratoon_core::types::{Code, Failure, Index, Node, NodeId, Term};
+use ratoon_core::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
 
 /// One per node, behind an `Arc`.
 pub(super) struct Shared {
@@ -38,7 +37,9 @@ pub(super) struct Shared {
     pub published: watch::Sender<Published>,
     pub nodes: watch::Sender<Vec<Node>>,
     pub addresses: Arc<AddressBook>,
-    pub members: Members,
+    /// The keyring of `live`, for the endpoints.
+    pub keyring: watch::Sender<Arc<Keyring>>,
+    pub api_certificate: Mutex<Option<ApiCertificate>>,
     /// The first error sent here ends the node.
     pub failures: mpsc::UnboundedSender<NodeError>,
     pub runtime: tokio::runtime::Handle,
@@ -87,6 +88,11 @@ impl Published {
 impl Shared {
     pub fn id(&self) -> NodeId {
         self.identity.node()
+    }
+
+    /// Fails if a peer was removed. Its connections are closed, but its messages may still be queued.
+    pub fn refuse_removed(&self, peer: NodeId) -> Result<(), Failure> {
+        self.keyring.borrow().refuse_removed(peer)
     }
 
     /// Runs a task for the core and reports its result. Blocks.

@@ -13,9 +13,8 @@ use tokio::sync::mpsc;
 
 use super::NodeError;
 use super::bulk_receiver::BulkReceiver;
-use super::bulk_sender::{Authorize, BulkSender};
+use super::bulk_sender::BulkSender;
 use super::inbox::unix_ms;
-use super::members::Members;
 use super::peers::Class;
 use super::shared::Shared;
 use super::storage::NodeStorage;
@@ -86,7 +85,6 @@ struct Memory {
 pub(super) struct Bulk<'a> {
     pub endpoint: Endpoint,
     pub runtime: &'a tokio::runtime::Handle,
-    pub members: &'a Members,
 }
 
 impl Snapshots {
@@ -97,7 +95,7 @@ impl Snapshots {
         storage: &NodeStorage,
         live: &Arc<Live<StateDb>>,
         identity: &Identity,
-        Bulk { endpoint, runtime, members }: Bulk<'_>,
+        Bulk { endpoint, runtime }: Bulk<'_>,
         logger: &Logger,
     ) -> Result<(Self, Option<Offer>), NodeError> {
         let chosen = options.snapshots.clone();
@@ -129,15 +127,8 @@ impl Snapshots {
             logger.clone(),
         )
         .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;
-        let members = members.clone();
-        let authorize: Authorize = Arc::new(move |receiver| members.refuse_removed(receiver));
-        let sender = BulkSender::start(
-            sender_options,
-            endpoint.clone(),
-            store.clone(),
-            authorize,
-            logger.clone(),
-        );
+        let sender =
+            BulkSender::start(sender_options, endpoint.clone(), store.clone(), logger.clone());
         let replica = Arc::new(replica::Snapshots::new(
             (identity.cluster(), identity.node()),
             Arc::new(storage.clone()),

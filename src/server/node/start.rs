@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ use super::digests::Digests;
 use super::dispatch::ServerRuntime;
 use super::handle::Handle;
 use super::inbox::{Clock, Inbox};
-use super::members::Members;
 use super::peers::{Inbound, Peers};
 use super::pending::PendingRequests;
 use super::raft_thread::RaftThread;
@@ -25,7 +24,7 @@ use super::shared::{Published, Shared};
 use super::snapshots::{Bulk, Snapshots};
 use super::storage::NodeStorage;
 use super::{addresses, administrators, calls, collector, disk, inbound, worker};
-use crate::net::{Channel, Endpoint, Identity, NetError};
+use crate::net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
 use crate::storage::{self, DataDir, RaftLog, StateDb};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::kv::{KvError, StoreFault};
@@ -37,7 +36,9 @@ use ratoon_core::replica::{
 use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
 use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
-use ratoon_core::types::{Addresses, Code, Failure, Node as EnrolledNode, Role, ShownDuration};
+use ratoon_core::types::{
+    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Role, ShownDuration,
+};
 
 /// Queued inbound frames and calls.
 const INBOUND_MAX: usize = 1024;
@@ -55,6 +56,8 @@ pub struct Options {
     pub addresses: Addresses,
     /// The members when this node enrolled. They count until it has state.
     pub seeds: Vec<EnrolledNode>,
+    /// The keys when this node enrolled. They count until it has state.
+    pub seed_keys: Arc<Register>,
     /// More addresses where nodes of the cluster may be, `host:port`.
     pub peers: Vec<String>,
     pub raft: RaftOptions,
@@ -232,7 +235,10 @@ impl Node {
         logger: Logger,
     ) -> Result<Node, NodeError> {
         let disk = open_disk(&options, &data, &logger)?;
-        let bind = |channel, address| Endpoint::bind(channel, address, &identity, &logger);
+        let register = disk.state.as_ref().map_or(&options.seed_keys, State::register).clone();
+        let keyring = watch::Sender::new(own_keyring(&register, &identity)?);
+        let bind =
+            |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
         let raft_endpoint = bind(Channel::Raft, options.listen_raft)?;
         let bulk_endpoint = {
             let _inside = bulk_runtime.enter();
@@ -249,13 +255,10 @@ impl Node {
             "api" => &own.api);
         let addresses = Arc::new(AddressBook::new(identity.node(), own.clone(), known));
         let options = Options { addresses: own, ..options };
-        let nodes = watch::Sender::new(nodes);
-        let live = Arc::new(Live::new(disk.generation.zip(disk.db.clone())));
-        let members = Members::new(nodes.subscribe(), live.clone());
-        let peers = Peers::start(raft_endpoint, members.clone(), logger.clone(), inbound_sender);
+        let live = Arc::new(Live::new(disk.generation.zip(disk.db.clone()), register));
+        let peers = Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
-        let stop = CancellationToken::new();
-        let channel = Bulk { endpoint: bulk_endpoint, runtime: bulk_runtime, members: &members };
+        let channel = Bulk { endpoint: bulk_endpoint, runtime: bulk_runtime };
         let storage = NodeStorage { data, log: disk.log.clone() };
         let (snapshots, offer) =
             Snapshots::start(&options, &storage, &live, &identity, channel, &logger)?;
@@ -268,12 +271,13 @@ impl Node {
         let shared = Arc::new(Shared {
             digests: Arc::new(Digests::new(logger.clone(), runtime.clone())),
             live,
-            members,
+            keyring,
+            api_certificate: Mutex::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
             collected: Arc::new(Collected::default()),
             pending: PendingRequests::default(),
             published: watch::Sender::new(published),
-            nodes,
+            nodes: watch::Sender::new(nodes),
             addresses,
             storage,
             databases: disk.databases.clone(),
@@ -287,12 +291,8 @@ impl Node {
             failures,
             runtime,
         });
-        let mut node = Node {
-            handle: Handle { shared: shared.clone() },
-            failures: failures_receiver,
-            threads: Vec::new(),
-            stop,
-        };
+        let (handle, stop) = (Handle { shared: shared.clone() }, CancellationToken::new());
+        let mut node = Node { handle, failures: failures_receiver, threads: Vec::new(), stop };
         node.start_threads(&shared, disk, core, inbox_receiver, clock)?;
         node.start_tasks(&shared, inbound_receiver, clock);
         Ok(node)
@@ -438,6 +438,14 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     for (index, view) in output.digests {
         shared.digests.start(index, view);
     }
+    let keyring = &shared.live.register().keyring;
+    if !Arc::ptr_eq(keyring, &shared.keyring.borrow()) {
+        let before = shared.keyring.send_replace(keyring.clone());
+        if before.rotations != keyring.rotations {
+            slog::info!(shared.logger, "the certificate authority was rotated";
+                "rotations" => keyring.rotations);
+        }
+    }
     shared.collected.note_applied(&output.report);
     shared.commit_clock.note(&output.report, shared.clock.now());
     shared.inbox.report(output.report);
@@ -498,6 +506,15 @@ fn open_disk(options: &Options, data: &DataDir, logger: &Logger) -> Result<Disk,
         disk.db = Some(db);
     }
     Ok(disk)
+}
+
+/// The keyring, if the identity belongs to it.
+fn own_keyring(register: &Register, identity: &Identity) -> Result<Arc<Keyring>, NodeError> {
+    if register.keyring.is_removed(identity.node()) {
+        return Err(NodeError::Removed);
+    }
+    CertificateAuthority::open(&register.keyring, identity)?;
+    Ok(register.keyring.clone())
 }
 
 /// Says at each start what is to be done about a clock that went ahead.

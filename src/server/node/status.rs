@@ -51,6 +51,7 @@ pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
         data_age_ms: data_age_ms(shared),
         clock_unconfirmed_ms: clock_unconfirmed_ms(shared),
         clock_ahead_ms: clock_ahead_ms(shared),
+        ca_rotations: shared.keyring.borrow().rotations,
     }
 }
 

@@ -61,6 +61,9 @@ pub(super) fn of_net(error: NetError) -> Failure {
             "if this machine was a node, restore its directory `identity` from a copy; without \
              one, remove the node and join the machine as a new one"
         }
+        NetError::IdentityOutdated { .. } => {
+            "export the collections with that build, and import them into a new cluster"
+        }
         NetError::IdentityExists { .. } => OTHER_DIRECTORY,
         _ => "",
     };
@@ -138,7 +141,6 @@ fn of_fault(fault: StoreFault, error: &NodeError) -> Failure {
 pub(super) fn of_api(error: ApiError) -> Failure {
     match &error {
         ApiError::Listen { .. } => failure(Code::LocalFault, &error, FREE_PORT),
-        ApiError::Identity(_) => failure(Code::Corrupt, &error, REBUILD),
         ApiError::Stopped(_) => failure(Code::Internal, &error, ""),
     }
 }

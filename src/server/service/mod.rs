@@ -21,13 +21,14 @@ use self::failure::{of_api, of_http, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
 use crate::config::{Config, FILE_NAME, SnapshotMode};
 use crate::net::{
-    CertificateAuthority, Identity, NetError, PrivateKey, advertised, encrypt_ca_key,
-    parse_certificate, probe_ca,
+    CertificateAuthority, Identity, NetError, PrivateKey, advertised, api_tls, encryption_key,
+    probe_ca,
 };
 use crate::node::{Node, Options, RaftOptions, SnapshotOptions, create_first, create_joiner};
 use crate::storage::{self, DataDir};
 use crate::{api, http};
 use ratoon_client::{Client, ClientOptions, Profile};
+use ratoon_core::codec::keys::decode_join_register;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::proto::v1;
 use ratoon_core::state::Genesis;
@@ -91,23 +92,18 @@ pub async fn init(config: &Config, options: &InitOptions) -> Result<Initialized,
     }
     data.begin_init().map_err(of_storage)?;
     let cluster = ClusterId(rand::random());
-    let node = NodeId(1);
-    let authority = CertificateAuthority::generate(cluster).map_err(of_net)?;
-    let key = PrivateKey::generate().map_err(of_net)?;
-    let certificate = authority.issue_node(node, key.request_der()).map_err(of_net)?;
-    let secret: [u8; 32] = rand::random();
-    let identity =
-        Identity::new(authority.certificate_der(), &certificate, &key, secret).map_err(of_net)?;
+    let identity = Identity::first(cluster).map_err(of_net)?;
+    let node = identity.node();
+    let authority = CertificateAuthority::create(&identity).map_err(of_net)?;
     let addresses = advertised(config.addresses(), &[], None);
     let endpoints = endpoints(config, &addresses);
-    let mut client = RegisteredClient::first([0; 32]);
-    let (profile, certificate) = profile::issue(&authority, &identity, endpoints, &client.name)?;
-    (_, client.key) = parse_certificate(&certificate).map_err(of_net)?;
+    let key = PrivateKey::generate().map_err(of_net)?;
+    let client = RegisteredClient::first(key.public().hash());
+    let profile = profile::issue(&authority, cluster, endpoints, &client.name, &key)?;
     let genesis = Genesis {
         cluster,
         node: EnrolledNode { id: node, addresses, learner: false },
-        encrypted_ca_key: encrypt_ca_key(cluster, &secret, authority.key_der()).map_err(of_net)?,
-        ca_certificate: authority.certificate_der().to_vec(),
+        keyring: authority.keyring().clone(),
         created_unix_ms: unix_ms(),
         client,
     };
@@ -142,7 +138,7 @@ fn init_again(config: &Config, options: &InitOptions) -> Result<Initialized, Fai
     let (cluster, node) = (identity.cluster(), identity.node());
     let InitOptions { profile, config_directory } = options;
     let profile_path = match Profile::load_from(config_directory, profile) {
-        Ok(known) if known.ca_pem == identity.ca_pem() => {
+        Ok(known) if known.server_name == cluster.server_name() => {
             Profile::path_in(config_directory, profile)?
         }
         _ if Profile::is_staged_in(config_directory, cluster) => {
@@ -181,11 +177,9 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
     let key = PrivateKey::generate().map_err(of_net)?;
     let answer = ask_to_join(config, token, &key).await?;
     fault::point(Point::JoinAdmitted);
-    let secret = <[u8; 32]>::try_from(&answer.cluster_secret[..]).map_err(|_| {
-        Failure::new(Code::Internal, "the cluster answered with a truncated secret")
-    })?;
-    let identity = Identity::new(&answer.ca_certificate_der, &answer.certificate_der, &key, secret)
-        .map_err(of_net)?;
+    let keys = decode_join_register(&answer.register)?;
+    let chain = answer.certificates_der.iter().map(|der| der.to_vec()).collect();
+    let identity = Identity::new(chain, key).map_err(of_net)?;
     if identity.cluster() != token.cluster || identity.node() != NodeId(answer.node_id) {
         return Err(Failure::new(Code::WrongCluster, "the answer came from another cluster"));
     }
@@ -198,7 +192,7 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
             Some(EnrolledNode { id: NodeId(node.id), addresses, learner: false })
         })
         .collect();
-    data.save_seeds(&seeds).map_err(of_storage)?;
+    data.save_seeds(&seeds, &keys).map_err(of_storage)?;
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
     Ok(identity.node())
@@ -218,9 +212,9 @@ async fn ask_to_join(
             Ok(probed) => probed,
             Err(error) => {
                 let hint = match &error {
-                    NetError::FingerprintMismatch { .. } | NetError::WrongCluster { .. } => {
-                        "the token is for another cluster, or another cluster answers at that \
-                         address"
+                    NetError::FingerprintMismatch { .. } => {
+                        "another cluster answers at that address, or `ratoon ca rotate` has revoked \
+                         the token; create a new one"
                     }
                     _ => "check that the node is running and reachable from here",
                 };
@@ -232,14 +226,14 @@ async fn ask_to_join(
             endpoints: vec![endpoint.clone()],
             server_name: token.cluster.server_name(),
             ca_pem: crate::net::certificate_pem(&probed.ca_certificate_der),
-            certificate_pem: String::new(),
-            key_pem: String::new(),
+            ..Profile::default()
         };
         let request = v1::JoinRequest {
             secret: Bytes::copy_from_slice(&token.secret),
             cluster_id: token.cluster.to_string(),
             addresses: Some(advertised(config.addresses(), &[probed.address], None)),
-            certificate_request: Bytes::copy_from_slice(key.request_der()),
+            certificate_request: key.request().map_err(of_net)?.into(),
+            encryption_key: encryption_key(key).map_err(of_net)?.into(),
         };
         let options = ClientOptions {
             timeout: JOIN_TIMEOUT,
@@ -291,10 +285,9 @@ pub async fn start(
         .build()
         .map_err(|e| Failure::new(Code::Internal, format!("the bulk runtime: {e}")))?;
     let options = Options { peers, ..node_options(&config, &data)? };
-    let node =
-        Node::start(options, data, identity.clone(), bulk_runtime.handle(), logger.clone()).await;
+    let node = Node::start(options, data, identity, bulk_runtime.handle(), logger.clone()).await;
     let result = match node {
-        Ok(node) => serve(node, &config, identity, &logger, shutdown).await,
+        Ok(node) => serve(node, &config, &logger, shutdown).await,
         Err(error) => Err(of_node(error)),
     };
     // The node's tasks have ended. There is no need to wait for chunk reads or writes still in
@@ -306,17 +299,14 @@ pub async fn start(
 async fn serve(
     mut node: Node,
     config: &Config,
-    identity: Identity,
     logger: &Logger,
     shutdown: CancellationToken,
 ) -> Result<(), Failure> {
     let listeners = CancellationToken::new();
-    let api_options = api::ApiOptions {
-        listen: config.listen.api,
-        certificate_chain_pem: identity.certificate_chain_pem(),
-        key_pem: identity.key_pem(),
-        ca_pem: identity.ca_pem(),
-    };
+    let handle = node.handle();
+    // This fails only for a node that was removed, and that is about to stop.
+    let tls = api_tls(move || handle.api_certificate().ok()).map_err(of_net)?;
+    let api_options = api::ApiOptions { listen: config.listen.api, tls };
     let api = api::serve(api_options, node.handle(), logger.clone(), listeners.clone())
         .await
         .map_err(of_api)?;
@@ -349,7 +339,7 @@ async fn serve(
 }
 
 fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
-    let seeds = data.load_seeds().map_err(of_storage)?;
+    let (seeds, seed_keys) = data.load_seeds().map_err(of_storage)?;
     let raft = &config.raft;
     Ok(Options {
         data: config.data.clone(),
@@ -357,6 +347,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
         listen_bulk: config.listen.bulk,
         addresses: config.addresses(),
         seeds,
+        seed_keys: Arc::new(seed_keys),
         peers: Vec::new(),
         raft: RaftOptions {
             tick_ms: raft.tick_ms,

@@ -1,36 +1,31 @@
-//! Profiles with an administrator's certificate. A user who can read the data directory of a node
-//! can make them: it contains the cluster's authority, encrypted, and the secret that decrypts it.
+//! Profiles with an administrator's certificate. A user who can write to the data directory of a node
+//! can make them.
 
 use std::path::PathBuf;
 
 use super::failure::{of_net, of_storage};
-use super::{InitOptions, endpoints, storage_options};
+use super::{InitOptions, endpoints, storage_options, unix_ms};
 use crate::config::Config;
-use crate::net::{CertificateAuthority, Identity, PrivateKey, certificate_pem};
-use crate::node::{authority_in, read_state};
+use crate::net::{CertificateAuthority, Identity, PrivateKey};
+use crate::node::read_state;
 use crate::storage::DataDir;
 use ratoon_client::Profile;
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{Code, Failure, Name, Node};
+use ratoon_core::types::{ClusterId, Code, Failure, Name, Node};
 
-/// A profile with a new certificate for `name`. Also returns the certificate (DER).
+/// A profile with a new certificate for the client `name`.
 pub(super) fn issue(
     authority: &CertificateAuthority,
-    identity: &Identity,
+    cluster: ClusterId,
     endpoints: Vec<String>,
     name: &Name,
-) -> Result<(Profile, Vec<u8>), Failure> {
-    let key = PrivateKey::generate().map_err(of_net)?;
-    let certificate = authority.issue_client(name, key.request_der()).map_err(of_net)?;
-    let profile = Profile {
-        endpoints,
-        server_name: identity.cluster().server_name(),
-        ca_pem: identity.ca_pem(),
-        certificate_pem: certificate_pem(&certificate),
-        key_pem: key.key_pem(),
-    };
-    Ok((profile, certificate))
+    key: &PrivateKey,
+) -> Result<Profile, Failure> {
+    let certificates = authority.issue_client(name, &key.public(), unix_ms()).map_err(of_net)?;
+    let (server_name, key_pem) = (cluster.server_name(), key.pem());
+    Ok(Profile { endpoints, server_name, key_pem, ..Profile::default() }
+        .with_certificates(&certificates))
 }
 
 /// A profile created from the data of a node.
@@ -55,18 +50,20 @@ pub fn create_profile(config: &Config, options: &InitOptions) -> Result<LocalPro
             .hint("start the node and wait until it is ready, or use the data of another node")
     })?;
     let view = state.view();
-    let authority = authority_in(&*view, identity.cluster_secret())?;
+    let (cluster, keyring) = read::cluster(&*view)?;
+    let authority = CertificateAuthority::open(&keyring, &identity).map_err(of_net)?;
     let (own, others): (Vec<Node>, Vec<Node>) =
         read::nodes(&*view)?.into_iter().partition(|node| node.id == identity.node());
     let own = own.into_iter().flat_map(|node| endpoints(config, &node.addresses));
     let mut endpoints: Vec<String> = own.collect();
     endpoints.extend(others.into_iter().map(|node| node.addresses.api));
     let client = Name::parse("client", &format!("admin-{}", identity.node()))?;
-    let (profile, certificate) = issue(&authority, &identity, endpoints, &client)?;
-    profile.stage_in(&options.config_directory, identity.cluster())?;
-    let pending = DataDir::leave_certificate(&config.data, client.as_str(), &certificate)
+    let key = PrivateKey::generate().map_err(of_net)?;
+    let profile = issue(&authority, cluster, endpoints, &client, &key)?;
+    let certificate = profile.certificate_pem.as_bytes();
+    profile.stage_in(&options.config_directory, cluster)?;
+    let pending = DataDir::leave_certificate(&config.data, client.as_str(), certificate)
         .map_err(of_storage)?;
-    let published =
-        Profile::publish_in(&options.config_directory, &options.profile, identity.cluster());
+    let published = Profile::publish_in(&options.config_directory, &options.profile, cluster);
     Ok(LocalProfile { path: published?, client, pending })
 }

@@ -64,7 +64,7 @@ async fn an_init_interrupted_before_it_publishes_its_profile_completes_when_run_
     assert_eq!((again.is_new, again.profile_path), (false, made.profile_path));
     assert_eq!(Profile::load_from(&options.config_directory, "default").unwrap(), profile);
     // A profile of another cluster stays, too.
-    let foreign = Profile { ca_pem: "another".into(), ..profile };
+    let foreign = Profile { server_name: "another".into(), ..profile };
     foreign.save_to(&options.config_directory, "default").unwrap();
     let failure = init(&config, &options).await.unwrap_err();
     assert_eq!(failure.code, Code::AlreadyExists);

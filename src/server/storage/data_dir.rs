@@ -30,12 +30,12 @@ use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
 use super::durable_file;
 use ratoon_core::codec::{
-    INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, local, stored,
+    INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local, stored,
 };
 use ratoon_core::fault::{self, Point};
 use ratoon_core::raft::InstallPlan;
 use ratoon_core::storage::{Generations, StorageError};
-use ratoon_core::types::{Node, NodeId};
+use ratoon_core::types::{Node, NodeId, Register};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]
@@ -55,8 +55,8 @@ const LOST_BYTES_MAX: usize = 64 * 1024;
 const FREE_FILES_MIN: u64 = 1_000;
 
 const SEEDS_KEY: &[u8] = b"seeds";
-const SEEDS_VERSION: u8 = 2;
-const SEEDS_BYTES_MAX: usize = 64 * 1024;
+const SEEDS_VERSION: u8 = 3;
+const SEEDS_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 impl DataDir {
     /// Opens and locks the data directory at `path`; creates missing subdirectories. Fails with
@@ -204,32 +204,32 @@ impl DataDir {
         self.path.join("LOST")
     }
 
-    /// Saves nodes, by id and raft address. A joining node contacts them until it has a state that
-    /// lists the members.
-    pub fn save_seeds(&self, seeds: &[Node]) -> Result<(), StorageError> {
+    /// Saves the nodes that a joining node contacts, and the keys that it accepts, until it has a state.
+    pub fn save_seeds(&self, seeds: &[Node], keys: &Register) -> Result<(), StorageError> {
         let seeds: Vec<(u64, stored::Node)> =
             seeds.iter().map(|node| (node.id.0, stored::Node::from(node))).collect();
-        let payload = local::encode(SEEDS_VERSION, &seeds);
+        let payload = local::encode(SEEDS_VERSION, &(seeds, keys::encode_join_register(keys)));
         let framed = frame::encode(SEEDS_VERSION, SEEDS_KEY, &payload);
         durable_file::replace(&self.seeds(), &framed, Point::JoinSeedsStaged)?;
         fault::point(Point::JoinSeedsSaved);
         Ok(())
     }
 
-    /// Returns the nodes saved by `save_seeds`; empty if there are none.
-    pub fn load_seeds(&self) -> Result<Vec<Node>, StorageError> {
+    /// Returns what `save_seeds` has saved; nothing on the first node of a cluster.
+    pub fn load_seeds(&self) -> Result<(Vec<Node>, Register), StorageError> {
         let path = self.seeds();
         let Some(bytes) = durable_file::read(&path, SEEDS_BYTES_MAX)? else {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         };
         let corrupt =
             |error: String| StorageError::corrupt(format!("reading {}", path.display()), error);
         let payload = frame::decode(SEEDS_VERSION, SEEDS_KEY, &bytes)
             .map_err(|error| corrupt(error.to_string()))?;
-        let seeds: Vec<(u64, stored::Node)> =
+        let (seeds, keys): (Vec<(u64, stored::Node)>, &[u8]) =
             local::decode("the list of seeds", SEEDS_VERSION, payload)
                 .map_err(|error| corrupt(error.to_string()))?;
-        Ok(seeds.into_iter().map(|(id, node)| node.into_node(NodeId(id))).collect())
+        let keys = keys::decode_join_register(keys).map_err(|error| corrupt(error.to_string()))?;
+        Ok((seeds.into_iter().map(|(id, node)| node.into_node(NodeId(id))).collect(), keys))
     }
 
     /// Replaces the settings file `name`, which operators may edit.

@@ -117,7 +117,7 @@ impl Execution<'_> {
     pub fn open_lease(&mut self, lease: &OpenLease) -> Result<Reply, RequestError> {
         let OpenLease { collection, moment, ttl_ms, bytes_max } = lease;
         self.end_leases()?;
-        let client = self.client_name();
+        let client = self.client_name().to_owned();
         let own = self.leases()?.into_iter().filter(|(_, lease)| lease.client == client).count();
         if !client.is_empty() && own as u64 >= LEASES_OF_CLIENT_MAX {
             let message =
@@ -182,6 +182,12 @@ impl Execution<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the leases of a client that is dropped, so that the next one with its name gets none.
+    pub fn end_leases_of(&mut self, client: &Name) -> Result<(), StateError> {
+        let mut own = self.leases()?.into_iter().filter(|(_, row)| row.client == client.as_str());
+        own.try_for_each(|(id, row)| self.end_lease(id, &row))
     }
 
     fn leases(&self) -> Result<Vec<(u64, Lease)>, StateError> {

@@ -16,13 +16,14 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 
+use crate::codec::keys::decode_keyring;
 use crate::codec::stored::{self, Applied};
 use crate::kv::{Family, View};
 use crate::limits::{AUDIT_PAGE_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
-    ClusterId, CollectionName, CommitTime, ConfState, Index, Moment, Name, Node, NodeId, Pin,
-    Record, RegisteredClient, TokenId,
+    ClusterId, CollectionName, CommitTime, ConfState, Index, Keyring, Moment, Name, Node, NodeId,
+    Pin, Record, RegisteredClient, TokenId,
 };
 
 use super::error::{RequestError, StateError};
@@ -40,18 +41,6 @@ pub use describe::{
 pub use history::history;
 pub use scan::scan;
 pub use space::space;
-
-/// Set when the cluster was created.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ClusterInfo {
-    pub id: ClusterId,
-    /// By the clock of the first node.
-    pub created_unix_ms: u64,
-    /// DER.
-    pub ca_certificate: Vec<u8>,
-    /// Encrypted with the cluster secret.
-    pub encrypted_ca_key: Vec<u8>,
-}
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
     Ok(rows::required::<Applied>(view, &Key::Applied)?.index)
@@ -79,14 +68,10 @@ pub fn conf_state(view: &dyn View) -> Result<ConfState, StateError> {
     Ok(rows::required::<stored::ConfState>(view, &Key::ConfState)?.into())
 }
 
-pub fn cluster(view: &dyn View) -> Result<ClusterInfo, StateError> {
+pub fn cluster(view: &dyn View) -> Result<(ClusterId, Keyring), StateError> {
     let row: stored::Cluster = rows::required(view, &Key::Cluster)?;
-    Ok(ClusterInfo {
-        id: ClusterId(row.id),
-        created_unix_ms: row.created_unix_ms,
-        ca_certificate: row.ca_certificate,
-        encrypted_ca_key: row.encrypted_ca_key,
-    })
+    let keyring = decode_keyring(&row.keyring).map_err(|it| StateError::row(Family::Meta, it))?;
+    Ok((ClusterId(row.id), keyring))
 }
 
 /// Enrolled nodes, by id.
@@ -129,12 +114,6 @@ pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, State
 /// The registered clients, by name.
 pub fn clients(view: &dyn View) -> Result<Vec<RegisteredClient>, StateError> {
     rows::clients().rows(view).map(|row| row.and_then(|(name, row)| client_of(name, row))).collect()
-}
-
-/// The client with a name.
-pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, StateError> {
-    let row: Option<stored::Client> = rows::find(view, &Key::Client(name.clone()))?;
-    row.map(|row| client_of(name.clone(), row)).transpose()
 }
 
 fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateError> {

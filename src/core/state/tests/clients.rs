@@ -4,18 +4,22 @@ use crate::limits::{LEASES_OF_CLIENT_MAX, SESSIONS_MAX};
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
 use crate::types::{
-    ClientCommand, Code, CollectionCommand, Command, Dependants, Failure, Grants, Moment, Reply,
-    Request, RetentionCommand, SessionSequence,
+    ClientCommand, Code, CollectionCommand, Command, Dependants, Failure, Grants, Moment,
+    Principal, Reply, Request, RetentionCommand, SessionSequence,
 };
 
 fn create(replica: &mut Replica, client: &str, grants: &[&str]) {
     let (name, grants) = (name(client), Grants::parse(grants).unwrap());
-    replica.run(ClientCommand::Create { name, key: [1; 32], grants }).unwrap();
+    replica.run(ClientCommand::Create { name, key: [0; 32], grants }).unwrap();
 }
 
 fn update(client: &str, grants: Option<&[&str]>, disabled: Option<bool>) -> ClientCommand {
     let grants = grants.map(|grants| Grants::parse(grants).unwrap());
     ClientCommand::Update { name: name(client), key: None, grants, disabled }
+}
+
+fn sender(client: &str) -> Option<Principal> {
+    Some(Principal { name: name(client), key: [0; 8] })
 }
 
 /// Applies a command of a client.
@@ -24,13 +28,13 @@ fn run_as(
     client: &str,
     command: impl Into<Command>,
 ) -> Result<Reply, Failure> {
-    let client = Some(name(client));
+    let client = sender(client);
     replica.request(&Request { client, session: None, command: command.into() }).reply
 }
 
 fn run_in(replica: &mut Replica, client: &str, session: u64, command: Command) -> Outcome {
     let session = Some(SessionSequence { session, sequence: 1 });
-    replica.request(&Request { client: Some(name(client)), session, command })
+    replica.request(&Request { client: sender(client), session, command })
 }
 
 #[test]
@@ -197,4 +201,24 @@ fn the_audit_names_the_client_of_each_administrative_change() {
     );
     assert!(shown[3].starts_with(" join node 2 with token "), "{}", shown[3]);
     assert_eq!(read::audit(&replica.view(), entries[2].index).unwrap(), entries[3..]);
+}
+
+#[test]
+fn a_new_client_with_an_old_name_inherits_neither_requests_nor_leases() {
+    let mut replica = Replica::with_collection();
+    create(&mut replica, "app", &["default=write"]);
+    let lease = crate::types::OpenLease {
+        collection: collection("c"),
+        moment: Moment::Now,
+        ttl_ms: 60_000,
+        bytes_max: 1 << 20,
+    };
+    run_as(&mut replica, "app", RetentionCommand::OpenLease(lease)).unwrap();
+    replica.run(ClientCommand::Drop(name("app"))).unwrap();
+    replica
+        .run(ClientCommand::Create { name: name("app"), key: [2; 32], grants: Grants::admin() })
+        .unwrap();
+    assert_refused(run_as(&mut replica, "app", put_to("c", "k", "1")), Code::Unauthenticated);
+    replica.write_batch();
+    assert_eq!(read::list_leases(&replica.view()).unwrap(), []);
 }

@@ -227,7 +227,11 @@ fn an_unconfirmed_step_refuses_a_token_but_does_not_forget_it() {
         learner: false,
         host: String::new(),
     };
-    let redeem = || Command::RedeemToken { secret_hash: [1; 32], addresses: addresses("two") };
+    let redeem = || Command::RedeemToken {
+        secret_hash: [1; 32],
+        addresses: addresses("two"),
+        keys: join_keys(),
+    };
     replica.run(create([1; 32])).unwrap();
     replica.go_ahead(40 * DAY_MS);
     replica.run(create([2; 32])).unwrap();
@@ -236,7 +240,11 @@ fn an_unconfirmed_step_refuses_a_token_but_does_not_forget_it() {
     replica.run(redeem()).unwrap();
     // A token of the time when the clock was ahead expires after its hour.
     replica.pass(HOUR_MS);
-    let late = Command::RedeemToken { secret_hash: [2; 32], addresses: addresses("three") };
+    let late = Command::RedeemToken {
+        secret_hash: [2; 32],
+        addresses: addresses("three"),
+        keys: join_keys(),
+    };
     assert_refused(replica.run(late), Code::TokenExpired);
 }
 

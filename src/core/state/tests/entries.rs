@@ -21,8 +21,7 @@ fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
     assert!(replica.state.pins().is_empty());
     let namespaces = read::list_namespaces(&replica.view()).unwrap();
     assert_eq!(namespaces[0].name, "default");
-    let cluster = read::cluster(&replica.view()).unwrap();
-    assert_eq!((cluster.ca_certificate, cluster.encrypted_ca_key), (vec![4, 5], vec![1, 2, 3]));
+    assert_eq!(replica.state.register().keyring.last_node, 1);
     let row = replica.view().get(Family::Meta, &applied_key()).unwrap().unwrap();
     assert_eq!(decode_applied(&row).unwrap(), (1, 1));
 }

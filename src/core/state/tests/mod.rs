@@ -13,6 +13,7 @@ mod entries;
 mod gc;
 mod gc_model;
 mod history;
+mod keyring;
 mod materialize;
 mod membership;
 mod planner;

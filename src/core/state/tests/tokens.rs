@@ -18,7 +18,11 @@ fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<Reply, F
 }
 
 fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<Reply, Failure> {
-    replica.run(Command::RedeemToken { secret_hash: hash, addresses: addresses(host) })
+    replica.run(Command::RedeemToken {
+        secret_hash: hash,
+        addresses: addresses(host),
+        keys: join_keys(),
+    })
 }
 
 fn numbered(number: usize) -> [u8; 32] {
@@ -29,7 +33,11 @@ fn numbered(number: usize) -> [u8; 32] {
 fn a_token_enrols_one_node_and_is_used_up() {
     let mut replica = Replica::new();
     create(&mut replica, [1; 32], 1000).unwrap();
-    let command = Command::RedeemToken { secret_hash: [1; 32], addresses: addresses("two") };
+    let command = Command::RedeemToken {
+        secret_hash: [1; 32],
+        addresses: addresses("two"),
+        keys: join_keys(),
+    };
     let created = replica.request(&command.into());
     assert_eq!(created.reply, Ok(Reply::Node(NodeId(2))));
     assert!(created.nodes_changed && !created.pins_changed);

@@ -1,6 +1,5 @@
 //! The clients of the cluster and their rights.
 
-use bytes::Bytes;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
 use ratoon_core::state::read;
@@ -10,6 +9,8 @@ use tonic::{Request, Response, Status};
 use super::reads::Reads;
 use super::{client_of, propose, refuse};
 use crate::api::grpc::clients_server::Clients;
+use crate::api::listener::connection_of;
+use crate::net::PublicKey;
 use crate::node::{Handle, StateView};
 
 pub(super) struct ClientsService {
@@ -26,7 +27,7 @@ impl ClientsService {
     ) -> Result<Index, Status> {
         let request = types::Request {
             session: None,
-            client: Some(caller.name.clone()),
+            client: Some(caller.principal()),
             command: Command::Client(command),
         };
         let changed = propose(&self.handle, request, |index, _| Ok(index)).await?;
@@ -44,10 +45,11 @@ impl Clients for ClientsService {
         let CreateClientRequest { name, grants, certificate_request } = request.into_inner();
         let name = client_from(&name).map_err(refuse)?;
         let grants = Grants::parse(&grants).map_err(refuse)?;
-        let issued = self.handle.issue_client(&name, &certificate_request).map_err(refuse)?;
-        let (certificate, key) = issued;
+        let key = PublicKey::of_request(&certificate_request).map_err(refuse)?;
+        let certificates = Some(self.handle.issue_client(&name, &key).map_err(refuse)?);
+        let key = key.hash();
         let index = self.change(&caller, ClientCommand::Create { name, key, grants }).await?;
-        Ok(Response::new(CreateClientResponse { certificate_der: certificate.into(), index }))
+        Ok(Response::new(CreateClientResponse { certificates, index }))
     }
 
     async fn update_client(
@@ -59,17 +61,25 @@ impl Clients for ClientsService {
             request.into_inner();
         let name = client_from(&name).map_err(refuse)?;
         let grants = grants.map(|it| Grants::parse(&it.grants)).transpose().map_err(refuse)?;
-        let (certificate_der, key) = match certificate_request.is_empty() {
-            true => (Bytes::new(), None),
+        let (certificates, key) = match certificate_request.is_empty() {
+            true => (None, None),
             false => {
-                let issued = self.handle.issue_client(&name, &certificate_request);
-                let (certificate, key) = issued.map_err(refuse)?;
-                (certificate.into(), Some(key))
+                let key = PublicKey::of_request(&certificate_request).map_err(refuse)?;
+                (Some(self.handle.issue_client(&name, &key).map_err(refuse)?), Some(key.hash()))
             }
         };
         let command = ClientCommand::Update { name, key, grants, disabled };
         let index = self.change(&caller, command).await?;
-        Ok(Response::new(UpdateClientResponse { certificate_der, index }))
+        Ok(Response::new(UpdateClientResponse { certificates, index }))
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<RenewCertificateRequest>,
+    ) -> Result<Response<RenewCertificateResponse>, Status> {
+        let own = connection_of(request.extensions()).certificate.clone().map_err(refuse)?;
+        let certificates = Some(self.handle.issue_client(&own.name, &own.key).map_err(refuse)?);
+        Ok(Response::new(RenewCertificateResponse { certificates }))
     }
 
     async fn drop_client(

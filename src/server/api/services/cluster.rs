@@ -26,7 +26,7 @@ impl ClusterService {
         change: impl FnOnce(NodeId) -> MembershipChange,
     ) -> Result<Index, Status> {
         let node = node(id).map_err(refuse)?;
-        self.handle.change_membership(&client.name, change(node)).await.map_err(refuse)
+        self.handle.change_membership(client, change(node)).await.map_err(refuse)
     }
 }
 
@@ -79,7 +79,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let client = client_of(&request)?.name.clone();
+        let client = client_of(&request)?;
         let request = request.into_inner();
         let ttl_ms = token_ttl(request.ttl_ms).map_err(refuse)?;
         let created =
@@ -110,7 +110,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let client = Some(client_of(&request)?.name.clone());
+        let client = Some(client_of(&request)?.principal());
         // The text is not repeated: it may be a whole token.
         let id = request.get_ref().id.parse().map_err(|_| {
             refuse(
@@ -173,12 +173,26 @@ impl Cluster for ClusterService {
         Ok(Response::new(self.handle.digest().await.map_err(refuse)?))
     }
 
+    async fn rotate_authority(
+        &self,
+        request: Request<RotateAuthorityRequest>,
+    ) -> Result<Response<RotateAuthorityResponse>, Status> {
+        let (client, grace_ms) = (client_of(&request)?, request.get_ref().grace_ms);
+        if grace_ms > limits::ROTATION_GRACE_MS_MAX {
+            return Err(refuse(Failure::new(
+                Code::InvalidArgument,
+                "the grace period is at most 30 days",
+            )));
+        }
+        Ok(Response::new(self.handle.rotate_authority(&client, grace_ms).await.map_err(refuse)?))
+    }
+
     async fn confirm_clock(
         &self,
         request: Request<ConfirmClockRequest>,
     ) -> Result<Response<ConfirmClockResponse>, Status> {
         let command = Command::StepClock { by_ms: 0, is_confirmed: true };
-        let client = Some(client_of(&request)?.name.clone());
+        let client = Some(client_of(&request)?.principal());
         let request = types::Request { session: None, client, command };
         propose(&self.handle, request, |index, reply| match reply {
             Reply::ClockConfirmed(confirmed_ms) => Ok(ConfirmClockResponse { confirmed_ms, index }),

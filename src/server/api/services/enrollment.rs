@@ -1,13 +1,12 @@
 //! Enrollment of new machines. This is the only service open to anonymous clients. They
 //! authenticate with the secret of a join token, which must not be logged.
 
-use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Response, Status};
 
 use super::refuse;
 use crate::api::grpc::enrollment_server::Enrollment;
-use crate::api::listener::ConnectionInfo;
-use crate::node::Handle;
+use crate::api::listener::connection_of;
+use crate::node::{Handle, Joining};
 use ratoon_core::limits;
 use ratoon_core::proto::addresses_from;
 use ratoon_core::proto::v1::*;
@@ -15,14 +14,6 @@ use ratoon_core::types::{ClusterId, Code, Failure};
 
 pub(super) struct EnrollmentService {
     pub(super) handle: Handle,
-}
-
-/// A join request, validated as far as possible without the state.
-#[derive(Debug)]
-pub(super) struct Joining {
-    secret: [u8; 32],
-    addresses: Addresses,
-    certificate_request: Vec<u8>,
 }
 
 pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joining, Failure> {
@@ -50,22 +41,17 @@ pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joinin
     Ok(Joining {
         secret,
         addresses: addresses_from(request.addresses)?,
-        certificate_request: request.certificate_request.to_vec(),
+        certificate_request: request.certificate_request,
+        encryption_key: request.encryption_key,
     })
 }
 
 #[tonic::async_trait]
 impl Enrollment for EnrollmentService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let connection = request.extensions().get::<TlsConnectInfo<ConnectionInfo>>();
-        let caller = connection.and_then(|connection| connection.get_ref().address);
-        let caller = caller.ok_or_else(|| Status::cancelled("the client has disconnected"))?.ip();
+        let caller = connection_of(request.extensions()).address.ip();
         let request = joining(request.into_inner(), self.handle.cluster()).map_err(refuse)?;
-        let enrolled = self
-            .handle
-            .enroll(caller, request.secret, request.addresses, request.certificate_request)
-            .await
-            .map_err(refuse)?;
+        let enrolled = self.handle.enroll(caller, request).await.map_err(refuse)?;
         Ok(Response::new(enrolled))
     }
 }
@@ -89,6 +75,7 @@ mod tests {
                 version: 0,
             }),
             certificate_request: vec![0x30; 200].into(),
+            encryption_key: vec![9; 32].into(),
         }
     }
 
@@ -112,7 +99,7 @@ mod tests {
             (JoinRequest { certificate_request: huge.into(), ..request() }, Code::InvalidArgument),
         ];
         for (request, code) in cases {
-            assert_eq!(joining(request, CLUSTER).unwrap_err().code, code);
+            assert_eq!(joining(request, CLUSTER).err().map(|failure| failure.code), Some(code));
         }
     }
 }

@@ -108,7 +108,7 @@ where
         // The state checks the limits, too, but a rejection here costs no log entry.
         validate_writes(batch).map_err(refuse)?;
     }
-    let client = Some(client.name.clone());
+    let client = Some(client.principal());
     propose(handle, types::Request { session, client, command }, respond).await
 }
 

@@ -36,6 +36,7 @@ impl Reads {
         self.handle.wait_for(consistency).await?;
         let running = self.running.share_of(&client.name).take_one().await;
         let view = self.handle.current_view(consistency)?;
+        self.handle.confirm_client(&client)?;
         let logger = self.logger.clone();
         tokio::task::spawn_blocking(move || {
             // It counts until it ends, even if the caller has disconnected.

@@ -67,7 +67,7 @@ impl Records for RecordsService {
         &self,
         request: Request<OpenSessionRequest>,
     ) -> Result<Response<OpenSessionResponse>, Status> {
-        let client = Some(client_of(&request)?.name.clone());
+        let client = Some(client_of(&request)?.principal());
         let request = types::Request { session: None, client, command: Command::OpenSession };
         propose(&self.handle, request, |_, reply| match reply {
             Reply::Session(session) => Ok(OpenSessionResponse { session }),

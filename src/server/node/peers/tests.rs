@@ -5,10 +5,9 @@
 use std::net::SocketAddr;
 
 use super::*;
-use crate::net::testing::{authority, endpoint, endpoint_at, identity, logger};
-use crate::net::{CertificateAuthority, Channel, Identity};
+use crate::net::testing::{endpoint, endpoint_at, founder, identity, logger};
+use crate::net::{Channel, Identity};
 use ratoon_core::limits::MIB;
-use ratoon_core::replica::Live;
 
 /// Long enough for any step that works, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -19,17 +18,15 @@ struct TestNode {
     address: SocketAddr,
 }
 
-fn node(ca: &CertificateAuthority, id: u64) -> TestNode {
-    node_of(&identity(ca, id), "127.0.0.1:0".parse().unwrap(), 1024)
+fn node(sponsor: &Identity, id: u64) -> TestNode {
+    node_of(&identity(sponsor, id), "127.0.0.1:0".parse().unwrap(), 1024)
 }
 
 fn node_of(identity: &Identity, listen: SocketAddr, inbound_max: usize) -> TestNode {
     let endpoint = endpoint_at(Channel::Raft, identity, listen);
     let address = endpoint.local_address();
     let (sender, inbound) = mpsc::channel(inbound_max);
-    let members =
-        Members::new(watch::Sender::new(Vec::new()).subscribe(), Arc::new(Live::new(None)));
-    TestNode { peers: Peers::start(endpoint, members, logger(), sender), inbound, address }
+    TestNode { peers: Peers::start(endpoint, logger(), sender), inbound, address }
 }
 
 impl TestNode {
@@ -69,8 +66,8 @@ async fn until(mut done: impl FnMut() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_of_a_class_arrive_in_order_in_both_directions() {
-    let ca = authority(1);
-    let (mut first, mut second) = (node(&ca, 1), node(&ca, 2));
+    let sponsor = founder(1);
+    let (mut first, mut second) = (node(&sponsor, 1), node(&sponsor, 2));
     first.knows(2, &second);
     second.knows(1, &first);
     for number in 0..200u32 {
@@ -87,10 +84,10 @@ async fn frames_of_a_class_arrive_in_order_in_both_directions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn urgent_frames_pass_while_appends_are_backed_up() {
-    let ca = authority(1);
-    let sender = node(&ca, 1);
+    let sponsor = founder(1);
+    let sender = node(&sponsor, 1);
     // A hand-made peer that reads one stream and ignores the other.
-    let receiver = endpoint(Channel::Raft, &identity(&ca, 2));
+    let receiver = endpoint(Channel::Raft, &identity(&sponsor, 2));
     sender.peers.set_address(NodeId(2), &receiver.local_address().to_string());
     let append = Bytes::from(vec![b'a'; MIB]);
     for _ in 0..40 {
@@ -114,9 +111,9 @@ async fn urgent_frames_pass_while_appends_are_backed_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_queue_drops_frames_and_reports_the_peer() {
-    let ca = authority(1);
-    let mut sender = node(&ca, 1);
-    let receiver = endpoint(Channel::Raft, &identity(&ca, 2));
+    let sponsor = founder(1);
+    let mut sender = node(&sponsor, 1);
+    let receiver = endpoint(Channel::Raft, &identity(&sponsor, 2));
     sender.peers.set_address(NodeId(2), &receiver.local_address().to_string());
     let connection = receiver.accept().await.unwrap();
     until(|| sender.peers.is_connected(NodeId(2))).await;
@@ -143,9 +140,9 @@ async fn a_full_queue_drops_frames_and_reports_the_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_receiver_pauses_the_sender_and_loses_no_queued_frame() {
-    let ca = authority(1);
-    let sender = node(&ca, 1);
-    let mut receiver = node_of(&identity(&ca, 2), "127.0.0.1:0".parse().unwrap(), 2);
+    let sponsor = founder(1);
+    let sender = node(&sponsor, 1);
+    let mut receiver = node_of(&identity(&sponsor, 2), "127.0.0.1:0".parse().unwrap(), 2);
     sender.knows(2, &receiver);
     for number in 0..500u32 {
         let mut frame = number.to_be_bytes().to_vec();
@@ -160,9 +157,9 @@ async fn a_slow_receiver_pauses_the_sender_and_loses_no_queued_frame() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_reconnect_after_the_other_side_restarts() {
-    let ca = authority(1);
-    let mut survivor = node(&ca, 1);
-    let restarted_identity = identity(&ca, 2);
+    let sponsor = founder(1);
+    let mut survivor = node(&sponsor, 1);
+    let restarted_identity = identity(&sponsor, 2);
     let mut other = node_of(&restarted_identity, "127.0.0.1:0".parse().unwrap(), 64);
     survivor.knows(2, &other);
     survivor.peers.send(NodeId(2), Class::Urgent, Bytes::from_static(b"before"));
@@ -190,9 +187,9 @@ async fn peers_reconnect_after_the_other_side_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_follows_an_address_change_and_closes_on_removal() {
-    let ca = authority(1);
-    let sender = node(&ca, 1);
-    let moving = identity(&ca, 2);
+    let sponsor = founder(1);
+    let sender = node(&sponsor, 1);
+    let moving = identity(&sponsor, 2);
     let mut before = node_of(&moving, "127.0.0.1:0".parse().unwrap(), 64);
     let mut after = node_of(&moving, "127.0.0.1:0".parse().unwrap(), 64);
     sender.knows(2, &before);
@@ -212,9 +209,9 @@ async fn a_link_follows_an_address_change_and_closes_on_removal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_at_a_new_address_is_dialled_at_the_source_address_of_its_calls() {
-    let ca = authority(1);
-    let mut survivor = node(&ca, 1);
-    let moved_identity = identity(&ca, 2);
+    let sponsor = founder(1);
+    let mut survivor = node(&sponsor, 1);
+    let moved_identity = identity(&sponsor, 2);
     let moved = node_of(&moved_identity, "127.0.0.1:0".parse().unwrap(), 64);
     moved.knows(1, &survivor);
     survivor.peers.set_address(NodeId(2), "nobody.invalid:1");
@@ -244,9 +241,9 @@ async fn a_peer_at_a_new_address_is_dialled_at_the_source_address_of_its_calls()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_up_to_the_size_limit_are_answered() {
-    let ca = authority(1);
-    let caller = node(&ca, 1);
-    let mut callee = node(&ca, 2);
+    let sponsor = founder(1);
+    let caller = node(&sponsor, 1);
+    let mut callee = node(&sponsor, 2);
     caller.knows(2, &callee);
     let request = Bytes::from(vec![3; CALL_FRAME_BYTES_MAX]);
     let calling = {
@@ -264,9 +261,9 @@ async fn calls_up_to_the_size_limit_are_answered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_call_says_whether_it_may_have_been_executed() {
-    let ca = authority(1);
-    let caller = node(&ca, 1);
-    let mut callee = node_of(&identity(&ca, 2), "127.0.0.1:0".parse().unwrap(), 1);
+    let sponsor = founder(1);
+    let caller = node(&sponsor, 1);
+    let mut callee = node_of(&identity(&sponsor, 2), "127.0.0.1:0".parse().unwrap(), 1);
     let request = || Bytes::from_static(b"request");
     let call = |limit: Duration| {
         let peers = caller.peers.clone();

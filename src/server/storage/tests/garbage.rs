@@ -13,8 +13,8 @@ use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, gen
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
     Action, Addresses, ClusterId, CollectionCommand, CollectionName, Command, Committed, Condition,
-    Moment, Node, NodeId, OpenLease, Payload, Reply, Request, RetentionCommand, SettingsChange,
-    Write, WriteBatch,
+    Keyring, Moment, Node, NodeId, OpenLease, Payload, Reply, Request, RetentionCommand,
+    SettingsChange, Write, WriteBatch,
 };
 
 const RECORDS: u64 = 200;
@@ -40,8 +40,7 @@ impl Replica {
         db.write(&genesis(&Genesis {
             cluster: ClusterId([7; 16]),
             node: Node { id: NodeId(1), addresses: addresses(), learner: false },
-            encrypted_ca_key: vec![1],
-            ca_certificate: vec![2],
+            keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: 1_000,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
         }))

@@ -11,7 +11,8 @@ use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::types::{
     Action, Addresses, CloneCollection, ClusterId, CollectCommand, CollectionCommand,
     CollectionName, Command, Committed, Condition, DeleteRange, Dependants, HistoryOptions,
-    HistoryPage, Moment, Node, NodeId, Payload, Purge, Request, SettingsChange, Write, WriteBatch,
+    HistoryPage, Keyring, Moment, Node, NodeId, Payload, Purge, Request, SettingsChange, Write,
+    WriteBatch,
 };
 
 const FOUNDED_MS: u64 = 1_000_000;
@@ -69,8 +70,7 @@ fn apply_commands(store: &impl StateStorage) {
     let genesis = genesis(&Genesis {
         cluster: ClusterId([7; 16]),
         node: Node { id: NodeId(1), addresses: Addresses::default(), learner: false },
-        encrypted_ca_key: vec![1],
-        ca_certificate: vec![2],
+        keyring: Keyring::of_node((NodeId(1), [0; 32])),
         created_unix_ms: FOUNDED_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
     });

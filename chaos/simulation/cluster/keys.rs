@@ -1,0 +1,71 @@
+//! The keys of nodes, without cryptography: a key is the number of the node's join token, and an
+//! encrypted secret is the number of the rotation that made it.
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use ratoon_core::state::read;
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
+
+use super::World;
+use super::boot::FOUNDER;
+
+/// A node that the cluster never enrolls.
+const INTRUDER: NodeKey = (NodeId(999), [0xff; 32]);
+
+pub fn key(number: u64) -> [u8; 32] {
+    let mut key = [0; 32];
+    key[..8].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+fn secret(rotations: u64) -> Bytes {
+    rotations.to_string().into()
+}
+
+pub fn first_keyring() -> Keyring {
+    rotated(&Keyring::of_node((FOUNDER, key(0))))
+}
+
+pub fn rotated(keyring: &Keyring) -> Keyring {
+    let mut next = Keyring { rotations: keyring.rotations + 1, ..keyring.clone() };
+    next.nodes.iter_mut().for_each(|node| node.encrypted_secret = secret(next.rotations));
+    next
+}
+
+pub fn join_keys(sponsor: NodeId, keyring: &Keyring, number: u64) -> JoinKeys {
+    JoinKeys {
+        sponsor: sponsor.0,
+        rotations: keyring.rotations,
+        key: key(number).to_vec().into(),
+        encryption_key: Bytes::new(),
+        encrypted_secret: secret(keyring.rotations),
+    }
+}
+
+impl World {
+    /// Checks the keys of a running node against its state. It must have the current secret, accept every
+    /// node that was not removed, and accept nothing that is made with the disk of a removed node.
+    pub(super) fn check_keys(&self, node: NodeId) -> Result<()> {
+        let Some(process) = &self.machine(node).process else { return Ok(()) };
+        let Some((_, db)) = process.live.current() else { return Ok(()) };
+        let (keyring, view) = (&process.live.register().keyring, db.latest());
+        ensure!(**keyring == read::cluster(&view)?.1, "it does not use the keyring of its state");
+        let current = secret(keyring.rotations);
+        for (peer, machine) in &self.machines {
+            let chain = &machine.disk.chain;
+            let own = keyring.admit(chain);
+            if read::removed_at(&view, *peer)?.is_some() {
+                ensure!(own == Admission::Removed, "the removed node {peer} is {own:?}");
+                let forged = keyring.admit(&[&[INTRUDER], &chain[..]].concat());
+                ensure!(forged != Admission::Accepted, "node {peer} returns with another id");
+            } else {
+                ensure!(own == Admission::Accepted, "the enrolled node {peer} is {own:?}");
+                let is_current =
+                    keyring.node(*peer).is_none_or(|it| it.encrypted_secret == current);
+                ensure!(is_current, "node {peer} cannot decrypt the certificate authority");
+            }
+        }
+        Ok(())
+    }
+}

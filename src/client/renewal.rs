@@ -1,0 +1,94 @@
+//! Renews the client's certificate, which expires after 90 days or when the cluster rotates its
+//! certificate authority. The key stays the same.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ratoon_core::proto::v1;
+use ratoon_core::types::Failure;
+use tonic::Status;
+
+use super::call::{Kind, clients, method, missing};
+use super::endpoints::Choice;
+use super::{Client, Profile};
+
+/// A renewal that is only advised delays a call by at most this time.
+const ADVISED_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum interval between such renewals. A node with a wrong clock may advise one in every response.
+const ADVISED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The current profile of a client and of all its copies.
+pub(super) struct Credentials {
+    profile: Mutex<Arc<Profile>>,
+    /// Locked during an automatic renewal. Contains the time of the last advised one.
+    renewing: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Credentials {
+    pub(super) fn new(profile: &Profile) -> Self {
+        Credentials { profile: Mutex::new(Arc::new(profile.clone())), renewing: None.into() }
+    }
+
+    pub(super) fn profile(&self) -> Arc<Profile> {
+        self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Uses new certificates from now on. Fails only if the profile's file cannot be updated.
+    async fn replace(&self, certificates: &v1::Certificates) -> Result<(), Failure> {
+        let renewed = Arc::new(Profile::clone(&self.profile()).with_certificates(certificates));
+        *self.profile.lock().unwrap_or_else(PoisonError::into_inner) = renewed.clone();
+        let saved = tokio::task::spawn_blocking(move || renewed.save_certificates()).await;
+        // The task is lost only if the runtime is shutting down.
+        saved.unwrap_or(Ok(()))
+    }
+}
+
+impl Client {
+    /// Renews this client's certificate now, and updates [`Profile::file`]. The client does this by
+    /// itself when it is necessary. Call it to put the certificates into your own secret store.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::InvalidArgument`](crate::Code::InvalidArgument) if the file cannot be written. The
+    /// client uses the new certificates anyway.
+    pub async fn renew_certificate(&self) -> Result<v1::Certificates, Failure> {
+        let request = v1::RenewCertificateRequest {};
+        let answer = self.call(Kind::Read, request, method!(clients.renew_certificate)).await?;
+        let certificates = answer.certificates.ok_or_else(|| missing("certificates"))?;
+        self.endpoints.credentials.replace(&certificates).await?;
+        Ok(certificates)
+    }
+
+    /// Renews the certificate at the node that has refused it. Concurrent calls share one renewal.
+    pub(super) async fn renew_refused(&self, choice: &Choice) -> Result<(), Status> {
+        let _renewing = self.endpoints.credentials.renewing.lock().await;
+        self.renew_at(choice).await
+    }
+
+    /// Renews a certificate that is still accepted, unless another call does.
+    pub(super) async fn renew_advised(&self, choice: &Choice) {
+        let Ok(mut last) = self.endpoints.credentials.renewing.try_lock() else { return };
+        if last.is_none_or(|last| last.elapsed() >= ADVISED_INTERVAL) {
+            *last = Some(Instant::now());
+            // After a failure, a later response advises the renewal again.
+            let _renewed = tokio::time::timeout(ADVISED_TIMEOUT, self.renew_at(choice)).await;
+        }
+    }
+
+    async fn renew_at(&self, choice: &Choice) -> Result<(), Status> {
+        let credentials = &self.endpoints.credentials;
+        // An older connection trusts an older authority, which must not come back.
+        if !Arc::ptr_eq(&choice.profile, &credentials.profile()) {
+            return Ok(());
+        }
+        let request = v1::RenewCertificateRequest {};
+        let answer = clients(choice.channel.clone()).renew_certificate(request).await?;
+        if let Some(certificates) = answer.into_inner().certificates
+            && let Err(failure) = credentials.replace(&certificates).await
+        {
+            // The next process that loads the file renews the certificate again.
+            self.report(&format!("the certificate was renewed, but {}", failure.message));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! Changes of the keyring: nodes join and leave, and the certificate authority is rotated.
+//!
+//! Every enrolled node must be able to decrypt the current cluster secret, and no other node. The
+//! node that proposes a command encrypts the secret, for the keyring that it has. The command is
+//! refused if that keyring is out of date.
+
+use std::sync::Arc;
+
+use crate::codec::{keys, stored};
+use crate::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys, Reply};
+
+use super::apply::Execution;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::rows;
+
+impl Execution<'_> {
+    /// Registers the keys of a joining node, and assigns its id.
+    pub fn add_node_keys(&mut self, keys: &JoinKeys) -> Result<NodeId, RequestError> {
+        let JoinKeys { sponsor, rotations, key, encryption_key, encrypted_secret } = keys.clone();
+        let mut keyring = Keyring::clone(&self.state.register.keyring);
+        if rotations != keyring.rotations || keyring.node(NodeId(sponsor)).is_none() {
+            return Err(outdated());
+        }
+        let node = keyring.last_node.checked_add(1);
+        let node = node.ok_or_else(|| StateError::corrupt("the counter of node ids overflows"))?;
+        keyring.last_node = node;
+        keyring.nodes.push(NodeKeys { node, key, encryption_key, encrypted_secret });
+        self.put_keyring(keyring);
+        Ok(NodeId(node))
+    }
+
+    pub fn remove_node_keys(&mut self, node: NodeId) {
+        let mut keyring = Keyring::clone(&self.state.register.keyring);
+        keyring.nodes.retain(|keys| keys.node != node.0);
+        self.put_keyring(keyring);
+    }
+
+    /// Also revokes the unused join tokens, because they tell a machine to trust the old authority.
+    pub fn rotate_authority(&mut self, next: &Keyring) -> Result<Reply, RequestError> {
+        let current = &self.state.register.keyring;
+        let nodes = |keyring: &Keyring| {
+            let keys = keyring.nodes.iter().cloned().map(|it| (it.node, it.key, it.encryption_key));
+            (keyring.last_node, keys.collect::<Vec<_>>())
+        };
+        let is_next = current.rotations.checked_add(1) == Some(next.rotations);
+        if !is_next || nodes(next) != nodes(current) {
+            return Err(outdated());
+        }
+        for (hash, token) in rows::tokens().all(&self.transaction)? {
+            if token.used_by.is_none() {
+                self.transaction.delete(&Key::Token(hash));
+            }
+        }
+        self.put_keyring(next.clone());
+        Ok(Reply::Done)
+    }
+
+    fn put_keyring(&mut self, keyring: Keyring) {
+        let row =
+            stored::Cluster { id: self.state.cluster.0, keyring: keys::encode_keyring(&keyring) };
+        self.transaction.put(&Key::Cluster, &row);
+        Arc::make_mut(&mut self.state.register).keyring = Arc::new(keyring);
+    }
+}
+
+fn outdated() -> RequestError {
+    let message = "the nodes or the certificate authority changed during the request";
+    Failure::new(Code::MembershipBusy, message).hint("try again").into()
+}

@@ -1,0 +1,52 @@
+//! Rotations of the certificate authority, and their races with nodes that join and leave.
+
+use crate::state::testing::*;
+use crate::state::{State, read};
+use crate::types::{JoinKeys, Keyring};
+
+fn rotation(replica: &Replica) -> Command {
+    let current = Keyring::clone(&replica.state.register().keyring);
+    Command::RotateAuthority(Box::new(Keyring { rotations: current.rotations + 1, ..current }))
+}
+
+fn create_token(replica: &mut Replica) {
+    let (secret_hash, host) = ([1; 32], String::new());
+    replica.run(Command::CreateToken { secret_hash, ttl_ms: 1000, learner: false, host }).unwrap();
+}
+
+#[test]
+fn a_rotation_is_refused_if_another_one_or_a_new_node_came_first() {
+    let mut replica = Replica::new();
+    let without_two = rotation(&replica);
+    replica.enrol("two");
+    assert_refused(replica.run(without_two), Code::MembershipBusy);
+    let current = rotation(&replica);
+    replica.run(current.clone()).unwrap();
+    assert_refused(replica.run(current), Code::MembershipBusy);
+    replica.write_batch();
+    assert_eq!(State::load(&replica.view()).unwrap().register().keyring.rotations, 1);
+}
+
+#[test]
+fn a_rotation_revokes_the_unused_tokens() {
+    let mut replica = Replica::new();
+    create_token(&mut replica);
+    replica.run(rotation(&replica)).unwrap();
+    replica.write_batch();
+    assert_eq!(read::tokens(&replica.view()).unwrap(), []);
+}
+
+#[test]
+fn a_join_needs_the_current_secret_and_an_enrolled_sponsor() {
+    let mut replica = Replica::new();
+    replica.run(rotation(&replica)).unwrap();
+    create_token(&mut replica);
+    let join = |sponsor, rotations| Command::RedeemToken {
+        secret_hash: [1; 32],
+        addresses: addresses("two"),
+        keys: Box::new(JoinKeys { sponsor, rotations, ..JoinKeys::default() }),
+    };
+    assert_refused(replica.run(join(1, 0)), Code::MembershipBusy);
+    assert_refused(replica.run(join(7, 1)), Code::MembershipBusy);
+    assert_eq!(replica.run(join(1, 1)), Ok(Reply::Node(NodeId(2))));
+}

@@ -1,0 +1,118 @@
+//! The register of keys, and the rule by which a node accepts another one.
+//!
+//! A node is identified by its key, which never changes. Its certificate is signed by its *sponsor*:
+//! the node that enrolled it. A lagging node does not know the keys of newer nodes, but it knows
+//! their sponsor, or the sponsor of their sponsor. Neither the certificate authority nor a clock
+//! takes part in this decision.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Code, Failure, Name, NodeId, RegisteredClient};
+
+pub use crate::proto::internal::v1::{JoinKeys, Keyring, NodeKeys};
+
+/// Every key that the cluster accepts.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Register {
+    pub keyring: Arc<Keyring>,
+    pub clients: BTreeMap<Name, Arc<RegisteredClient>>,
+}
+
+impl Register {
+    /// The enabled client with this name and key.
+    pub fn client(&self, name: &Name, key: &[u8; 32]) -> Result<&Arc<RegisteredClient>, Failure> {
+        let client = self.clients.get(name).ok_or_else(|| {
+            Failure::new(Code::Unauthenticated, format!("the cluster has no client {name}"))
+                .hint("ask an administrator of the cluster")
+        })?;
+        client.require_key(key)?;
+        Ok(client)
+    }
+}
+
+/// What the certificate of a node states: its id, and the hash of its public key.
+pub type NodeKey = (NodeId, [u8; 32]);
+
+/// Whether a node accepts a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Admission {
+    Accepted,
+    /// The peer was removed from the cluster, and must stop.
+    Removed,
+    /// The cluster has never enrolled this key.
+    Unregistered,
+}
+
+impl Keyring {
+    /// A keyring with one node, and without a certificate authority yet.
+    pub fn of_node((node, key): NodeKey) -> Keyring {
+        let key = Bytes::copy_from_slice(&key);
+        let nodes = vec![NodeKeys { node: node.0, key, ..NodeKeys::default() }];
+        Keyring { nodes, last_node: node.0, ..Keyring::default() }
+    }
+
+    pub fn node(&self, node: NodeId) -> Option<&NodeKeys> {
+        self.nodes.iter().find(|keys| keys.node == node.0)
+    }
+
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        node.0 <= self.last_node && self.node(node).is_none()
+    }
+
+    /// Fails if the node was removed.
+    pub fn refuse_removed(&self, node: NodeId) -> Result<(), Failure> {
+        if !self.is_removed(node) {
+            return Ok(());
+        }
+        let message = format!("node {node} was removed from this cluster");
+        Err(Failure::new(Code::Unauthenticated, message)
+            .hint("to use the machine again, empty its data directory and join as a new node"))
+    }
+
+    /// Decides about a peer. `chain` is the peer, its sponsor, the sponsor of that node, and so on.
+    /// The caller has verified that each of them has signed the key before it.
+    ///
+    /// The first node of the chain that is not newer than this keyring decides. If that is a removed
+    /// sponsor, the chain is forged: a sponsor enrolls nodes only before its removal, so this keyring
+    /// would know them.
+    pub fn admit(&self, chain: &[NodeKey]) -> Admission {
+        if chain.first().is_some_and(|(peer, _)| self.is_removed(*peer)) {
+            return Admission::Removed;
+        }
+        let known = chain.iter().find(|(node, _)| node.0 <= self.last_node);
+        match known.and_then(|(node, key)| self.node(*node).filter(|keys| keys.key == key[..])) {
+            Some(_) => Admission::Accepted,
+            None => Admission::Unregistered,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Admission::*;
+    use super::*;
+
+    #[test]
+    fn a_peer_needs_a_registered_key_or_a_registered_sponsor() {
+        let real = |node: u8| (NodeId(node.into()), [node; 32]);
+        let forged = |node: u8| (NodeId(node.into()), [0xff; 32]);
+        // Node 2 was removed, and nodes from 3 on are newer.
+        let keyring = Keyring { last_node: 2, ..Keyring::of_node(real(1)) };
+        for (chain, expected) in [
+            (&[real(1)][..], Accepted),
+            (&[real(3), real(1)], Accepted),
+            (&[real(4), real(3), real(1)], Accepted),
+            (&[real(2), real(1)], Removed),
+            (&[forged(1), real(1)], Unregistered),
+            (&[forged(9), real(2), real(1)], Unregistered),
+            (&[forged(9), forged(1)], Unregistered),
+            (&[forged(9)], Unregistered),
+            (&[], Unregistered),
+        ] {
+            assert_eq!(keyring.admit(chain), expected, "{chain:?}");
+        }
+    }
+}

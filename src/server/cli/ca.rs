@@ -1,0 +1,46 @@
+//! `ca rotate`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use serde_json::json;
+
+use super::context::Context;
+use super::failure::CliError;
+use super::parse;
+
+const ROTATE_HELP: &str = "\
+Run this after you remove a node whose disk others may read. The cluster keeps running. Nodes that
+are down get the new authority when they catch up. Unused join tokens are revoked.
+
+Clients keep their keys and their open connections. This program and the Rust library renew their
+certificates automatically. Other clients must renew theirs before they open a new connection;
+--grace gives them time for that.
+
+Examples:
+  ratoon ca rotate
+  ratoon ca rotate --grace 7d";
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Replace the certificate authority and the cluster secret.
+    #[command(after_help = ROTATE_HELP)]
+    Rotate {
+        /// Accept the present certificates of registered clients for this long, at most 30d.
+        #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none, default_value = "0s")]
+        grace: Duration,
+    },
+}
+
+pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
+    let Verb::Rotate { grace } = verb;
+    let client = context.default_client()?;
+    let rotated = client.rotate_authority(parse::milliseconds(*grace)).await?;
+    if let Err(failure) = client.renew_certificate().await {
+        context.output.note(&format!("this profile still trusts the old authority: {failure}"));
+    }
+    let (index, fingerprint) = (rotated.index, rotated.ca_fingerprint);
+    let text =
+        format!("rotated the certificate authority at index {index}\n  fingerprint  {fingerprint}");
+    context.output.result(json!({"ca_fingerprint": fingerprint, "index": index}), &text)
+}

@@ -1,0 +1,138 @@
+//! TLS of the API: version 1.3 without resumption, as between nodes.
+//!
+//! The handshake accepts every client that has the key of its certificate, and clients without a
+//! certificate. The API then looks the key up in the register, for each request. So a client with an
+//! outdated certificate can still connect to renew it, and every refusal is a typed failure.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::NetError;
+use super::certificate::{PrivateKey, PublicKey, Subject, is_signed_by, parse_certificate};
+use super::tls::{Verifier, certified_key};
+use ratoon_core::limits::{CERTIFICATE_LIFE_MS, CERTIFICATE_RENEWAL_MS};
+use ratoon_core::types::{ClusterId, Keyring, Name};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Validity {
+    Valid,
+    /// Still accepted, but its holder should renew it.
+    RenewalDue,
+    /// Accepted only for its renewal.
+    Outdated,
+}
+
+/// Which authority has issued a certificate, and for how long.
+#[derive(Clone, Copy, Debug)]
+struct Issued {
+    /// See `Keyring::rotations`.
+    rotations: u64,
+    expires_unix_ms: u64,
+}
+
+impl Issued {
+    fn validity(self, keyring: &Keyring, now_unix_ms: u64) -> Validity {
+        // A certificate that lasts far too long was issued while a clock was ahead.
+        let usual = CERTIFICATE_RENEWAL_MS..2 * CERTIFICATE_LIFE_MS;
+        match self.expires_unix_ms.saturating_sub(now_unix_ms) {
+            0 => Validity::Outdated,
+            left_ms if usual.contains(&left_ms) && self.rotations == keyring.rotations => {
+                Validity::Valid
+            }
+            _ => Validity::RenewalDue,
+        }
+    }
+}
+
+/// The certificate chain that the API presents, with its private key.
+#[derive(Clone)]
+pub struct ApiCertificate {
+    certified: Arc<CertifiedKey>,
+    issued: Issued,
+}
+
+impl ApiCertificate {
+    pub(super) fn new(
+        chain: &[Vec<u8>],
+        key: &PrivateKey,
+        rotations: u64,
+        expires_unix_ms: u64,
+    ) -> Result<Self, NetError> {
+        let issued = Issued { rotations, expires_unix_ms };
+        Ok(ApiCertificate { certified: certified_key(chain, key)?, issued })
+    }
+
+    pub fn validity(&self, keyring: &Keyring, now_unix_ms: u64) -> Validity {
+        self.issued.validity(keyring, now_unix_ms)
+    }
+}
+
+/// The certificate that a client has presented on one connection. The client has its private key.
+#[derive(Debug)]
+pub struct ClientCertificate {
+    pub name: Name,
+    pub key: PublicKey,
+    pub key_hash: [u8; 32],
+    der: Vec<u8>,
+    /// None: by no authority that the cluster accepts.
+    issued: OnceLock<Option<Issued>>,
+}
+
+impl ClientCertificate {
+    pub fn parse(der: &[u8], cluster: ClusterId) -> Result<Self, NetError> {
+        let (subject, key) = parse_certificate(der)?;
+        subject.require_cluster(cluster)?;
+        match subject {
+            Subject::Node { node, .. } => Err(NetError::NotAClient(node)),
+            Subject::Client { name, .. } => {
+                let (key_hash, der, issued) = (key.hash(), der.to_vec(), OnceLock::new());
+                Ok(ClientCertificate { name, key, key_hash, der, issued })
+            }
+        }
+    }
+
+    /// Only the first call verifies the signature, so a rotation interrupts no open connection.
+    pub fn validity(&self, keyring: &Keyring, now_unix_ms: u64) -> Validity {
+        let issued = self.issued.get_or_init(|| self.verify(keyring, now_unix_ms));
+        issued.map_or(Validity::Outdated, |issued| issued.validity(keyring, now_unix_ms))
+    }
+
+    fn verify(&self, keyring: &Keyring, now_unix_ms: u64) -> Option<Issued> {
+        let has_grace = now_unix_ms < keyring.grace_ends_unix_ms;
+        let rotations = if is_signed_by(&self.der, &keyring.ca_certificate) {
+            keyring.rotations
+        } else if has_grace && is_signed_by(&self.der, &keyring.previous_ca_certificate) {
+            keyring.rotations.checked_sub(1)?
+        } else {
+            return None;
+        };
+        let (_, certificate) = X509Certificate::from_der(&self.der).ok()?;
+        let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
+        Some(Issued { rotations, expires_unix_ms: seconds.saturating_mul(1000) })
+    }
+}
+
+/// `current` is called for each handshake, which fails if it returns None.
+pub fn api_tls(
+    current: impl Fn() -> Option<ApiCertificate> + Send + Sync + 'static,
+) -> Result<Arc<rustls::ServerConfig>, NetError> {
+    Verifier::of_anyone().server_config(b"h2", Arc::new(Resolver(current))).map(Arc::new)
+}
+
+struct Resolver<F>(F);
+
+impl<F> fmt::Debug for Resolver<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+impl<F: Fn() -> Option<ApiCertificate> + Send + Sync> ResolvesServerCert for Resolver<F> {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        (self.0)().map(|current| current.certified)
+    }
+}

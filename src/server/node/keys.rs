@@ -1,0 +1,111 @@
+//! Authenticates clients, issues their certificates, and rotates the certificate authority.
+//!
+//! Every node can issue certificates without a leader, because it can decrypt the authority's key.
+
+use std::sync::{Arc, PoisonError};
+
+use super::Handle;
+use super::shared::not_ready;
+use crate::net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey, Validity};
+use ratoon_core::proto::v1;
+use ratoon_core::types::{
+    Code, Command, Consistency, Digest, Failure, Name, RegisteredClient, Request,
+};
+
+impl Handle {
+    /// The enabled client that has the key of this certificate.
+    pub async fn client(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
+        let ClientCertificate { name, key_hash, .. } = certificate;
+        let register = self.shared.live.register();
+        let validity = certificate.validity(&register.keyring, self.shared.clock.now().unix_ms);
+        if let Ok(client) = register.client(name, key_hash) {
+            return Ok((client.clone(), validity));
+        }
+        if self.shared.live.current().is_none() {
+            return Err(not_ready());
+        }
+        if self.is_registering() {
+            let message = "this node is registering a new administrator";
+            return Err(Failure::new(Code::NotReady, message).hint("try again in a moment"));
+        }
+        let has_key = |client: &Arc<RegisteredClient>| client.key == *key_hash;
+        let is_known = self.shared.live.register().clients.get(name).is_some_and(has_key);
+        if validity == Validity::Outdated && !is_known {
+            // Anyone can make such a certificate. It must cause no work, and reveal no name.
+            let message = format!("the cluster has no client {name} with this key");
+            return Err(Failure::new(Code::Unauthenticated, message)
+                .hint("ask an administrator of the cluster"));
+        }
+        // This node may lag behind: the newest state decides.
+        self.wait_for(Consistency::Linearizable).await?;
+        Ok((self.shared.live.register().client(name, key_hash)?.clone(), validity))
+    }
+
+    /// Fails if the client has changed since its request was authorized. Call it after a request has
+    /// waited for a newer state.
+    pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        if self.shared.live.register().client(&client.name, &client.key)?.grants == client.grants {
+            return Ok(());
+        }
+        let message =
+            format!("the grants of the client {} changed during the request", client.name);
+        Err(Failure::new(Code::Unavailable, message).hint("try again"))
+    }
+
+    /// Whether an administrator that was created on this machine is not registered yet.
+    fn is_registering(&self) -> bool {
+        self.shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty())
+    }
+
+    pub fn issue_client(&self, name: &Name, key: &PublicKey) -> Result<v1::Certificates, Failure> {
+        Ok(self.authority()?.issue_client(name, key, self.latest_unix_ms())?)
+    }
+
+    /// The certificate for the next connection to the API. The node renews it when that is due, and
+    /// keeps it only in memory.
+    pub fn api_certificate(&self) -> Result<ApiCertificate, Failure> {
+        let mut current =
+            self.shared.api_certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        let (register, now_unix_ms) = (self.shared.live.register(), self.latest_unix_ms());
+        match &*current {
+            Some(it) if it.validity(&register.keyring, now_unix_ms) == Validity::Valid => {
+                Ok(it.clone())
+            }
+            _ => Ok(current.insert(self.authority()?.issue_api(now_unix_ms)?).clone()),
+        }
+    }
+
+    pub async fn rotate_authority(
+        &self,
+        client: &RegisteredClient,
+        grace_ms: u64,
+    ) -> Result<v1::RotateAuthorityResponse, Failure> {
+        self.wait_for(Consistency::Linearizable).await?;
+        let now = self.shared.commit_clock.now(self.shared.clock.now());
+        let grace_ends_unix_ms = if grace_ms == 0 { 0 } else { now.after(grace_ms).unix_ms };
+        let next = self.authority()?.rotate(grace_ends_unix_ms)?.keyring().clone();
+        let ca_fingerprint = Digest::of(&next.ca_certificate).to_string();
+        let command = Command::RotateAuthority(Box::new(next));
+        let request = Request { session: None, client: Some(client.principal()), command };
+        let (index, _) = self.execute_here(request).await?;
+        Ok(v1::RotateAuthorityResponse { ca_fingerprint, index })
+    }
+
+    pub(super) fn authority(&self) -> Result<CertificateAuthority, Failure> {
+        let register = self.shared.live.register();
+        if register.keyring.is_removed(self.shared.id()) {
+            return Err(super::calls::shutting_down());
+        }
+        Ok(CertificateAuthority::open(&register.keyring, &self.shared.identity)?)
+    }
+
+    /// The time of day by the clock of this machine or of the cluster, whichever is later. A clock
+    /// that is behind would make certificates that have already expired.
+    fn latest_unix_ms(&self) -> u64 {
+        let now = self.shared.clock.now();
+        now.unix_ms.max(self.shared.commit_clock.now(now).unix_ms)
+    }
+}

@@ -1,0 +1,234 @@
+//! Rotation of the certificate authority, renewal of certificates, and what stolen keys are worth.
+
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use ratoon::net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
+use ratoon_client::{Client, Code, CollectionName, Grants, Name, NodeId, Profile, v1};
+use ratoon_core::state::read;
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::Keyring;
+
+use crate::bad_input::callers::{Api, bind, failure_of, profile, runtime};
+use crate::bad_input::peers::{connect, identity, remove};
+use crate::cluster::Cluster;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+fn now_unix_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
+}
+
+/// The keyring in the files of a node.
+fn keyring_on_disk(cluster: &Cluster, number: usize) -> Keyring {
+    let state = ratoon::node::read_state(&cluster.node(number).data, &Default::default());
+    read::cluster(&*state.unwrap().unwrap().view()).unwrap().1
+}
+
+/// Creates a client that may write, with the endpoints of all nodes.
+fn application(cluster: &Cluster, name: &str) -> Profile {
+    let created = cluster.ok(&["client", "create", name, "--grant", "default=write"]);
+    let profile = Profile::read(created["profile_path"].as_str().unwrap().as_ref()).unwrap();
+    let endpoints = cluster.nodes.iter().map(|node| node.addresses.api.to_string()).collect();
+    Profile { endpoints, ..profile }
+}
+
+/// One request on a new connection to node 1, by a client that does not renew its certificate.
+async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), Code> {
+    let api =
+        Api::with(cluster, 1, Some((profile.certificate_pem.clone(), profile.key_pem.clone())));
+    match api.records().open_session(v1::OpenSessionRequest {}).await {
+        Ok(_) => Ok(()),
+        refused => Err(failure_of("a request", refused).code),
+    }
+}
+
+#[test]
+fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
+    let mut cluster = Cluster::of_three(&[]);
+    cluster.ok(&["collection", "create", "default/t"]);
+    let (app, sleeper) = (application(&cluster, "app"), application(&cluster, "sleeper"));
+    let records: CollectionName = "default/t".parse().unwrap();
+    let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let runtime = runtime();
+    let writers = (0..6).map(|writer| {
+        let (mut app, records, stop, written) =
+            (app.clone(), records.clone(), stop.clone(), written.clone());
+        app.endpoints.rotate_left(writer % 3);
+        runtime.spawn(async move {
+            let mut client = Client::connect(&app).unwrap();
+            for number in (0..).take_while(|_| !stop.load(Relaxed)) {
+                // Half of the writers restart often, always with their first certificate.
+                if writer < 3 && number % 20 == 0 {
+                    client = Client::connect(&Profile { file: None, ..app.clone() }).unwrap();
+                }
+                client.put(&records, format!("{writer}-{number}"), "v").await.unwrap();
+                written.fetch_add(1, Relaxed);
+            }
+        })
+    });
+    let writers: Vec<_> = writers.collect();
+    let more_writes = |cluster: &mut Cluster| {
+        let wanted = written.load(Relaxed) + 200;
+        cluster.wait_for("more writes", |_| (written.load(Relaxed) > wanted).then_some(()));
+    };
+    // Node 3 catches up from the log the first time, and from a snapshot the second time.
+    for needs_snapshot in [false, true] {
+        cluster.kill(3);
+        for number in [1, 2, 1] {
+            more_writes(&mut cluster);
+            cluster.ok(&["ca", "rotate", "--endpoint", &app.endpoints[number - 1]]);
+        }
+        let missed = cluster.status_of(1)["applied_index"].as_u64();
+        for number in [1, 2].into_iter().filter(|_| needs_snapshot) {
+            cluster.wait_for("a compacted log", |cluster| {
+                cluster.ok(&["snapshot", "create", "--node", &number.to_string()]);
+                cluster.compact_log(number);
+                (cluster.status_of(number)["first_index"].as_u64() > missed).then_some(())
+            });
+        }
+        cluster.start(3);
+        cluster.wait_until_equal();
+    }
+    more_writes(&mut cluster);
+    stop.store(true, Relaxed);
+    runtime.block_on(futures::future::try_join_all(writers)).expect("no write failed");
+    assert_eq!(cluster.status_of(3)["ca_rotations"], 6);
+    let exported = cluster.run(&["export", "default/t", "-", "--format", "jsonl"]);
+    assert_eq!(exported.stdout.lines().count() as u64, written.load(Relaxed));
+    // A client that has missed all rotations renews its profile at the node that has missed them, too.
+    cluster.ok(&[
+        "put",
+        "default/t",
+        "k",
+        "v",
+        "--profile",
+        "sleeper",
+        "--endpoint",
+        &app.endpoints[2],
+    ]);
+    let renewed = Profile::read(sleeper.file.as_ref().unwrap()).unwrap();
+    assert_ne!(renewed.ca_pem, sleeper.ca_pem);
+    assert_eq!((renewed.ca_pem, renewed.key_pem), (profile(&cluster).ca_pem, sleeper.key_pem));
+}
+
+/// Tries the disk of a removed node at every listener of node 1.
+async fn attack(cluster: &Cluster, stolen: &Identity, authority: &CertificateAuthority) {
+    let node = cluster.node(1);
+    for (channel, address) in
+        [(Channel::Raft, node.addresses.raft), (Channel::Bulk, node.addresses.bulk)]
+    {
+        // As itself, as a member, and as a node that seems new.
+        for id in [None, Some(2), Some(999)] {
+            let identity = id.map_or(stolen.clone(), |id| stolen.sponsored(NodeId(id)).unwrap());
+            let endpoint = bind(channel, "127.0.0.1:0".parse().unwrap(), &identity);
+            match (id, connect(&endpoint, (node.id, address)).await) {
+                (None, Err(NetError::Removed(_))) => {}
+                (Some(_), Err(NetError::RefusedByPeer(why))) if why.contains("not registered") => {}
+                other => panic!("{channel:?}: {other:?}"),
+            }
+        }
+    }
+    for name in ["admin", "thief"] {
+        let (name, key) = (Name::parse("client", name).unwrap(), PrivateKey::generate().unwrap());
+        let forged = authority.issue_client(&name, &key.public(), now_unix_ms()).unwrap();
+        let forged = Profile { key_pem: key.pem(), ..profile(cluster) }.with_certificates(&forged);
+        assert_eq!(plain_request(cluster, &forged).await, Err(Code::Unauthenticated));
+        let renewed = Client::connect(&forged).unwrap().renew_certificate().await;
+        assert_eq!(renewed.unwrap_err().code, Code::Unauthenticated);
+    }
+}
+
+#[test]
+fn the_disk_of_a_removed_node_opens_nothing() {
+    let mut cluster = Cluster::of_three(&[]);
+    cluster.stop(3);
+    let stolen = identity(&cluster, 3);
+    let authority = CertificateAuthority::open(&keyring_on_disk(&cluster, 3), &stolen).unwrap();
+    remove(&cluster, 3);
+    cluster.wait_until_equal();
+    runtime().block_on(attack(&cluster, &stolen, &authority));
+    cluster.ok(&["ca", "rotate"]);
+    runtime().block_on(attack(&cluster, &stolen, &authority));
+    // Not even a later copy of the state gives the thief the new authority.
+    cluster.stop(1);
+    let mut later = keyring_on_disk(&cluster, 1);
+    CertificateAuthority::open(&later, &identity(&cluster, 1)).unwrap();
+    later.nodes = authority.keyring().nodes.clone();
+    assert!(CertificateAuthority::open(&later, &stolen).is_err());
+    // The thief runs the node, but clients no longer trust it.
+    cluster.stop(2);
+    cluster.start(3);
+    let endpoint = cluster.node(3).addresses.api.to_string();
+    let lured = cluster.run(&["status", "--endpoint", &endpoint, "--timeout", "3s"]);
+    assert!(lured.stderr.contains("another certificate authority"), "{lured:?}");
+}
+
+#[test]
+fn a_lagging_node_accepts_nodes_that_joined_through_nodes_it_never_knew() {
+    let mut cluster = Cluster::of_three(&[]);
+    cluster.stop(3);
+    for leaving in [1, 2] {
+        // Node 4 joins through node 1, and node 5 through node 4.
+        let through = cluster.node(if leaving == 1 { 1 } else { 4 }).addresses.api.to_string();
+        let token = cluster.ok(&["token", "create", "--endpoint", &through]);
+        let number = cluster.add();
+        cluster.node_mut(number).token = token["token"].as_str().map(str::to_owned);
+        cluster.start(number);
+        cluster.look_up_id(number);
+        cluster.wait_for("the new node to lead", |it| {
+            it.try_ok(&["node", "transfer-leader", &number.to_string()])
+        });
+        let endpoint = cluster.node(number).addresses.api.to_string();
+        cluster.ok(&["node", "remove", &leaving.to_string(), "--endpoint", &endpoint]);
+        cluster.wait_for_exit(leaving);
+        cluster.ok(&["ca", "rotate"]);
+    }
+    // Node 3 is now needed for a majority with node 5.
+    cluster.kill(4);
+    cluster.start(3);
+    cluster.wait_for("a write", |cluster| cluster.try_ok(&["token", "create"]));
+}
+
+#[test]
+fn an_outdated_certificate_can_only_be_renewed_and_only_while_its_client_is_enabled() {
+    let cluster = Cluster::of_one(&[]);
+    let authority =
+        CertificateAuthority::open(&keyring_on_disk(&cluster, 1), &identity(&cluster, 1)).unwrap();
+    let (name, key) = (Name::parse("client", "app").unwrap(), PrivateKey::generate().unwrap());
+    let file = cluster.directory().join("app.toml");
+    let issued_before = |days: u64| {
+        let issued = authority.issue_client(&name, &key.public(), now_unix_ms() - days * DAY_MS);
+        let profile = Profile { key_pem: key.pem(), ..profile(&cluster) };
+        profile.with_certificates(&issued.unwrap()).save_as(&file).unwrap();
+        Profile::read(&file).unwrap()
+    };
+    runtime().block_on(async {
+        cluster
+            .client(1)
+            .create_client(&name, &Grants::default(), &key.request().unwrap())
+            .await
+            .unwrap();
+        let outdated = Err(Code::CertificateOutdated);
+        for (days, plain, is_renewed) in
+            [(29, Ok(()), false), (31, Ok(()), true), (91, outdated, true)]
+        {
+            let old = issued_before(days);
+            assert_eq!(plain_request(&cluster, &old).await, plain, "{days} days");
+            Client::connect(&old).unwrap().list_clients().await.unwrap();
+            let saved = Profile::read(&file).unwrap();
+            assert_eq!(saved != old, is_renewed, "{days} days");
+            assert_eq!(plain_request(&cluster, &saved).await, Ok(()));
+        }
+        let old = issued_before(0);
+        cluster.ok(&["ca", "rotate", "--grace", "1h"]);
+        assert_eq!(plain_request(&cluster, &old).await, Ok(()));
+        cluster.ok(&["ca", "rotate"]);
+        assert_eq!(plain_request(&cluster, &old).await, outdated);
+        cluster.ok(&["client", "disable", "app"]);
+        let refused = Client::connect(&old).unwrap().renew_certificate().await.unwrap_err();
+        assert_eq!(refused.message, "the client app is disabled");
+    });
+}
