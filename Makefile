@@ -78,6 +78,10 @@ deny:
 	  echo 'deny: skipped: cargo-deny is not installed, so licences and sources were not checked' >&2; \
 	fi
 
+.PHONY: advisories
+advisories: ## Check the dependencies for known vulnerabilities. Needs cargo-deny and the network.
+	$(CARGO) deny --locked check advisories
+
 # The patches of known bugs must apply to the current source.
 .PHONY: bugs-apply
 bugs-apply:

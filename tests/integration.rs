@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod addresses;
+mod attacks;
 mod bad_input;
 mod clients;
 mod cluster;

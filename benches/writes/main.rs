@@ -57,6 +57,9 @@ struct Flags {
     /// The etcd program. If it is not installed, etcd is not measured.
     #[arg(long, default_value = "etcd")]
     etcd: String,
+    /// Another build of ratoon to compare with; may be repeated.
+    #[arg(long, value_name = "PROGRAM")]
+    before: Vec<std::path::PathBuf>,
 }
 
 #[tokio::main]
@@ -85,7 +88,13 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         report::result(&machine.lines(), churn::COLUMNS, rows, &[]);
         return Ok(());
     }
-    let mut stores = vec![Store::ratoon(cluster)];
+    let mut stores = vec![Store::ratoon("ratoon", cluster)];
+    for (number, program) in flags.before.iter().enumerate() {
+        let own = directory.path().join(format!("before-{number}"));
+        std::fs::create_dir(&own)?;
+        let cluster = cluster::start(program, &own, NODES).await?;
+        stores.push(Store::ratoon(&program.display().to_string(), cluster));
+    }
     let mut notes = Vec::new();
     match Etcd::start(&flags.etcd, directory.path(), NODES).await? {
         Some(etcd) => {

@@ -30,8 +30,8 @@ pub enum Session {
 }
 
 impl Store {
-    pub fn ratoon(cluster: Cluster) -> Self {
-        Store { name: "ratoon".to_owned(), kind: Kind::Ratoon(cluster), leader: 0 }
+    pub fn ratoon(name: &str, cluster: Cluster) -> Self {
+        Store { name: name.to_owned(), kind: Kind::Ratoon(cluster), leader: 0 }
     }
 
     pub fn etcd(etcd: Etcd) -> Self {

@@ -4,7 +4,7 @@ use std::env;
 use std::fmt;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -119,12 +119,24 @@ impl Profile {
         Profile { certificate_pem, ca_pem, ..self }
     }
 
+    /// Writes a changed profile back to [`file`](Profile::file), if there is one. The file keeps its owner,
+    /// its mode and the links to it.
+    pub fn update_file(&self) -> Result<(), Failure> {
+        let Some(path) = &self.file else { return Ok(()) };
+        let text = self.to_toml()?;
+        let write = || match fs::metadata(path)? {
+            old if old.mode() & 0o200 == 0 => Err(io::Error::other("it is read-only")),
+            old => write_private(&fs::canonicalize(path)?, text.as_bytes(), Some(&old)),
+        };
+        write().map_err(|error| unwritable(path, &error))
+    }
+
     /// Replaces the certificates in `file`, unless the file now contains another key.
     pub(super) fn save_certificates(&self) -> Result<(), Failure> {
         let Some(path) = &self.file else { return Ok(()) };
         let saved = Profile::read(path)?;
         match saved.key_pem == self.key_pem {
-            true => Profile { endpoints: saved.endpoints, ..self.clone() }.save_as(path),
+            true => Profile { endpoints: saved.endpoints, ..self.clone() }.update_file(),
             false => Ok(()),
         }
     }
@@ -145,7 +157,8 @@ impl Profile {
 
     /// Writes the profile to a file with mode 0600, replacing an older one.
     pub fn save_as(&self, path: &Path) -> Result<(), Failure> {
-        write_private(path, self.to_toml()?.as_bytes()).map_err(|error| unwritable(path, &error))
+        write_private(path, self.to_toml()?.as_bytes(), None)
+            .map_err(|error| unwritable(path, &error))
     }
 
     /// Writes the first profile of a new cluster under a temporary name, which commands ignore
@@ -153,7 +166,7 @@ impl Profile {
     /// crash of `init`.
     pub fn stage_in(&self, config_directory: &Path, cluster: ClusterId) -> Result<(), Failure> {
         let path = staged_path(config_directory, cluster);
-        write_private(&path, self.to_toml()?.as_bytes())
+        write_private(&path, self.to_toml()?.as_bytes(), None)
             .and_then(|()| fault::fail(Point::ProfileStaged))
             .map_err(|error| unwritable(&path, &error))
     }
@@ -246,26 +259,31 @@ fn taken(name: &str, path: &Path) -> Failure {
     )
 }
 
-/// Writes `path` atomically: temporary file, fsync, rename, fsync of the directory.
-fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Writes `path` atomically: temporary file, fsync, rename, fsync of the directory. The file gets the
+/// owner and mode of `like`, or mode 0600.
+fn write_private(path: &Path, bytes: &[u8], like: Option<&fs::Metadata>) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let temporary = path.with_extension(format!("toml.{}.tmp", std::process::id()));
-    let written = write_durably(&temporary, bytes).and_then(|()| fs::rename(&temporary, path));
+    let temporary = path.with_extension(format!("toml.{:016x}.tmp", rand::random::<u64>()));
+    let written =
+        write_durably(&temporary, bytes, like).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        // The next attempt overwrites a leftover temporary file.
+        // A leftover temporary file is private, and is never read.
         let _left_over = fs::remove_file(&temporary);
     }
     written?;
     fs::File::open(directory)?.sync_all()
 }
 
-fn write_durably(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_durably(temporary: &Path, bytes: &[u8], like: Option<&fs::Metadata>) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(temporary)?;
-    // `mode` above applies only to new files; a leftover may be readable by others.
-    file.set_permissions(fs::Permissions::from_mode(0o600))?;
+    // `create_new` follows no link that somebody else has put there.
+    let mut file = options.write(true).create_new(true).mode(0o600).open(temporary)?;
+    if let Some(like) = like {
+        std::os::unix::fs::fchown(&file, Some(like.uid()), Some(like.gid()))?;
+        file.set_permissions(like.permissions())?;
+    }
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -301,6 +319,8 @@ mod fuzz;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn profile() -> Profile {
@@ -404,6 +424,23 @@ mod tests {
             fs::set_permissions(&secret, fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(load(directory.path()), profile());
         }
+    }
+
+    #[test]
+    fn a_renewal_keeps_the_mode_the_links_and_a_newer_key_of_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = profile().save_to(directory.path(), "default").unwrap();
+        let link = directory.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        let renewed = Profile { ca_pem: "new".into(), ..Profile::read(&link).unwrap() };
+        renewed.save_certificates().unwrap();
+        assert_eq!(load(directory.path()).ca_pem, "new");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
+        let replaced = Profile { key_pem: "another".into(), ..profile() };
+        replaced.save_as(&path).unwrap();
+        renewed.save_certificates().unwrap();
+        assert_eq!(load(directory.path()), replaced);
     }
 
     #[test]

@@ -281,10 +281,12 @@ pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * MIB;
 pub const MESSAGE_FIELDS_MAX: usize = COLLECTIONS_MAX + KIB;
 /// Connections from one identity to one endpoint.
 pub const CONNECTIONS_PER_IDENTITY_MAX: usize = 8;
-/// Concurrent handshakes at one endpoint.
+/// Concurrent handshakes at one endpoint from unknown sources, and as many from known ones.
 pub const HANDSHAKES_MAX: usize = 64;
-/// Concurrent handshakes from one source address.
-pub const HANDSHAKES_PER_SOURCE_MAX: usize = HANDSHAKES_MAX / 2;
+/// An endpoint with this many connections, including closing ones, refuses unknown sources.
+pub const ENDPOINT_CONNECTIONS_MAX: usize = NODES_MAX * CONNECTIONS_PER_IDENTITY_MAX;
+/// Source addresses of nodes or clients that a listener remembers.
+pub const KNOWN_SOURCES_MAX: usize = 4096;
 /// A bulk connection that receives nothing for this time is closed.
 pub const BULK_IDLE_TIMEOUT_MS: u64 = 3_000;
 /// A raft connection that receives nothing for this time is closed.
@@ -363,29 +365,40 @@ pub const RECONNECT_MS_MAX: u64 = 1_000;
 
 // Listeners for clients.
 
+/// Connections of registered clients.
 pub const API_CONNECTIONS_MAX: usize = 4096;
-/// Connections from one source address, which may be a load balancer for many clients.
-pub const API_CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
+/// Concurrent TLS handshakes from unknown sources, and as many from known ones.
+pub const API_HANDSHAKES_MAX: usize = 512;
 /// Concurrent requests on one API connection; more wait at the client.
 pub const API_STREAMS_PER_CONNECTION_MAX: u32 = 256;
 /// Concurrent requests to the API.
 pub const API_REQUESTS_MAX: usize = 8192;
-/// Concurrent reads of the state; more wait. One client can run half of them.
-pub const API_READS_RUNNING_MAX: usize = 64;
-/// Total size of the requests being received and the answers being sent, over all connections.
-pub const API_MEMORY_BYTES_MAX: usize = 128 * MIB;
-/// Concurrent requests from clients without a certificate.
-pub const ANONYMOUS_REQUESTS_MAX: usize = 256;
-/// Concurrent requests from clients without a certificate, from one source address.
-pub const ANONYMOUS_REQUESTS_PER_SOURCE_MAX: usize = 64;
+/// Total size of the requests that are being received or executed.
+pub const API_REQUEST_BYTES_MAX: usize = 128 * MIB;
+/// Total size of the answers that are being read or sent.
+pub const API_ANSWER_BYTES_MAX: usize = 136 * MIB;
+/// What a read reserves before it runs: the largest record or page. One client can thus run 16 reads
+/// at a time.
+pub const API_READ_BYTES: usize = STORED_ROW_BYTES_MAX;
+/// An answer up to this size counts only as a request, so that the answer to a write is never refused.
+pub const API_SMALL_ANSWER_BYTES_MAX: usize = BATCH_WRITES_MAX + KIB;
+/// Refusals of one client that are logged in a minute; the others are counted.
+pub const CLIENT_REFUSALS_LOGGED_MAX: u64 = 20;
+/// Connections that do not belong to a registered client.
+pub const ANONYMOUS_CONNECTIONS_MAX: usize = 64;
+/// Concurrent requests on an anonymous connection.
+pub const ANONYMOUS_STREAMS_MAX: u32 = 2;
+/// After this time, an anonymous client is told to use a new connection for further requests.
+pub const ANONYMOUS_DRAIN_AFTER_MS: u64 = 5_000;
 /// Timeout of requests from clients without a certificate.
 pub const ANONYMOUS_REQUEST_MS_MAX: u64 = 15_000;
 /// A client must take an answer within this time, plus what the answer takes at the minimum speed.
 pub const API_ANSWER_MS_MAX: u64 = 30_000;
 /// Minimum speed at which a client must take large answers: 64 KB/s.
 pub const API_ANSWER_BYTES_PER_MS_MIN: u64 = 64;
-/// A caller without a certificate must take an answer within this time.
-pub const ANONYMOUS_ANSWER_MS_MAX: u64 = 10_000;
+/// Lifetime of an anonymous connection.
+pub const ANONYMOUS_CONNECTION_MS_MAX: u64 =
+    ANONYMOUS_DRAIN_AFTER_MS + ANONYMOUS_REQUEST_MS_MAX + 5_000;
 /// Headers of one API request.
 pub const API_HEADER_BYTES_MAX: u32 = 16 * KIB as u32;
 /// Largest request from a client without a certificate.
@@ -400,9 +413,9 @@ pub const API_REQUEST_MS_MAX: u64 = 60_000;
 /// Timeout of API requests that read or write a large part of a node's disk.
 pub const API_LONG_REQUEST_MS_MAX: u64 = 3_600_000;
 /// Connections to the HTTP listener (metrics and probes).
-pub const HTTP_CONNECTIONS_MAX: usize = 64;
-/// An HTTP connection that receives nothing for this time is closed.
-pub const HTTP_IDLE_MS_MAX: u64 = 60_000;
+pub const HTTP_CONNECTIONS_MAX: usize = 128;
+/// Time from the start of an HTTP connection to the end of its only answer.
+pub const HTTP_CONNECTION_MS_MAX: u64 = 5_000;
 
 const _: () = assert!(VALUE_BYTES_MAX + KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 const _: () = assert!(
@@ -457,5 +470,6 @@ const _: () = assert!(
 );
 // The largest request fits in a frame. The three varints of a range take at most 26 bytes.
 const _: () = assert!(RANGES_PER_REQUEST_MAX * 32 + 128 <= BULK_FRAME_BYTES_MAX);
-const _: () = assert!(GRPC_MESSAGE_BYTES_MAX * 4 <= API_MEMORY_BYTES_MAX);
+const _: () = assert!(GRPC_MESSAGE_BYTES_MAX * 4 <= API_REQUEST_BYTES_MAX);
+const _: () = assert!(API_READ_BYTES * 32 <= API_ANSWER_BYTES_MAX);
 const _: () = assert!(CERTIFICATE_REQUEST_BYTES_MAX * 2 <= ENROLLMENT_MESSAGE_BYTES_MAX);

@@ -17,6 +17,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 compile_error!("`ratoon` has no failpoints: build `ratoon-faulty` alone, with --bin ratoon-faulty");
 
 fn main() {
+    // Data, exports and profiles are private, also inside a directory that others can read.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     std::panic::set_hook(Box::new(|panic| {
         // If stderr is closed, the message is lost; the exit code remains.
         let _ignored = writeln!(

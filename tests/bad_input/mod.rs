@@ -6,11 +6,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
-mod callers;
+pub mod callers;
 mod certificates;
 mod moments;
 pub mod peers;
-mod ports;
 mod requests;
 mod sessions;
 
@@ -28,7 +27,7 @@ const BUG_MESSAGES: &[&str] = &["panicked", "this is a bug"];
 
 /// All content of a cluster that is visible to clients.
 #[derive(PartialEq, Debug)]
-struct Content {
+pub struct Content {
     namespaces: Value,
     collections: Value,
     records: BTreeMap<String, String>,
@@ -36,7 +35,7 @@ struct Content {
 }
 
 /// Starts three nodes and writes a few records.
-fn cluster_with_records() -> Cluster {
+pub fn cluster_with_records() -> Cluster {
     let mut cluster = Cluster::of_three(&[]);
     fill(&cluster);
     cluster.wait_until_equal();
@@ -51,7 +50,7 @@ fn fill(cluster: &Cluster) {
     }
 }
 
-fn read_content(cluster: &Cluster) -> Content {
+pub fn read_content(cluster: &Cluster) -> Content {
     let collections = cluster.ok(&["collection", "list"]);
     let mut records = BTreeMap::new();
     for collection in collections["collections"].as_array().expect("a list of collections") {
@@ -69,7 +68,7 @@ fn read_content(cluster: &Cluster) -> Content {
 }
 
 /// Checks that all nodes run, that the content has not changed, and that writes succeed.
-fn assert_unaffected(cluster: &mut Cluster, before: &Content) {
+pub fn assert_unaffected(cluster: &mut Cluster, before: &Content) {
     for number in 1..=cluster.nodes.len() {
         if cluster.node(number).pid().is_some() {
             cluster.node_mut(number).check().unwrap();

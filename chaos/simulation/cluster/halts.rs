@@ -73,7 +73,8 @@ impl World {
         machine.process = None;
         (machine.is_lost, machine.is_retired) = (true, true);
         let (start, hard_state) = (LogStart::default(), HardState::default());
-        machine.disk = Disk::empty(start, hard_state, BTreeSet::new(), policy);
+        let chain = std::mem::take(&mut machine.disk.chain);
+        machine.disk = Disk { chain, ..Disk::empty(start, hard_state, BTreeSet::new(), policy) };
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! Fuzz target: the file of a profile.
 #![allow(clippy::unwrap_used)]
 
+use std::os::unix::fs::PermissionsExt;
+
 use super::*;
 use ratoon_fuzz::{Target, Verdict, bounded};
 

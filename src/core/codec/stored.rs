@@ -203,6 +203,8 @@ pub struct ConfState {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Cluster {
     pub id: [u8; 16],
+    /// By the clock of the first node.
+    pub created_unix_ms: u64,
     /// See `codec::keys`.
     pub keyring: Vec<u8>,
 }

@@ -48,8 +48,8 @@ fn the_encoding_of_cluster_rows_is_stable() {
         &mut Vec::new(),
     );
     golden(
-        &Cluster { id: [0xab; 16], keyring: vec![1, 2] },
-        "02abababababababababababababababab020102",
+        &Cluster { id: [0xab; 16], created_unix_ms: 5, keyring: vec![1, 2] },
+        "02abababababababababababababababab05020102",
         &mut Vec::new(),
     );
     golden(

@@ -157,7 +157,7 @@ impl SnapshotStore for MemorySnapshotStore {
         inner.stored.remove(&id).map(|_| ()).ok_or(StoreError::Unknown(id))
     }
 
-    fn verify(&self, id: SnapshotId) -> Result<VerifyReport, StoreError> {
+    fn verify(&self, id: SnapshotId, _: &dyn Fn() -> bool) -> Result<VerifyReport, StoreError> {
         let (stored, parts) =
             self.lock().stored.get(&id).cloned().ok_or(StoreError::Unknown(id))?;
         let chunk_bytes = stored.manifest.chunk_bytes;

@@ -140,7 +140,12 @@ pub trait SnapshotStore: Send + Sync {
     /// Removes a snapshot, even if it is pinned.
     fn remove(&self, id: SnapshotId) -> Result<(), StoreError>;
 
-    fn verify(&self, id: SnapshotId) -> Result<VerifyReport, StoreError>;
+    /// Reads all parts. May stop early, and report that as a problem, once `is_wanted` returns false.
+    fn verify(
+        &self,
+        id: SnapshotId,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<VerifyReport, StoreError>;
 
     /// Quarantines a damaged snapshot: it is no longer used, but its files are kept for diagnosis.
     fn set_aside(&self, id: SnapshotId, reason: &str) -> Result<(), StoreError>;

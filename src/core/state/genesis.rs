@@ -48,7 +48,11 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     let mut put = |key: Key, row: Vec<u8>| batch.put(key.family(), key.encode(), row);
     put(
         Key::Cluster,
-        stored::encode(&stored::Cluster { id: cluster.0, keyring: encode_keyring(keyring) }),
+        stored::encode(&stored::Cluster {
+            id: cluster.0,
+            created_unix_ms: *created_unix_ms,
+            keyring: encode_keyring(keyring),
+        }),
     );
     put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));
     put(

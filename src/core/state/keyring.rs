@@ -26,14 +26,14 @@ impl Execution<'_> {
         let node = node.ok_or_else(|| StateError::corrupt("the counter of node ids overflows"))?;
         keyring.last_node = node;
         keyring.nodes.push(NodeKeys { node, key, encryption_key, encrypted_secret });
-        self.put_keyring(keyring);
+        self.put_keyring(keyring)?;
         Ok(NodeId(node))
     }
 
-    pub fn remove_node_keys(&mut self, node: NodeId) {
+    pub fn remove_node_keys(&mut self, node: NodeId) -> Result<(), StateError> {
         let mut keyring = Keyring::clone(&self.state.register.keyring);
         keyring.nodes.retain(|keys| keys.node != node.0);
-        self.put_keyring(keyring);
+        self.put_keyring(keyring)
     }
 
     /// Also revokes the unused join tokens, because they tell a machine to trust the old authority.
@@ -52,15 +52,16 @@ impl Execution<'_> {
                 self.transaction.delete(&Key::Token(hash));
             }
         }
-        self.put_keyring(next.clone());
+        self.put_keyring(next.clone())?;
         Ok(Reply::Done)
     }
 
-    fn put_keyring(&mut self, keyring: Keyring) {
-        let row =
-            stored::Cluster { id: self.state.cluster.0, keyring: keys::encode_keyring(&keyring) };
+    fn put_keyring(&mut self, keyring: Keyring) -> Result<(), StateError> {
+        let mut row: stored::Cluster = rows::required(&self.transaction, &Key::Cluster)?;
+        row.keyring = keys::encode_keyring(&keyring);
         self.transaction.put(&Key::Cluster, &row);
         Arc::make_mut(&mut self.state.register).keyring = Arc::new(keyring);
+        Ok(())
     }
 }
 

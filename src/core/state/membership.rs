@@ -39,7 +39,10 @@ impl Execution<'_> {
                 true => Ok(Reply::Done),
                 false => Err(node_not_found(node)),
             },
-            Command::RemoveNode(node) => self.remove_node(node),
+            Command::RemoveNode(node) => {
+                self.remove_node_keys(node)?;
+                self.remove_node(node)
+            }
             _ => Err(Failure::new(
                 Code::InvalidArgument,
                 "a conf change contains a command that is not a membership change",
@@ -90,7 +93,6 @@ impl Execution<'_> {
             return Err(node_not_found(node));
         }
         self.nodes_changed = true;
-        self.remove_node_keys(node);
         self.transaction.delete(&Key::Node(node));
         let index = self.index();
         self.transaction.put(&Key::RemovedNode(node), &AtIndex { index });

@@ -105,16 +105,7 @@ impl Execution<'_> {
         let Some(token) = self.find::<Token>(&key)? else {
             return Err(token_unknown());
         };
-        require_unused(&token)?;
-        if has_expired(&token, self.time()) {
-            return Err(refused(Code::TokenExpired, "the join token has expired"));
-        }
-        if let Some(other) = other_host(&token.host, addresses) {
-            let message = format!("the join token is for the host {}, not for {other}", token.host);
-            return Err(Failure::new(Code::InvalidArgument, message)
-                .hint("set advertise.* to that host, or create a token for this one")
-                .into());
-        }
+        require_usable(&token, addresses, self.time())?;
         if self.state.nodes.len() >= NODES_MAX {
             let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
             return Err(Failure::new(Code::LimitReached, message)
@@ -150,8 +141,27 @@ impl Execution<'_> {
     }
 }
 
+/// Fails if the token does not admit a node with these addresses at this time.
+pub fn require_usable(
+    token: &Token,
+    addresses: &Addresses,
+    now: CommitTime,
+) -> Result<(), RequestError> {
+    require_unused(token)?;
+    if has_expired(token, now) {
+        return Err(refused(Code::TokenExpired, "the join token has expired"));
+    }
+    if let Some(other) = other_host(&token.host, addresses) {
+        let message = format!("the join token is for the host {}, not for {other}", token.host);
+        return Err(Failure::new(Code::InvalidArgument, message)
+            .hint("set advertise.* to that host, or create a token for this one")
+            .into());
+    }
+    Ok(())
+}
+
 /// Fails if a node has joined with the token, which is final.
-pub fn require_unused(token: &Token) -> Result<(), Failure> {
+fn require_unused(token: &Token) -> Result<(), Failure> {
     let Some(node) = token.used_by else { return Ok(()) };
     // After an interrupted join, the joining machine does not know that id.
     let hint = format!(

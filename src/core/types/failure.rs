@@ -132,6 +132,7 @@ impl Code {
     }
 
     /// The default hint for failures without one.
+    #[allow(clippy::too_many_lines, reason = "a table with a row for each code")]
     pub fn usual_hint(self) -> &'static str {
         match self {
             Code::InvalidName => {

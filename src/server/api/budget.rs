@@ -1,91 +1,178 @@
-//! A budget for the bytes of all requests and responses in memory.
+//! Counts a request and its answer against the share of its client, while they are in memory.
 //!
-//! A request reserves bytes as its body arrives, a response before it is encoded. When the budget
-//! is exhausted, requests fail and may be retried. They do not wait, because requests that each
-//! hold a part of the budget could deadlock.
+//! A request reserves bytes as its body arrives. It fails if there are none, because requests that each
+//! hold a part and wait for more could deadlock. A read waits for the bytes of the largest answer before
+//! it runs, and returns the rest once its answer is encoded.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
-use axum::body::Body;
 use bytes::Bytes;
-use futures::StreamExt;
+use hyper::HeaderMap;
+use hyper::body::{Body, Frame, Incoming};
 use tonic::Status;
 
-use super::pool::{Pool, Share, Units};
+use super::listener::ConnectionInfo;
+use super::shares::{Resource, Share, Units};
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure};
 
-/// Bytes per unit of the pool.
-const UNIT_BYTES: usize = limits::KIB;
-
-/// The part of the budget that one client may use.
-#[derive(Clone)]
+/// What one request holds.
 pub(super) struct Budget {
-    share: Share,
+    connection: Arc<ConnectionInfo>,
+    request: Units,
+    request_bytes: Mutex<Option<Units>>,
+    answer_bytes: Mutex<Option<Units>>,
 }
 
-/// Reserved bytes, released when the last clone is dropped.
-#[derive(Clone)]
-pub(super) struct Reservation {
-    units: Arc<Units>,
+/// The times by which the client of a connection must have taken its waiting answers.
+#[derive(Default)]
+pub(super) struct Deadlines(Mutex<Vec<Instant>>);
+
+/// The body of a request or an answer. Anonymous clients have no budget: their connections are limited.
+pub(super) struct Metered<B> {
+    pub body: B,
+    pub budget: Option<Arc<Budget>>,
 }
 
-impl Reservation {
-    pub(super) fn bytes(&self) -> usize {
-        self.units.count() * UNIT_BYTES
-    }
+/// The bytes of an answer own its reservation. The body must not: the HTTP library drops it as soon
+/// as the client accepts one byte, and queues the rest.
+struct Unsent {
+    data: Bytes,
+    deadline: Instant,
+    budget: Arc<Budget>,
+    _reserved: Option<Units>,
 }
+
+type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 impl Budget {
-    pub(super) fn pool(bytes: usize) -> Pool {
-        Pool::new(bytes / UNIT_BYTES)
+    pub fn new(share: &Arc<Share>, connection: Arc<ConnectionInfo>) -> Result<Arc<Self>, Failure> {
+        let request = share.try_take(Resource::Requests, 1).ok_or_else(|| {
+            Failure::new(Code::Overloaded, "too many concurrent requests at this node")
+                .hint("retry in a moment, or use another node")
+        })?;
+        let (request_bytes, answer_bytes) = Default::default();
+        Ok(Arc::new(Budget { connection, request, request_bytes, answer_bytes }))
     }
 
-    pub(super) fn new(share: Share) -> Self {
-        Budget { share }
+    /// Waits until there is memory for the result of a read.
+    pub async fn reserve_read(&self) {
+        self.release_read();
+        let bytes = limits::API_READ_BYTES as u32;
+        let reserved = self.request.share().take(Resource::AnswerBytes, bytes).await;
+        *lock(&self.answer_bytes) = Some(reserved);
     }
 
-    /// Reserves `bytes`, or fails immediately.
-    pub(super) fn reserve(&self, bytes: usize) -> Result<Reservation, Failure> {
-        Ok(Reservation { units: Arc::new(self.take(bytes)?) })
+    /// For a read whose result is not part of the answer.
+    pub fn release_read(&self) {
+        lock(&self.answer_bytes).take();
     }
 
-    fn take(&self, bytes: usize) -> Result<Units, Failure> {
-        self.share.try_take(bytes.div_ceil(UNIT_BYTES)).ok_or_else(|| {
-            Failure::new(
-                Code::Overloaded,
-                "the memory budget for requests and responses is exhausted",
-            )
-            .hint("retry in a moment, with fewer or smaller concurrent requests")
-        })
+    pub fn release_request(&self) {
+        lock(&self.request_bytes).take();
     }
 
-    /// Reserves the bytes of a request's body as they arrive. Dropping the meter releases them.
-    pub(super) fn meter(&self, body: Body) -> (Body, Meter) {
-        let meter = Meter { held: Arc::new(Mutex::new(None)) };
-        let (budget, held) = (self.clone(), Arc::clone(&meter.held));
-        let stream = body.into_data_stream().map(move |item| {
-            let data = item.map_err(|error| Status::from_error(Box::new(error)))?;
-            let more = budget.take(data.len()).map_err(|failure| failure_to_status(&failure))?;
-            let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-            match held.as_mut() {
-                Some(units) => units.merge(more),
-                None => *held = Some(more),
-            }
-            Ok::<Bytes, Status>(data)
-        });
-        (Body::from_stream(stream), meter)
+    fn receive(&self, bytes: usize) -> Option<()> {
+        match &mut *lock(&self.request_bytes) {
+            Some(units) => units.resize(units.count() + bytes).then_some(())?,
+            none => *none = Some(self.request.share().try_take(Resource::RequestBytes, bytes)?),
+        }
+        Some(())
+    }
+
+    fn send(self: &Arc<Self>, data: Bytes) -> Option<Bytes> {
+        let read = lock(&self.answer_bytes).take();
+        let reserved = match read {
+            _ if data.len() <= limits::API_SMALL_ANSWER_BYTES_MAX => None,
+            Some(mut units) => Some(units.resize(data.len()).then_some(units)?),
+            None => Some(self.request.share().try_take(Resource::AnswerBytes, data.len())?),
+        };
+        let transfer_ms = data.len() as u64 / limits::API_ANSWER_BYTES_PER_MS_MIN;
+        let limit = Duration::from_millis(limits::API_ANSWER_MS_MAX + transfer_ms);
+        let deadline = Instant::now() + limit;
+        lock(&self.connection.deadlines.0).push(deadline);
+        Some(Bytes::from_owner(Unsent {
+            data,
+            deadline,
+            budget: self.clone(),
+            _reserved: reserved,
+        }))
     }
 }
 
-/// The bytes reserved by a request's body.
-pub(super) struct Meter {
-    held: Arc<Mutex<Option<Units>>>,
+impl Deadlines {
+    pub fn is_one_missed(&self) -> bool {
+        let now = Instant::now();
+        lock(&self.0).iter().any(|deadline| *deadline <= now)
+    }
 }
 
-impl Drop for Meter {
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for Unsent {
     fn drop(&mut self) {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut deadlines = lock(&self.budget.connection.deadlines.0);
+        if let Some(position) = deadlines.iter().position(|deadline| *deadline == self.deadline) {
+            deadlines.swap_remove(position);
+        }
     }
+}
+
+impl Body for Metered<Incoming> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        Poll::Ready(frame.map(|frame| {
+            let frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
+            if let (Some(budget), Some(data)) = (&self.budget, frame.data_ref()) {
+                budget.receive(data.len()).ok_or_else(exhausted)?;
+            }
+            Ok(frame)
+        }))
+    }
+}
+
+impl Body for Metered<axum::body::Body> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        Poll::Ready(frame.map(|frame| {
+            let mut frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
+            if let (Some(budget), Some(data)) = (&self.budget, frame.data_mut()) {
+                let Some(counted) = budget.send(std::mem::take(data)) else {
+                    let mut trailers = HeaderMap::new();
+                    exhausted().add_header(&mut trailers)?;
+                    return Ok(Frame::trailers(trailers));
+                };
+                *data = counted;
+            }
+            Ok(frame)
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+fn exhausted() -> Status {
+    let message = "the memory budget for requests and responses is exhausted";
+    let hint = "retry in a moment, with fewer or smaller concurrent requests";
+    failure_to_status(&Failure::new(Code::Overloaded, message).hint(hint))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
 }

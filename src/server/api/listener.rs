@@ -1,173 +1,236 @@
-//! The TCP listener of the API. It limits the number of connections, in total and by source
-//! address.
+//! The connections of the API. One task serves each, from its TLS handshake to its end.
 //!
-//! A connection above the limit is closed at once. If it were queued instead, legitimate clients
-//! would wait behind a flood. An idle connection is closed after a timeout.
+//! After its handshake, the connection of a registered client counts against the share of that client.
+//! Any other connection is anonymous: it is small and short-lived, and competes only with other
+//! anonymous ones.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
+use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::StreamExt;
-use rustls_pki_types::CertificateDer;
-use slog::{Logger, debug, warn};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use futures::FutureExt;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use slog::warn;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::server::Connected;
+use tokio_util::task::TaskTracker;
 
-use crate::net::{Certified, ConnectionLimiter, IdleStream, Permit, host_of, parse_certificate};
+use super::budget::Deadlines;
+use super::methods::Access;
+use super::middleware::Middleware;
+use super::shares::{Resource, Units};
+use crate::net::{ClientCertificate, IdleStream, Slot, Slots, accept_tcp, shortened};
 use ratoon_core::limits;
+use ratoon_core::types::{Code, Failure, Name};
 
-/// Pause after a failed accept, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum interval between log messages about refused connections.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Time for requests in progress when the node shuts down, or when a client has lost its access.
+const GRACE: Duration = Duration::from_secs(5);
 /// Idle timeout. A live client answers pings more often.
 const IDLE: Duration = Duration::from_millis(limits::API_IDLE_MS_MAX);
-
-pub(super) fn connections(
-    listener: TcpListener,
-    tls: Arc<rustls::ServerConfig>,
-    logger: Logger,
-) -> impl futures::Stream<Item = Result<Connection, io::Error>> {
-    let listener = Listener {
-        listener,
-        limiter: ConnectionLimiter::new(
-            limits::API_CONNECTIONS_PER_SOURCE_MAX,
-            limits::API_CONNECTIONS_MAX,
-        ),
-        warned: None,
-        logger,
-    };
-    futures::stream::unfold(listener, |mut listener| async move {
-        Some((listener.accept().await, listener))
-    })
-    .map(move |(socket, address)| tokio::spawn(handshake(tls.clone().into(), socket, address)))
-    .buffer_unordered(limits::API_CONNECTIONS_MAX)
-    .filter_map(|ended| std::future::ready(ended.ok().flatten().map(Ok)))
-}
-
-/// None: the handshake failed or took too long. TLS sends the reason to the client.
-async fn handshake(tls: TlsAcceptor, socket: Socket, address: SocketAddr) -> Option<Connection> {
-    let close = socket.closer();
-    let limit = Duration::from_millis(limits::API_HANDSHAKE_MS_MAX);
-    let stream = tokio::time::timeout(limit, tls.accept(socket)).await.ok()?.ok()?;
-    let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let leaf = leaf.map(|der| Leaf {
-        der: der.clone(),
-        parsed: parse_certificate(der).map_err(|error| error.to_string()),
-    });
-    Some(Connection { stream, info: Arc::new(ConnectionInfo { address, close, leaf }) })
-}
-
-struct Listener {
-    listener: TcpListener,
-    limiter: ConnectionLimiter<IpAddr>,
-    /// Time of the last warning about refused connections.
-    warned: Option<Instant>,
-    logger: Logger,
-}
-
-impl Listener {
-    async fn accept(&mut self) -> (Socket, SocketAddr) {
-        loop {
-            let (stream, from) = match self.listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    warn!(self.logger, "the API cannot accept a connection";
-                        "error" => error.to_string());
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
-            let Some(permit) = self.limiter.acquire(host_of(from.ip())) else {
-                self.warn_of_refusal(from);
-                continue;
-            };
-            if let Err(error) = stream.set_nodelay(true) {
-                // Without TCP_NODELAY only latency suffers.
-                debug!(self.logger, "no TCP_NODELAY"; "error" => error.to_string());
-            }
-            return (IdleStream::new(stream, IDLE, permit), from);
-        }
-    }
-
-    fn warn_of_refusal(&mut self, from: SocketAddr) {
-        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
-            self.warned = Some(Instant::now());
-            warn!(self.logger, "connections to the API are refused: too many are open";
-                "from" => from.to_string(), "open" => self.limiter.count(),
-                "of_one_source_max" => limits::API_CONNECTIONS_PER_SOURCE_MAX);
-        }
-    }
-}
-
-/// A TCP connection that counts towards the limit.
-type Socket = IdleStream<Permit<IpAddr>>;
-
-pub(super) struct Connection {
-    stream: TlsStream<Socket>,
-    info: Arc<ConnectionInfo>,
-}
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between checks that a client takes its answers and is still registered.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// Time to find the client of a connection. This waits for the leader if the client is unknown here.
+const LOOKUP: Duration = Duration::from_secs(1);
+const STREAM_WINDOW_BYTES: u32 = 2 * limits::MIB as u32;
+const CONNECTION_WINDOW_BYTES: u32 = 8 * limits::MIB as u32;
+/// The smallest window that a new HTTP/2 connection can have.
+const ANONYMOUS_WINDOW_BYTES: u32 = 65_535;
+const EVICTED: &str = "it took too long, or too many are open";
 
 /// Describes the connection of a request.
 pub(super) struct ConnectionInfo {
     /// The client's address.
     pub address: SocketAddr,
-    /// Closes the connection.
-    pub close: CancellationToken,
-    pub leaf: Option<Leaf>,
+    /// The client, and this connection in its share. None: the connection is anonymous. It grants no
+    /// rights: each request is authorized.
+    pub client: Option<(Name, Units)>,
+    pub deadlines: Deadlines,
+    certificate: Result<ClientCertificate, Failure>,
 }
 
-/// The certificate of a client. The client has proved that it holds the key.
-pub(super) struct Leaf {
-    #[allow(dead_code)]
-    pub der: CertificateDer<'static>,
-    pub parsed: Result<Certified, String>,
+impl ConnectionInfo {
+    pub fn certificate(&self) -> Result<&ClientCertificate, Failure> {
+        self.certificate.as_ref().map_err(Failure::clone)
+    }
 }
 
 pub(super) fn connection_of(request: &axum::http::Extensions) -> &Arc<ConnectionInfo> {
     request.get().expect("the server adds the connection to every request")
 }
 
-impl Connected for Connection {
-    type ConnectInfo = Arc<ConnectionInfo>;
-
-    fn connect_info(&self) -> Arc<ConnectionInfo> {
-        self.info.clone()
+/// Serves connections until `shutdown`, then gives their requests a few seconds.
+pub(super) async fn serve(
+    tcp: TcpListener,
+    tls: TlsAcceptor,
+    middleware: Middleware,
+    shutdown: CancellationToken,
+) {
+    let listener = Arc::new(Listener {
+        tls,
+        middleware: Arc::new(middleware),
+        handshakes: Slots::new(limits::API_HANDSHAKES_MAX, limits::API_HANDSHAKE_MS_MAX),
+        anonymous: Slots::new(
+            limits::ANONYMOUS_CONNECTIONS_MAX,
+            limits::ANONYMOUS_CONNECTION_MS_MAX,
+        ),
+    });
+    let (tasks, log) = (TaskTracker::new(), &listener.middleware.anonymous_log);
+    while let Some((socket, from)) = shutdown.run_until_cancelled(accept_tcp(&tcp, log)).await {
+        let slot = listener.handshakes.take(from.ip());
+        tasks.spawn(listener.clone().connection(socket, from, slot, shutdown.child_token()));
     }
+    drop(tcp);
+    tasks.close();
+    // Open streams, such as a watched health status, end with the process.
+    let _late = timeout(GRACE, tasks.wait()).await;
 }
 
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
+type Stream = Box<tokio_rustls::server::TlsStream<IdleStream>>;
+
+struct Listener {
+    tls: TlsAcceptor,
+    middleware: Arc<Middleware>,
+    handshakes: Slots,
+    anonymous: Slots,
 }
 
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+impl Listener {
+    /// Cancelling `drain` tells the peer to send further requests on a new connection.
+    async fn connection(
+        self: Arc<Self>,
+        socket: TcpStream,
+        from: SocketAddr,
+        slot: Slot,
+        drain: CancellationToken,
+    ) {
+        // The large futures are boxed, so that a connection needs only the memory of its current phase.
+        let handshake = slot.run(Box::pin(self.handshake(socket, from)));
+        let (stream, info) = match drain.run_until_cancelled(handshake).await {
+            Some(Some(Ok(established))) => established,
+            // Load balancers connect only to see that the port is open.
+            Some(Some(Err(error))) if error.kind() != std::io::ErrorKind::InvalidData => return,
+            Some(Some(Err(error))) => {
+                return self.log_anonymous("TLS handshake failed", from, &error);
+            }
+            Some(None) => return self.log_anonymous("TLS handshake ended", from, &EVICTED),
+            None => return,
+        };
+        let serving = Box::pin(self.http2(stream, &info, &drain));
+        if let Some((client, _)) = &info.client {
+            tokio::select! {
+                () = serving => {}
+                reason = self.watch(&info, &drain) => self.log_client(client, from, reason),
+            }
+            return;
+        }
+        let retire = async {
+            sleep(Duration::from_millis(limits::ANONYMOUS_DRAIN_AFTER_MS)).await;
+            drain.cancel();
+            std::future::pending().await
+        };
+        let served = tokio::select! {
+            served = self.anonymous.take(from.ip()).run(serving) => served,
+            never = retire => never,
+        };
+        if served.is_none() {
+            self.log_anonymous("anonymous connection ended", from, &EVICTED);
+        }
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+    async fn handshake(
+        &self,
+        socket: TcpStream,
+        address: SocketAddr,
+    ) -> std::io::Result<(Stream, Arc<ConnectionInfo>)> {
+        let stream = Box::new(self.tls.accept(IdleStream::new(socket, IDLE)).await?);
+        let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let certificate = self.middleware.authorization.certificate(leaf.map(AsRef::as_ref));
+        let mut info =
+            ConnectionInfo { address, client: None, deadlines: Deadlines::default(), certificate };
+        let found =
+            timeout(LOOKUP, self.middleware.authorization.client(&info, Access::RegisteredKey))
+                .await;
+        // After a failure, the peer learns the reason with its first request.
+        if let Ok(Ok(Some((client, _)))) = found {
+            self.handshakes.add_known(address.ip());
+            match self.middleware.shares.of(&client.name).try_take(Resource::Connections, 1) {
+                Some(unit) => info.client = Some((client.name.clone(), unit)),
+                None => self.log_client(&client.name, address, "too many connections are open"),
+            }
+        }
+        Ok((stream, Arc::new(info)))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    async fn http2(&self, stream: Stream, info: &Arc<ConnectionInfo>, drain: &CancellationToken) {
+        let (streams, stream_window, window) = match info.client {
+            Some(_) => (
+                limits::API_STREAMS_PER_CONNECTION_MAX,
+                STREAM_WINDOW_BYTES,
+                CONNECTION_WINDOW_BYTES,
+            ),
+            None => (limits::ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW_BYTES, ANONYMOUS_WINDOW_BYTES),
+        };
+        let (middleware, info) = (self.middleware.clone(), info.clone());
+        let service = service_fn(move |request| {
+            middleware.clone().answer(info.clone(), request).map(Ok::<_, Infallible>)
+        });
+        let connection = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .auto_date_header(false)
+            .max_concurrent_streams(streams)
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(window)
+            .max_header_list_size(limits::API_HEADER_BYTES_MAX)
+            .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        // An error of the connection concerns only the peer, which sees it, too.
+        if drain.run_until_cancelled(connection.as_mut()).await.is_none() {
+            connection.as_mut().graceful_shutdown();
+            let _ended = connection.await;
+        }
+    }
+
+    /// Returns, with the reason, when the connection of a client must be closed.
+    async fn watch(&self, info: &ConnectionInfo, drain: &CancellationToken) -> &'static str {
+        loop {
+            sleep(CHECK_EVERY).await;
+            if info.deadlines.is_one_missed() {
+                return "an answer was not taken in time";
+            }
+            let found =
+                timeout(LOOKUP, self.middleware.authorization.client(info, Access::Client)).await;
+            if let Ok(Err(Failure {
+                code: Code::Unauthenticated | Code::CertificateOutdated,
+                ..
+            })) = found
+            {
+                drain.cancel();
+                sleep(GRACE).await;
+                return "the client has lost its access";
+            }
+        }
+    }
+
+    fn log_client(&self, client: &Name, from: SocketAddr, reason: &str) {
+        if let Some(logger) = self.middleware.client_log.admit(&format!("connections of {client}"))
+        {
+            warn!(logger, "ending a connection of a client";
+                "from" => %from, "client" => %client, "reason" => reason);
+        }
+    }
+
+    fn log_anonymous(&self, what: &'static str, from: SocketAddr, reason: &impl ToString) {
+        if let Some(logger) = self.middleware.anonymous_log.admit(what) {
+            warn!(logger, "{}", what; "from" => %from, "reason" => shortened(reason));
+        }
     }
 }

@@ -34,10 +34,8 @@ pub(super) enum Effect {
 pub(super) struct Method {
     pub access: Access,
     pub effect: Effect,
-    /// Time limit, milliseconds.
+    /// Time limit until the answer begins, milliseconds.
     pub limit_ms: u64,
-    /// A stream of unlimited duration, which does not count towards the request limit.
-    pub is_stream: bool,
     /// A method of a standard gRPC service. Its clients expect standard errors, without details.
     pub is_standard: bool,
 }
@@ -131,11 +129,11 @@ const SERVICES: [(&str, &[Row]); 9] = [
     ("grpc.reflection.v1alpha.ServerReflection", REFLECTION),
 ];
 
-const REFLECTION: &[Row] = &[("ServerReflectionInfo", Client, Nothing)];
+/// A client without generated code needs reflection to renew its certificate.
+const REFLECTION: &[Row] = &[("ServerReflectionInfo", RegisteredKey, Nothing)];
 
 /// Methods that read or write as much as the whole state.
 const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
-const STREAMS: [&str; 2] = ["Watch", "ServerReflectionInfo"];
 
 /// All methods by path, `/package.Service/Method`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
@@ -150,7 +148,6 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 access: *access,
                 effect: *effect,
                 limit_ms,
-                is_stream: STREAMS.contains(name),
                 is_standard: service.starts_with("grpc."),
             };
             methods.insert(format!("/{service}/{name}"), method);

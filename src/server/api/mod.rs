@@ -3,16 +3,16 @@
 //! A service validates a request, passes it to the node's `Handle`, and converts the result. It has
 //! no state of its own.
 
-mod answers;
 mod authorization;
 mod budget;
 mod codec;
 mod health;
 mod listener;
 mod methods;
-mod pool;
+mod middleware;
 mod server;
 mod services;
+mod shares;
 
 #[cfg(test)]
 mod tests;
@@ -20,15 +20,11 @@ mod tests;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use slog::Logger;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 
 use crate::node::Handle;
-use ratoon_client::status::DATA_AGE_HEADER;
-use ratoon_core::types::Name;
 
 pub mod grpc {
     #![allow(clippy::all, clippy::too_many_lines)]
@@ -60,17 +56,6 @@ pub enum ApiError {
     Stopped(String),
 }
 
-/// Adds the age of this node's data to every response. It matters to callers with stale reads.
-fn with_data_age(routes: Routes, handle: Handle) -> Routes {
-    let layer = axum::middleware::map_response(move |mut response: axum::response::Response| {
-        if let Some(age_ms) = handle.data_age_ms() {
-            response.headers_mut().insert(DATA_AGE_HEADER, age_ms.into());
-        }
-        std::future::ready(response)
-    });
-    Routes::from(routes.into_axum_router().layer(layer))
-}
-
 /// Serves until `shutdown`, then rejects new requests and gives those in progress a few seconds.
 /// Must be called inside a tokio runtime.
 pub async fn serve(
@@ -80,12 +65,15 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<Server, ApiError> {
     let cluster = handle.cluster();
-    let routes = with_data_age(services::routes(&handle, &logger)?, handle.clone());
+    let routes = services::routes(&handle, &logger)?;
+    let aged = handle.clone();
+    let data_age = Box::new(move || aged.data_age_ms());
     let probed = handle.clone();
     let probe = move || probed.health();
-    let find_client = Arc::new(move |name: Name, key: [u8; 32]| -> BoxFuture<'static, _> {
+    let find_client: authorization::FindClient = Box::new(move |certificate| {
         let handle = handle.clone();
-        Box::pin(async move { handle.client(&name, &key).await })
+        Box::pin(async move { handle.client(certificate).await })
     });
-    server::serve_routes(options, routes, cluster, find_client, probe, logger, shutdown).await
+    let authorization = authorization::Authorization { cluster, find_client };
+    server::serve_routes(options, routes, authorization, data_age, probe, logger, shutdown).await
 }

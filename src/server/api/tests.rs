@@ -17,12 +17,11 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 
 use super::authorization::FindClient;
-use super::budget::Budget;
 use super::*;
 use crate::api::grpc::enrollment_server::{Enrollment, EnrollmentServer};
 use crate::api::grpc::records_server::{Records, RecordsServer};
-use crate::net::testing::client;
-use crate::net::{CertificateAuthority, Identity, PrivateKey};
+use crate::net::testing::{authority, client, founder, now_unix_ms};
+use crate::net::{CertificateAuthority, Validity};
 use crate::node::Health;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::records_client::RecordsClient;
@@ -31,26 +30,22 @@ use ratoon_core::limits;
 use ratoon_core::proto::v1;
 use ratoon_core::state::validate_writes;
 use ratoon_core::types::{
-    Action, ClusterId, Code, Failure, Grants, NodeId, RegisteredClient, ScanOptions, Write,
+    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
     WriteBatch,
 };
 use ratoon_fuzz::unimplemented_methods;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// Node 1 of the authority's cluster.
-fn identity(authority: &CertificateAuthority) -> Identity {
-    let key = PrivateKey::generate().unwrap();
-    let certificate = authority.issue_node(NodeId(1), key.request_der()).unwrap();
-    let root = authority.certificate_der();
-    Identity::new(root, &certificate, &key, [0; 32]).unwrap()
-}
-
 /// Knows every client; only `admin` has rights.
-fn find_client() -> FindClient {
-    Arc::new(|name, key| {
+fn find_client(keyring: Keyring) -> FindClient {
+    Box::new(move |certificate| {
+        let (name, key) = (certificate.name.clone(), certificate.key_hash);
+        let validity: Validity = certificate.validity(&keyring, now_unix_ms());
         let grants = if name.as_str() == "admin" { Grants::admin() } else { Grants::default() };
-        Box::pin(async move { Ok(RegisteredClient { name, key, grants, disabled: false }) })
+        Box::pin(async move {
+            Ok((Arc::new(RegisteredClient { name, key, grants, disabled: false }), validity))
+        })
     })
 }
 
@@ -102,15 +97,11 @@ impl Records for MemoryRecords {
         &self,
         request: Request<v1::GetRequest>,
     ) -> Result<Response<v1::GetResponse>, Status> {
-        let budget = request.extensions().get::<Budget>().cloned().expect("a budget");
         let record = self.records.lock().unwrap().get(&request.get_ref().key).cloned();
         let record = record
             .ok_or_else(|| Failure::new(Code::RecordNotFound, "no such key").hint("look elsewhere"))
             .map_err(refuse)?;
-        let reserved = budget.reserve(record.value.len()).map_err(refuse)?;
-        let mut response = Response::new(v1::GetResponse { record: Some(record), index: 9 });
-        response.extensions_mut().insert(reserved);
-        Ok(response)
+        Ok(Response::new(v1::GetResponse { record: Some(record), index: 9 }))
     }
 
     async fn delete(
@@ -161,11 +152,11 @@ struct Bench {
 
 impl Bench {
     async fn start() -> Bench {
-        let authority = CertificateAuthority::generate(CLUSTER).unwrap();
-        let identity = identity(&authority);
-        let tls = crate::net::api_tls(&identity).unwrap();
+        let authority = authority(7);
+        let certificate = authority.issue_api(now_unix_ms()).unwrap();
+        let tls = crate::net::api_tls(move || Some(certificate.clone())).unwrap();
         let options = ApiOptions { listen: "127.0.0.1:0".parse().unwrap(), tls };
-        let ca_pem = identity.ca_pem();
+        let ca_pem = crate::net::certificate_pem(&authority.keyring().ca_certificate);
         let routes = Routes::new(
             RecordsServer::new(MemoryRecords::default())
                 .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
@@ -186,8 +177,11 @@ impl Bench {
         let server = server::serve_routes(
             options,
             routes,
-            CLUSTER,
-            find_client(),
+            authorization::Authorization {
+                cluster: CLUSTER,
+                find_client: find_client(authority.keyring().clone()),
+            },
+            Box::new(|| None),
             probe,
             logger,
             shutdown.clone(),
@@ -270,25 +264,19 @@ async fn anonymous_clients_can_only_enroll_and_query_health() {
 #[tokio::test]
 async fn certificates_of_another_cluster_or_authority_are_refused() {
     let bench = Bench::start().await;
-    let issuer = &bench.authority;
-    let other = CertificateAuthority::from_der(
-        ClusterId([8; 16]),
-        issuer.certificate_der(),
-        issuer.key_der(),
-    );
-    let foreign = client(&other.unwrap(), "admin");
+    let foreign = client(&authority(8), "admin");
     let status =
         RecordsClient::new(bench.channel(Some(foreign))).put(put(b"k", vec![])).await.unwrap_err();
     let failure = failure_in_status(&status).unwrap();
     assert_eq!(failure.code, Code::Unauthenticated);
     assert!(failure.message.contains("belongs to cluster 0808"), "{}", failure.message);
 
-    let forged = client(&CertificateAuthority::generate(CLUSTER).unwrap(), "admin");
+    let forged = client(&authority(7), "admin");
     let refused = RecordsClient::new(bench.channel(Some(forged))).put(put(b"k", vec![])).await;
-    assert!(refused.is_err(), "TLS refuses a certificate of another authority");
+    assert_eq!(code(&refused.unwrap_err()), Code::CertificateOutdated);
 
-    let node = identity(&bench.authority);
-    let node = bench.channel(Some((node.certificate_chain_pem(), node.key_pem())));
+    let node = founder(7);
+    let node = bench.channel(Some((node.certificate_chain_pem(), node.key().pem())));
     let status = RecordsClient::new(node.clone()).put(put(b"k", vec![])).await.unwrap_err();
     let failure = failure_in_status(&status).unwrap();
     assert_eq!(failure.code, Code::Unauthenticated, "a node is not a client");
@@ -345,57 +333,6 @@ async fn an_anonymous_client_cannot_send_much() {
     };
     let status = EnrollmentClient::new(bench.channel(None)).join(message).await.unwrap_err();
     assert_eq!(code(&status), Code::BatchTooLarge);
-}
-
-/// Asks for the health of the node, but accepts no byte of the answers.
-async fn leave_answers(bench: &Bench, count: usize) -> tokio::task::JoinHandle<()> {
-    use axum::http::Request;
-    use rustls_pki_types::pem::PemObject;
-    use rustls_pki_types::{CertificateDer, ServerName};
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(bench.ca_pem.as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider);
-    let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let mut tls = tls.with_no_client_auth();
-    tls.alpn_protocols = vec![b"h2".to_vec()];
-    let socket = tokio::net::TcpStream::connect(bench.server.address).await.unwrap();
-    let name = ServerName::try_from(CLUSTER.server_name()).unwrap();
-    let stream = tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, socket).await;
-    let mut http2 = h2::client::Builder::new();
-    http2.initial_window_size(0);
-    let (mut caller, connection) = http2.handshake::<_, Bytes>(stream.unwrap()).await.unwrap();
-    let connection = tokio::spawn(async move {
-        // It ends when the node closes it.
-        let _closed = connection.await;
-    });
-    let uri = format!("https://{}/grpc.health.v1.Health/Check", bench.server.address);
-    let mut answers = Vec::new();
-    for _ in 0..count {
-        let request = Request::post(&uri).header("content-type", "application/grpc");
-        caller = caller.ready().await.unwrap();
-        let request = request.body(()).unwrap();
-        let (answer, mut body) = caller.send_request(request, false).unwrap();
-        // An empty message.
-        body.send_data(Bytes::from_static(&[0; 5]), true).unwrap();
-        answers.push(answer.await.unwrap());
-    }
-    tokio::spawn(async move {
-        connection.await.unwrap();
-        drop(answers);
-    })
-}
-
-#[tokio::test]
-async fn a_caller_that_takes_no_answers_is_bounded_and_disconnected() {
-    let bench = Bench::start().await;
-    let check =
-        async || HealthClient::new(bench.channel(None)).check(HealthCheckRequest::default()).await;
-    let greedy = leave_answers(&bench, limits::ANONYMOUS_REQUESTS_PER_SOURCE_MAX).await;
-    assert_eq!(code(&check().await.unwrap_err()), Code::Overloaded, "untaken answers count");
-    bench.records().put(put(b"k", vec![])).await.unwrap();
-    tokio::time::timeout(Duration::from_secs(60), greedy).await.unwrap().unwrap();
-    check().await.unwrap();
 }
 
 #[tokio::test]
@@ -456,19 +393,4 @@ async fn shutdown_ends_calls_in_progress_and_frees_the_port() {
     assert!(ended.unwrap().unwrap().is_ok());
     assert!(tokio::net::TcpListener::bind(bench.server.address).await.is_ok());
     hanging.abort();
-}
-
-#[tokio::test]
-async fn a_request_body_reserves_bytes_as_it_arrives_and_releases_them_at_the_end() {
-    use axum::body::{Body, to_bytes};
-    let budget = Budget::new(Budget::pool(64 * limits::KIB).whole());
-    let (body, meter) = budget.meter(Body::from(vec![0; 40 * limits::KIB]));
-    assert_eq!(to_bytes(body, usize::MAX).await.unwrap().len(), 40 * limits::KIB);
-    assert_eq!(budget.reserve(30 * limits::KIB).err().unwrap().code, Code::Overloaded);
-
-    let (second, second_meter) = budget.meter(Body::from(vec![0; 40 * limits::KIB]));
-    assert!(to_bytes(second, usize::MAX).await.is_err(), "the budget is exhausted");
-    drop(second_meter);
-    drop(meter);
-    assert!(budget.reserve(64 * limits::KIB).is_ok());
 }

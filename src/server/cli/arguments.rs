@@ -154,6 +154,7 @@ impl Verb {
             | Verb::Delete(_)
             | Verb::Clone(_)
             | Verb::Export(_)
+            | Verb::Ca(_)
             | Verb::Clock(_) => true,
             Verb::Status(_)
             | Verb::Chaos(_)

@@ -174,7 +174,7 @@ impl Context {
                 }
             }
             if profile.endpoints != before && !profile.endpoints.is_empty() {
-                profile.save_to(&directory, &self.global.profile)?;
+                profile.update_file()?;
             }
             Ok(())
         };

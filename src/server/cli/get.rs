@@ -69,10 +69,17 @@ async fn get_several(
     let mut missing: BTreeSet<Bytes> = keys.iter().cloned().collect();
     let mut records = pin!(client.multi_get(&target.collection, &keys[..], &target.moment));
     while let Some(record) = records.try_next().await? {
-        context.output.line(&match context.output.json {
+        // An escaped value has up to 16 MiB, so the line is completed in place.
+        let mut line = match context.output.json {
             true => record_json::encode(&record, true).to_string(),
-            false => format!("{}\t{}", text::escape(&record.key), text::printable(&record.value)),
-        })?;
+            false => {
+                let mut line = text::printable(&record.value);
+                line.insert_str(0, &format!("{}\t", text::escape(&record.key)));
+                line
+            }
+        };
+        line.push('\n');
+        context.output.bytes(line.as_bytes())?;
         missing.remove(&record.key);
     }
     match keys.iter().find(|key| missing.contains(*key)) {

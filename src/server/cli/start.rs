@@ -19,12 +19,12 @@ use crate::service;
 
 const EXAMPLES: &str = "\
 Logs go to stderr. SIGTERM or Ctrl-C shuts the node down in order; a second signal stops it at once,
-without losing acknowledged writes. With --join, a machine that has not joined yet joins first, so
+without losing acknowledged writes. With --join-file, a machine that has not joined yet joins first, so
 the same command works for every start.
 
 Examples:
   ratoon start --data /var/lib/ratoon
-  ratoon start --data /var/lib/ratoon --join \"$TOKEN\"
+  ratoon start --data /var/lib/ratoon --join-file token.txt
   ratoon start --data /var/lib/ratoon --peer node1:7400";
 
 const EXIT_TERMINATED: u8 = EXIT_SIGNAL + libc::SIGTERM as u8;

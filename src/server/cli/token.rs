@@ -18,6 +18,10 @@ Examples:
   ratoon token create
   ratoon token create --ttl 10m --learner";
 
+/// It needs no further flags: missing addresses are determined on the machine. In a file, the token
+/// appears neither in the list of processes nor in the history of a shell.
+const JOIN_COMMAND: &str = "ratoon start --data /var/lib/ratoon --join-file token.txt";
+
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Create a single-use token, and print the command for the new machine.
@@ -82,7 +86,7 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
     let created =
         context.default_client()?.create_token(ttl_ms, arguments.learner, &arguments.host).await?;
     context.learn_endpoints(&created.endpoints, None);
-    let command = join_command(&created.token);
+    let command = JOIN_COMMAND;
     let document = json!({
         "token": created.token,
         "id": created.id,
@@ -95,16 +99,9 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
     });
     let expires = text::time(created.expires_unix_ms);
     let shown = format!(
-        "token    {}\nid       {}\nexpires  {expires}\n\nrun on the new machine (if others reach it by a name, add \
+        "token    {}\nid       {}\nexpires  {expires}\n\nsave the token in token.txt on the new machine, readable only by you, and run (if others reach it by a name, add \
          --advertise-raft NAME:7400 --advertise-bulk NAME:7401 --advertise-api NAME:7402):\n\n  {command}",
         created.token, created.id
     );
     context.output.result(document, &shown)
-}
-
-/// The complete command with which a new machine joins the cluster. It needs no further flags:
-/// missing addresses are determined on the machine. In a variable, the token does not appear in the
-/// list of processes.
-fn join_command(token: &str) -> String {
-    format!("RATOON_JOIN={token} ratoon start --data /var/lib/ratoon")
 }

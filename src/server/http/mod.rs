@@ -3,20 +3,23 @@
 //! It has no encryption or authentication. By default it therefore listens only on loopback, and it
 //! never exposes records.
 
-mod listener;
-
 use std::net::SocketAddr;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
-use slog::{Logger, info};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use slog::{Logger, info, warn};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::net::{LogLimit, Slots, accept_tcp};
 use crate::node::{Handle, Health};
+use ratoon_core::limits;
 
 /// The content type of the text that prometheus-client writes.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -26,17 +29,14 @@ pub enum HttpError {
     /// The operator must free the address or configure another.
     #[error("cannot listen for HTTP on {address}: {cause}")]
     Listen { address: SocketAddr, cause: std::io::Error },
-    /// A bug in ratoon: the node must halt.
-    #[error("HTTP stopped: {0}")]
-    Stopped(std::io::Error),
 }
 
 #[derive(Debug)]
 pub struct Server {
     /// The listen address, with the actual port.
     pub address: SocketAddr,
-    /// Ends after shutdown, or with an error.
-    pub task: JoinHandle<Result<(), HttpError>>,
+    /// Ends after shutdown.
+    pub task: JoinHandle<()>,
 }
 
 /// Listens on `listen` (port 0: a free port) and serves until `shutdown`.
@@ -63,16 +63,34 @@ async fn serve_router(
     let tcp = TcpListener::bind(listen).await.map_err(refused)?;
     let address = tcp.local_addr().map_err(refused)?;
     info!(logger, "HTTP listens"; "address" => address.to_string());
-    let listener = listener::Bounded::new(tcp, logger);
-    let serving = axum::serve(listener, router);
     let task = tokio::spawn(async move {
-        tokio::select! {
-            ended = serving => ended.map_err(HttpError::Stopped),
-            // Probes and scrapes repeat at short intervals, so they need no graceful shutdown.
-            () = shutdown.cancelled() => Ok(()),
-        }
+        // Probes and scrapes repeat at short intervals, so they need no graceful shutdown.
+        shutdown.run_until_cancelled(accept_all(tcp, router, logger)).await;
     });
     Ok(Server { address, task })
+}
+
+/// Answers one request on each connection.
+async fn accept_all(tcp: TcpListener, router: Router, logger: Logger) {
+    let slots = Slots::new(limits::HTTP_CONNECTIONS_MAX, limits::HTTP_CONNECTION_MS_MAX);
+    let log = LogLimit::new(logger, 1);
+    loop {
+        let (socket, from) = accept_tcp(&tcp, &log).await;
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_buf_size(limits::API_HEADER_BYTES_MAX as usize)
+            .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router.clone()));
+        let (slot, log) = (slots.take(from.ip()), log.clone());
+        tokio::spawn(async move {
+            // An error of the connection concerns only the peer, which sees it, too.
+            if slot.run(connection).await.is_none()
+                && let Some(logger) = log.admit("HTTP connection")
+            {
+                warn!(logger, "closed an HTTP connection: it took too long, or too many are open";
+                    "from" => %from);
+            }
+        });
+    }
 }
 
 /// Takes functions instead of a `Handle`, so that tests need no node.
@@ -142,6 +160,6 @@ mod tests {
 
         shutdown.cancel();
         let ended = tokio::time::timeout(Duration::from_secs(5), server.task).await;
-        assert!(ended.unwrap().unwrap().is_ok());
+        assert!(ended.unwrap().is_ok());
     }
 }

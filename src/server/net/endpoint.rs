@@ -4,24 +4,26 @@
 //! number and duration are limited. `accept` returns only connections of authenticated nodes.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::Mutex as SyncMutex;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use slog::{Logger, debug, o, warn};
+use slog::{Logger, info, o, warn};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
 
 use super::channel::{ChannelRuntime, Transports};
 use super::connection::{Connection, Peer, connection_error, refuse_excess};
-use super::limiter::{ConnectionLimiter, host_of};
+use super::limiter::ConnectionLimiter;
+use super::log_limit::{LogLimit, shortened};
+use super::slots::Slots;
 use super::tls::{Credentials, Refusal};
 use super::{Channel, Identity, NetError};
 use ratoon_core::limits::{
-    CONNECTIONS_PER_IDENTITY_MAX, CONNECTIONS_WAITING_MAX, HANDSHAKE_MS_MAX, HANDSHAKES_MAX,
-    HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
+    CONNECTIONS_PER_IDENTITY_MAX, CONNECTIONS_WAITING_MAX, ENDPOINT_CONNECTIONS_MAX,
+    HANDSHAKE_MS_MAX, HANDSHAKES_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
     RESOLVED_ADDRESSES_MAX, RESOLVED_NAMES_MAX,
 };
 use ratoon_core::types::{Keyring, NodeId};
@@ -44,6 +46,7 @@ struct Shared {
     accepted: Mutex<mpsc::Receiver<Connection>>,
     /// Last resolved addresses by host name.
     resolved: SyncMutex<BTreeMap<String, Vec<SocketAddr>>>,
+    handshakes: Slots,
 }
 
 impl Drop for Shared {
@@ -81,14 +84,15 @@ impl Endpoint {
         let handle = tokio::runtime::Handle::current();
         let bound = |error| NetError::io(format!("listen on UDP {listen}"), error);
 
+        let handshakes = Slots::new(HANDSHAKES_MAX, HANDSHAKE_MS_MAX);
         let acceptor = Acceptor {
             channel,
             credentials: credentials.clone(),
             base: server_config(channel, &credentials)?,
             transports: transports.clone(),
-            handshakes: ConnectionLimiter::new(HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_MAX),
+            handshakes: handshakes.clone(),
             connections: ConnectionLimiter::new(CONNECTIONS_PER_IDENTITY_MAX, usize::MAX),
-            logger,
+            log: LogLimit::new(logger, 1),
         };
         let socket = quinn::Endpoint::new(
             channel.endpoint(identity),
@@ -109,6 +113,7 @@ impl Endpoint {
             local_address,
             accepted: Mutex::new(accepted),
             resolved: SyncMutex::default(),
+            handshakes,
         };
         Ok(Endpoint { shared: Arc::new(shared) })
     }
@@ -185,6 +190,8 @@ impl Endpoint {
             || self.shared.resolved.lock().expect("no code panics while it holds this lock");
         match self.look_up(address).await {
             Ok(found) => {
+                // Only addresses of nodes are resolved.
+                found.iter().for_each(|node| self.shared.handshakes.add_known(node.ip()));
                 let mut names = names();
                 if names.len() >= RESOLVED_NAMES_MAX && !names.contains_key(address) {
                     names.pop_first();
@@ -254,9 +261,9 @@ struct Acceptor {
     /// Each handshake uses a copy with its own `Refusal`.
     base: quinn::ServerConfig,
     transports: Transports,
-    handshakes: ConnectionLimiter<IpAddr>,
+    handshakes: Slots,
     connections: ConnectionLimiter<NodeId>,
-    logger: Logger,
+    log: LogLimit,
 }
 
 async fn accept_all(
@@ -265,8 +272,9 @@ async fn accept_all(
     accepted: mpsc::Sender<Connection>,
 ) {
     while let Some(incoming) = socket.accept().await {
-        let under_way = acceptor.handshakes.count();
-        if under_way >= HANDSHAKES_UNVALIDATED_MAX && !incoming.remote_address_validated() {
+        let is_full = socket.open_connections() >= ENDPOINT_CONNECTIONS_MAX;
+        let is_busy = is_full || acceptor.handshakes.count() >= HANDSHAKES_UNVALIDATED_MAX;
+        if is_busy && !incoming.remote_address_validated() {
             // Require address validation under load, so that forged addresses cannot exclude real
             // nodes.
             if let Err(error) = incoming.retry() {
@@ -274,22 +282,21 @@ async fn accept_all(
             }
             continue;
         }
-        let from = host_of(incoming.remote_address().ip());
-        let Some(permit) = acceptor.handshakes.acquire(from) else {
+        let address = incoming.remote_address();
+        // quinn keeps a failed or evicted handshake in memory for some seconds.
+        if is_full && !acceptor.handshakes.is_known(address.ip()) {
             incoming.refuse();
+            acceptor.log_refusal(address, &NetError::PeerBusy("too many handshakes".to_owned()));
             continue;
-        };
+        }
+        let slot = acceptor.handshakes.take(address.ip());
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {
-            let address = incoming.remote_address();
-            let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
-            let result = timeout(limit, acceptor.admit(incoming, accepted))
-                .await
-                .unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX)));
-            if let Err(error) = result {
-                acceptor.log_refusal(address, &error);
+            let admitted = slot.run(acceptor.admit(incoming, accepted)).await;
+            match admitted.unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX))) {
+                Ok(()) => acceptor.handshakes.add_known(address.ip()),
+                Err(error) => acceptor.log_refusal(address, &error),
             }
-            drop(permit);
         });
     }
 }
@@ -327,11 +334,16 @@ impl Acceptor {
             | NetError::ClosedByPeer(_)
             | NetError::RefusedByPeer(_)
             | NetError::Closed => {
-                debug!(self.logger, "a handshake did not complete";
-                    "from" => %address, "reason" => %error);
+                if let Some(logger) = self.log.admit("incomplete handshake") {
+                    info!(logger, "a handshake did not complete";
+                        "from" => %address, "reason" => shortened(error));
+                }
             }
             _ => {
-                warn!(self.logger, "refused a connection"; "from" => %address, "reason" => %error);
+                if let Some(logger) = self.log.admit(error.code().as_str()) {
+                    warn!(logger, "refused a connection";
+                        "from" => %address, "reason" => shortened(error));
+                }
             }
         }
     }

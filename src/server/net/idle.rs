@@ -9,36 +9,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// While there are bytes to send, the peer must take this many in each period.
 const TAKEN_MIN: usize = 64 * 1024;
 
 /// Reads fail with `TimedOut` after a period without received bytes. Writes do if the peer takes too
 /// few.
-pub struct IdleStream<P> {
+pub struct IdleStream {
     stream: TcpStream,
     idle: Duration,
     silence: Pin<Box<Sleep>>,
     /// Set while the peer delays a write, with the bytes that it has taken since.
     stall: Option<(Pin<Box<Sleep>>, usize)>,
-    close: CancellationToken,
-    closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    _permit: P,
 }
 
-impl<P> IdleStream<P> {
-    /// `permit` is dropped with the connection.
-    pub fn new(stream: TcpStream, idle: Duration, permit: P) -> Self {
+impl IdleStream {
+    pub fn new(stream: TcpStream, idle: Duration) -> Self {
         let silence = Box::pin(tokio::time::sleep(idle));
-        let close = CancellationToken::new();
-        let closed = Box::pin(close.clone().cancelled_owned());
-        IdleStream { stream, idle, silence, stall: None, close, closed, _permit: permit }
-    }
-
-    /// Closes the connection when it is cancelled.
-    pub fn closer(&self) -> CancellationToken {
-        self.close.clone()
+        IdleStream { stream, idle, silence, stall: None }
     }
 
     /// Watches the progress of a write.
@@ -65,13 +53,9 @@ impl<P> IdleStream<P> {
         }
         written
     }
-
-    pub fn tcp(&self) -> &TcpStream {
-        &self.stream
-    }
 }
 
-impl<P: Unpin> AsyncRead for IdleStream<P> {
+impl AsyncRead for IdleStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -82,16 +66,11 @@ impl<P: Unpin> AsyncRead for IdleStream<P> {
             self.silence.as_mut().reset(until);
             return Poll::Ready(read);
         }
-        match self.silence.as_mut().poll(context).is_ready()
-            || self.closed.as_mut().poll(context).is_ready()
-        {
-            true => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            false => Poll::Pending,
-        }
+        self.silence.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl<P: Unpin> AsyncWrite for IdleStream<P> {
+impl AsyncWrite for IdleStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -136,7 +115,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut served = IdleStream::new(stream, Duration::from_millis(300), ());
+        let mut served = IdleStream::new(stream, Duration::from_millis(300));
         for _ in 0..4 {
             tokio::time::sleep(Duration::from_millis(100)).await;
             caller.write_all(b"x").await.unwrap();
@@ -151,19 +130,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut served = IdleStream::new(stream, Duration::from_millis(300), ());
+        let mut served = IdleStream::new(stream, Duration::from_millis(300));
         // The buffers of the system take some of it.
         let written = served.write_all(&vec![0; 64 << 20]).await;
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
-    }
-
-    #[tokio::test]
-    async fn a_connection_can_be_closed_from_outside() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
-        let mut served = IdleStream::new(stream, Duration::from_secs(60), ());
-        served.closer().cancel();
-        assert_eq!(served.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

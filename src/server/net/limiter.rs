@@ -1,4 +1,4 @@
-//! Limits the number of concurrent connections, handshakes or requests, per key and in total.
+//! Limits the number of concurrent connections, per key and in total.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -53,11 +53,6 @@ impl<K: Ord + Copy> ConnectionLimiter<K> {
         Some(Permit { limiter: self.clone(), key })
     }
 
-    /// Number of permits in use.
-    pub fn count(&self) -> usize {
-        self.lock().all
-    }
-
     fn lock(&self) -> MutexGuard<'_, Permits<K>> {
         self.permits.lock().expect("no code panics while it holds this lock")
     }
@@ -89,7 +84,8 @@ mod tests {
         greedy.pop();
         assert!(limiter.acquire(3).is_some());
         drop((greedy, other));
-        assert_eq!((limiter.count(), limiter.lock().by_key.len()), (0, 0));
+        let permits = limiter.lock();
+        assert_eq!((permits.all, permits.by_key.len()), (0, 0));
     }
 
     #[test]

@@ -16,9 +16,12 @@ mod host;
 mod identity;
 mod idle;
 mod limiter;
+mod log_limit;
 mod probe;
 mod secrets;
+mod slots;
 mod stream;
+mod tcp;
 mod tls;
 
 pub use api_tls::{ApiCertificate, ClientCertificate, Validity, api_tls};
@@ -31,10 +34,12 @@ pub use error::NetError;
 pub use host::{advertised, is_own_address};
 pub use identity::Identity;
 pub use idle::IdleStream;
-pub use limiter::{ConnectionLimiter, Permit, host_of};
+pub use log_limit::{LogLimit, shortened};
 pub use probe::{Probed, probe_ca};
 pub use secrets::encryption_key;
+pub use slots::{Slot, Slots};
 pub use stream::{RecvStream, SendStream};
+pub use tcp::accept_tcp;
 
 #[cfg(test)]
 mod fuzz;

@@ -60,7 +60,7 @@ impl Handle {
     ) -> Result<v1::JoinResponse, Failure> {
         let Joining { secret, addresses, certificate_request, encryption_key } = joining;
         let (shared, secret_hash) = (&self.shared, Digest::of(&secret).0);
-        self.require_token(&secret_hash).await?;
+        self.require_token(&secret_hash, &addresses).await?;
         if !is_own_address(caller) {
             // From now on the cluster extends over several machines.
             refuse_loopback("the new node", &addresses)?;
@@ -89,12 +89,17 @@ impl Handle {
     }
 
     /// Anonymous clients may ask to join, so an invalid token must not cost a log entry.
-    async fn require_token(&self, secret_hash: &[u8; 32]) -> Result<(), Failure> {
+    async fn require_token(
+        &self,
+        secret_hash: &[u8; 32],
+        addresses: &Addresses,
+    ) -> Result<(), Failure> {
+        let now = || self.shared.commit_clock.now(self.shared.clock.now());
         let here = self.view(Consistency::Stale { min_index: 0 }).await?;
-        if read::require_token(&*here.view, secret_hash).is_err() {
+        if read::require_token(&*here.view, secret_hash, addresses, now()).is_err() {
             // This node may lag behind: the newest state decides.
             let newest = self.view(Consistency::Linearizable).await?;
-            read::require_token(&*newest.view, secret_hash)?;
+            read::require_token(&*newest.view, secret_hash, addresses, now())?;
         }
         Ok(())
     }

@@ -182,8 +182,22 @@ impl Handle {
         Ok(status::cluster(&self.shared, local).await)
     }
 
+    /// The enrolled nodes, as far as this node knows them. Calls no other node.
+    pub fn nodes(&self) -> Vec<v1::Node> {
+        status::nodes(&self.shared)
+    }
+
     /// Content digests of all nodes at one index.
     pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
+        let handle = self.clone();
+        let compare = move |turn| async move {
+            let _turn = turn;
+            handle.compare_nodes().await
+        };
+        self.shared.digests.comparisons.run((), compare).await
+    }
+
+    async fn compare_nodes(&self) -> Result<v1::DigestResponse, Failure> {
         let request = Request::from(Command::ComputeDigest);
         let (index, _) = self.execute(request).await?;
         let nodes = self.shared.nodes.borrow().clone();

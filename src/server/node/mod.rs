@@ -27,6 +27,7 @@ mod peers;
 mod pending;
 mod process;
 mod raft_thread;
+mod runner;
 mod shared;
 mod snapshots;
 mod start;

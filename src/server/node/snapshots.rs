@@ -16,6 +16,7 @@ use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
 use super::inbox::unix_ms;
 use super::peers::Class;
+use super::runner::Runner;
 use super::shared::Shared;
 use super::storage::NodeStorage;
 use crate::net::{Endpoint, Identity};
@@ -70,6 +71,7 @@ pub(super) struct Snapshots {
     /// Taken by `run`, once.
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     memory: Mutex<Memory>,
+    verifications: Runner<SnapshotId, Result<v1::VerifySnapshotResponse, String>>,
 }
 
 /// Pause before the next attempt to open a pulled snapshot.
@@ -139,6 +141,7 @@ impl Snapshots {
         let offer = replica.newest();
         let snapshots = Snapshots {
             options: chosen,
+            verifications: Runner::new(),
             logger: logger.clone(),
             replica,
             store,
@@ -280,15 +283,18 @@ impl Snapshots {
             .hint("`ratoon snapshot list` shows the ids"));
         }
         let store = self.store.clone();
-        let report = tokio::task::spawn_blocking(move || store.verify(id))
-            .await
-            .map_err(|error| Failure::new(Code::Internal, error.to_string()))?
-            .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-        Ok(v1::VerifySnapshotResponse {
-            ok: report.problems.is_empty(),
-            problems: report.problems,
-            bytes: report.bytes,
-        })
+        let verified = self.verifications.run(id, move |turn| {
+            turn.blocking(move |is_wanted| {
+                let report = store.verify(id, is_wanted).map_err(|error| error.to_string())?;
+                let ok = report.problems.is_empty();
+                Ok(v1::VerifySnapshotResponse {
+                    ok,
+                    problems: report.problems,
+                    bytes: report.bytes,
+                })
+            })
+        });
+        verified.await.map_err(|error| Failure::new(Code::Internal, error))
     }
 
     /// Cancels the pull in progress.

@@ -436,7 +436,7 @@ impl Node {
 /// Executes the result of one step of the applier.
 fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     for (index, view) in output.digests {
-        shared.digests.start(index, view);
+        shared.digests.keep(index, view);
     }
     let keyring = &shared.live.register().keyring;
     if !Arc::ptr_eq(keyring, &shared.keyring.borrow()) {

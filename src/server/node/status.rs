@@ -164,7 +164,9 @@ pub(super) fn nodes(shared: &Shared) -> Vec<v1::Node> {
 pub(super) async fn local_digest(shared: &Shared, index: Index) -> v1::NodeDigest {
     let mut answer = v1::NodeDigest { id: shared.id().0, ..v1::NodeDigest::default() };
     for _ in 0..DIGEST_POLLS_MAX {
-        match shared.digests.wait(index).await {
+        // Read first: the view is kept before a later applied index is published.
+        let is_past = shared.published.borrow().applied_index > index;
+        match shared.digests.compute(index).await {
             Some(Ok(digest)) => {
                 answer.digest = bytes::Bytes::copy_from_slice(&digest.digest.0);
                 answer.records = digest.records;
@@ -175,14 +177,9 @@ pub(super) async fn local_digest(shared: &Shared, index: Index) -> v1::NodeDiges
                 answer.error = error;
                 return answer;
             }
-            None if shared.published.borrow().applied_index > index => {
-                // The digest may have started since the check above. Check again: a digest starts
-                // before a later applied index is published.
-                tokio::time::sleep(DIGEST_POLL).await;
-                if shared.digests.wait(index).await.is_none() {
-                    answer.error = format!("the state is already past index {index}");
-                    return answer;
-                }
+            None if is_past => {
+                answer.error = format!("the state is already past index {index}");
+                return answer;
             }
             None => tokio::time::sleep(DIGEST_POLL).await,
         }

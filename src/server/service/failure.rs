@@ -149,7 +149,6 @@ pub(super) fn of_api(error: ApiError) -> Failure {
 pub(super) fn of_http(error: HttpError) -> Failure {
     match &error {
         HttpError::Listen { .. } => failure(Code::LocalFault, &error, FREE_PORT),
-        HttpError::Stopped(_) => failure(Code::Internal, &error, ""),
     }
 }
 

@@ -261,7 +261,7 @@ pub async fn start(
     if !data.identity().exists() {
         let message = format!("{} contains no node", config.data.display());
         return Err(Failure::new(Code::InvalidArgument, message).hint(
-            "create a cluster with `ratoon init`, or join one with `ratoon start --join TOKEN`",
+            "create a cluster with `ratoon init`, or join one with `ratoon start --join-file FILE`",
         ));
     }
     let identity = Identity::load(&data.identity()).map_err(of_net)?;

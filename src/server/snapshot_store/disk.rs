@@ -335,11 +335,19 @@ impl SnapshotStore for DiskSnapshotStore {
         self.delete(id)
     }
 
-    fn verify(&self, id: SnapshotId) -> Result<VerifyReport, StoreError> {
+    fn verify(
+        &self,
+        id: SnapshotId,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<VerifyReport, StoreError> {
         let manifest = self.manifest(id)?.manifest;
         let parts = self.directory(id).join(PARTS_DIRECTORY);
         let mut report = VerifyReport::default();
         for part in &manifest.parts {
+            if !is_wanted() {
+                report.problems.push("the verification was cancelled".to_owned());
+                break;
+            }
             let sums = open_part_file(&parts.join(&part.name))
                 .and_then(|file| sum_file(&file, manifest.chunk_bytes));
             match sums {

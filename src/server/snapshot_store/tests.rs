@@ -105,7 +105,7 @@ fn a_saved_snapshot_survives_a_restart() {
         assert_eq!(bytes, files.iter().find(|(name, _)| *name == part.name).unwrap().1);
     }
     assert_eq!(
-        store.verify(meta.id).unwrap(),
+        store.verify(meta.id, &|| true).unwrap(),
         VerifyReport { bytes: meta.bytes, problems: vec![] }
     );
     store.remove(meta.id).unwrap();
@@ -257,7 +257,7 @@ fn a_corrupt_block_shared_with_the_live_state_is_detected() {
     let id = store.save(&directory, &manifest, 0).unwrap().id;
     let file = fs::OpenOptions::new().write(true).open(&live).unwrap();
     file.write_all_at(&[0], CHUNK as u64 + 9).unwrap();
-    let report = store.verify(id).unwrap();
+    let report = store.verify(id, &|| true).unwrap();
     assert_eq!(report.problems, ["part 000012.sst has the wrong digest; bad chunks: 1"]);
     store.set_aside(id, "rot").unwrap();
     assert_eq!(store.list(), []);
@@ -316,7 +316,7 @@ fn the_in_memory_store_behaves_like_the_one_on_disk() {
     assert_eq!(store.list().len(), 2);
     store.unpin(NodeId(2));
     assert_eq!(store.retain(0).removed, [first.id]);
-    assert_eq!(store.verify(second.id).unwrap().problems, Vec::<String>::new());
+    assert_eq!(store.verify(second.id, &|| true).unwrap().problems, Vec::<String>::new());
     let mut tail = [0; 5];
     store.open_part(second.id, 0).unwrap().read_at(1_995, &mut tail).unwrap();
     assert_eq!(tail, bytes[1_995..]);

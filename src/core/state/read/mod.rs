@@ -29,7 +29,7 @@ use crate::types::{
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
-use super::tokens::{require_unused, token_unknown, usable_tokens};
+use super::tokens::{require_usable, token_unknown, usable_tokens};
 use super::write::validate_key;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
@@ -56,10 +56,15 @@ pub fn clock_unconfirmed_ms(view: &dyn View) -> Result<u64, StateError> {
     Ok(rows::required::<Applied>(view, &Key::Applied)?.clock.unconfirmed_ms())
 }
 
-/// Refuses an unknown or used join token with the same failure as the entry that would redeem it.
-pub fn require_token(view: &dyn View, secret_hash: &[u8; 32]) -> Result<(), RequestError> {
+/// Refuses an unusable join token with the same failure as the entry that would redeem it.
+pub fn require_token(
+    view: &dyn View,
+    secret_hash: &[u8; 32],
+    addresses: &v1::Addresses,
+    now: CommitTime,
+) -> Result<(), RequestError> {
     match rows::find::<stored::Token>(view, &Key::Token(*secret_hash))? {
-        Some(token) => Ok(require_unused(&token)?),
+        Some(token) => require_usable(&token, addresses, now),
         None => Err(token_unknown()),
     }
 }
@@ -114,6 +119,12 @@ pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, State
 /// The registered clients, by name.
 pub fn clients(view: &dyn View) -> Result<Vec<RegisteredClient>, StateError> {
     rows::clients().rows(view).map(|row| row.and_then(|(name, row)| client_of(name, row))).collect()
+}
+
+/// The client with a name.
+pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, StateError> {
+    let row: Option<stored::Client> = rows::find(view, &Key::Client(name.clone()))?;
+    row.map(|row| client_of(name.clone(), row)).transpose()
 }
 
 fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateError> {

@@ -77,7 +77,7 @@ impl Clients for ClientsService {
         &self,
         request: Request<RenewCertificateRequest>,
     ) -> Result<Response<RenewCertificateResponse>, Status> {
-        let own = connection_of(request.extensions()).certificate.clone().map_err(refuse)?;
+        let own = connection_of(request.extensions()).certificate().map_err(refuse)?;
         let certificates = Some(self.handle.issue_client(&own.name, &own.key).map_err(refuse)?);
         Ok(Response::new(RenewCertificateResponse { certificates }))
     }
@@ -99,9 +99,10 @@ impl Clients for ClientsService {
         let caller = client_of(&request)?;
         let consistency = consistency_from(request.into_inner().consistency).map_err(refuse)?;
         let reading = |state: &StateView, caller: &types::RegisteredClient| {
-            let mut clients = read::clients(state.view.as_ref())?;
-            clients.retain(|client| caller.grants.admin || client.name == caller.name);
-            Ok(clients)
+            Ok(match caller.grants.admin {
+                true => read::clients(state.view.as_ref())?,
+                false => Vec::from_iter(read::client(state.view.as_ref(), &caller.name)?),
+            })
         };
         let found = self.reads.read(caller, consistency, reading).await;
         let (clients, index) = found.map_err(refuse)?;

@@ -66,13 +66,7 @@ impl Cluster for ClusterService {
         &self,
         _request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        let status = self.handle.status(false).await.map_err(refuse)?;
-        let nodes = status
-            .nodes
-            .into_iter()
-            .map(|node| Node { id: node.id, addresses: node.addresses, role: node.role })
-            .collect();
-        Ok(Response::new(ListNodesResponse { nodes }))
+        Ok(Response::new(ListNodesResponse { nodes: self.handle.nodes() }))
     }
 
     async fn create_token(

@@ -1,7 +1,5 @@
 //! Namespaces and collections, tags and leases.
 
-use std::sync::Arc;
-
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, cursor_from, namespace_from};
 use ratoon_core::state::{RequestError, read};
@@ -11,6 +9,7 @@ use tonic::{Request, Response, Status};
 use super::reads::Reads;
 use super::{client_of, commands, execute, refuse};
 use crate::api::grpc::collections_server::Collections;
+use crate::api::middleware::Caller;
 use crate::node::{Handle, StateView};
 
 pub(super) struct CollectionsService {
@@ -21,7 +20,7 @@ pub(super) struct CollectionsService {
 impl CollectionsService {
     async fn read<T: Send + 'static>(
         &self,
-        client: Arc<RegisteredClient>,
+        client: Caller,
         consistency: Option<Consistency>,
         reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, RequestError> + Send + 'static,
     ) -> Result<(T, Index), Status> {

@@ -178,6 +178,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
     let addresses =
         Addresses { raft: address(1), bulk: address(2), api: "[::1]:3".into(), version: 0 };
     let join = JoinRequest {
+        encryption_key: vec![9; 32].into(),
         secret: vec![1; 32].into(),
         cluster_id: CLUSTER.to_string(),
         addresses: Some(addresses),

@@ -11,13 +11,11 @@ mod reads;
 mod records;
 mod snapshots;
 
-use std::sync::Arc;
-
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::{ENROLLMENT_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
 use ratoon_core::proto::{DecodeError, WriteRequest, session_from};
 use ratoon_core::state::validate_writes;
-use ratoon_core::types::{self, Code, Command, Failure, Index, RegisteredClient, Reply};
+use ratoon_core::types::{self, Code, Command, Failure, Index, Reply};
 use slog::Logger;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -30,7 +28,7 @@ use self::reads::Reads;
 use self::records::RecordsService;
 use self::snapshots::SnapshotsService;
 use super::ApiError;
-use super::budget::Budget;
+use super::middleware::Caller;
 use crate::api::grpc::clients_server::ClientsServer;
 use crate::api::grpc::cluster_server::ClusterServer;
 use crate::api::grpc::collections_server::CollectionsServer;
@@ -82,8 +80,8 @@ pub(super) fn routes(handle: &Handle, logger: &Logger) -> Result<Routes, ApiErro
 }
 
 /// The client that sent a request, as the middleware has found it.
-fn client_of<T>(request: &Request<T>) -> Result<Arc<RegisteredClient>, Status> {
-    let client = request.extensions().get::<Arc<RegisteredClient>>().cloned();
+fn client_of<T>(request: &Request<T>) -> Result<Caller, Status> {
+    let client = request.extensions().get::<Caller>().cloned();
     client
         .ok_or_else(|| refuse(Failure::new(Code::Internal, "the sender of the request is unknown")))
 }
@@ -141,19 +139,6 @@ async fn propose<Answer>(
     respond(index, reply).map(Response::new).map_err(|reply| {
         refuse(Failure::new(Code::Internal, format!("the command was answered with {reply:?}")))
     })
-}
-
-/// Reserves the bytes of a response until it is sent.
-fn with_budget<T: prost::Message>(
-    budget: Option<Budget>,
-    message: T,
-) -> Result<Response<T>, Status> {
-    let bytes = message.encoded_len();
-    let mut response = Response::new(message);
-    if let Some(budget) = budget {
-        response.extensions_mut().insert(budget.reserve(bytes).map_err(refuse)?);
-    }
-    Ok(response)
 }
 
 fn refuse(failure: impl Into<Failure>) -> Status {

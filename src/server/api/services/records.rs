@@ -1,7 +1,5 @@
 //! Records: put, get, patch, delete, batch, scan, history, sessions.
 
-use std::sync::Arc;
-
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, moment_from};
 use ratoon_core::state::read;
@@ -12,9 +10,9 @@ use ratoon_core::types::{
 use tonic::{Request, Response, Status};
 
 use super::reads::Reads;
-use super::{client_of, execute, propose, refuse, with_budget};
-use crate::api::budget::Budget;
+use super::{client_of, execute, propose, refuse};
 use crate::api::grpc::records_server::Records;
+use crate::api::middleware::Caller;
 use crate::node::{Handle, StateView};
 
 pub(super) struct RecordsService {
@@ -46,7 +44,7 @@ impl RecordsService {
     /// many rows to tell.
     async fn is_empty_since(
         &self,
-        client: Arc<RegisteredClient>,
+        client: Caller,
         request: &DeleteRangeRequest,
     ) -> Result<Option<Index>, Failure> {
         let range = DeleteRange::try_from(request.clone())?;
@@ -56,7 +54,9 @@ impl RecordsService {
             let page = read::scan(state.view.as_ref(), &collection, &options)?;
             Ok(page.records.is_empty() && page.cursor.is_empty())
         };
-        let (is_empty, index) = self.reads.read(client, Consistency::Linearizable, reading).await?;
+        let (is_empty, index) =
+            self.reads.read(client.clone(), Consistency::Linearizable, reading).await?;
+        client.budget.release_read();
         Ok(is_empty.then_some(index))
     }
 }
@@ -117,9 +117,8 @@ impl Records for RecordsService {
         self.write(request, |version, existed| BatchResponse { version, existed }).await
     }
 
-    async fn get(&self, mut request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let client = client_of(&request)?;
-        let budget = request.extensions_mut().remove::<Budget>();
         let request = request.into_inner();
         let consistency = consistency_from(request.consistency).map_err(refuse)?;
         let name = collection_from(request.collection).map_err(refuse)?;
@@ -133,15 +132,14 @@ impl Records for RecordsService {
         };
         let (record, index) =
             self.reads.read(client, consistency, reading).await.map_err(refuse)?;
-        with_budget(budget, GetResponse { record: Some(record), index })
+        Ok(Response::new(GetResponse { record: Some(record), index }))
     }
 
     async fn multi_get(
         &self,
-        mut request: Request<MultiGetRequest>,
+        request: Request<MultiGetRequest>,
     ) -> Result<Response<MultiGetResponse>, Status> {
         let client = client_of(&request)?;
-        let budget = request.extensions_mut().remove::<Budget>();
         let request = request.into_inner();
         let consistency = consistency_from(request.consistency).map_err(refuse)?;
         let name = collection_from(request.collection).map_err(refuse)?;
@@ -156,15 +154,11 @@ impl Records for RecordsService {
         let ((records, answered), index) =
             self.reads.read(client, consistency, reading).await.map_err(refuse)?;
         let answered = u32::try_from(answered).expect("a request has a bounded number of keys");
-        with_budget(budget, MultiGetResponse { records, answered, index })
+        Ok(Response::new(MultiGetResponse { records, answered, index }))
     }
 
-    async fn scan(
-        &self,
-        mut request: Request<ScanRequest>,
-    ) -> Result<Response<ScanResponse>, Status> {
+    async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanResponse>, Status> {
         let client = client_of(&request)?;
-        let budget = request.extensions_mut().remove::<Budget>();
         let mut request = request.into_inner();
         let consistency = consistency_from(request.consistency.take()).map_err(refuse)?;
         let name = collection_from(request.collection.take()).map_err(refuse)?;
@@ -175,15 +169,14 @@ impl Records for RecordsService {
             read::scan(state.view.as_ref(), &name, &options).map_err(Failure::from)
         };
         let (page, _) = self.reads.read(client, consistency, reading).await.map_err(refuse)?;
-        with_budget(budget, page)
+        Ok(Response::new(page))
     }
 
     async fn history(
         &self,
-        mut request: Request<HistoryRequest>,
+        request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
         let client = client_of(&request)?;
-        let budget = request.extensions_mut().remove::<Budget>();
         let mut request = request.into_inner();
         let consistency = consistency_from(request.consistency.take()).map_err(refuse)?;
         let name = collection_from(request.collection.take()).map_err(refuse)?;
@@ -194,6 +187,6 @@ impl Records for RecordsService {
             read::history(state.view.as_ref(), &name, &options).map_err(Failure::from)
         };
         let (page, _) = self.reads.read(client, consistency, reading).await.map_err(refuse)?;
-        with_budget(budget, page)
+        Ok(Response::new(page))
     }
 }

@@ -76,7 +76,7 @@ impl Sink {
         }
         let file = tempfile::Builder::new()
             .prefix(".ratoon-")
-            .permissions(Permissions::from_mode(0o666))
+            .permissions(Permissions::from_mode(0o600))
             .tempfile_in(directory_of(path))
             .map_err(CliError::file(format!("could not create {}", path.display())))?;
         Ok(Sink::File(BufWriter::new(file), path.to_owned(), format))

@@ -153,7 +153,7 @@ impl TreeWriter {
         if differs {
             let mut file = tempfile::Builder::new()
                 .prefix(OsStr::from_bytes(TEMPORARY))
-                .permissions(Permissions::from_mode(0o666))
+                .permissions(Permissions::from_mode(0o600))
                 .tempfile_in(parent)?;
             file.write_all(value)?;
             file.persist(&path)?;

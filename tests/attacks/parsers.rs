@@ -9,9 +9,9 @@ use ratoon::net::Channel;
 use ratoon_core::limits::HANDSHAKES_MAX;
 use ratoon_core::types::NodeId;
 
-use super::callers::{bind, runtime};
-use super::peers::{enrol, identity, remove};
-use super::{assert_unaffected, cluster_with_records, read_content};
+use crate::bad_input::callers::{bind, runtime};
+use crate::bad_input::peers::{enrol, identity, remove};
+use crate::bad_input::{assert_unaffected, cluster_with_records, read_content};
 use ratoon_harness::Addresses;
 
 use crate::cluster::Cluster;
@@ -118,4 +118,30 @@ fn send_and_read(port: SocketAddr, bytes: &[u8]) {
     // The node may close the connection at any time, so both results are ignored.
     let _written = stream.write_all(bytes);
     let _read = stream.read(&mut [0; 256]);
+}
+
+/// A panic in a parser would end the node.
+#[test]
+fn random_http2_frames_do_not_end_a_node() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let mut cluster = super::target();
+    let (attacker, mut random) = (super::anonymous(&cluster), rand::rng());
+    runtime().block_on(async {
+        for from in 0..500 {
+            let mut bytes = PREFACE_AND_SETTINGS.to_vec();
+            for _ in 0..8 {
+                let [length, kind, flags, stream] =
+                    [12, 10, 64, 4].map(|end| random.random_range(0..end));
+                bytes.extend([0, 0, length, kind, flags, 0, 0, 0, stream]);
+                bytes.extend((0..length).map(|_| random.random::<u8>()));
+            }
+            let mut stream = attacker.connect_tls(from).await.unwrap();
+            // The node may close the connection at any time.
+            let _written = (stream.write_all(&bytes).await, stream.shutdown().await);
+            let _read = stream.read_to_end(&mut bytes).await;
+        }
+    });
+    cluster.node_mut(1).check().unwrap();
+    cluster.put("default/notes", "after", "1");
 }

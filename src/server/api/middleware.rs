@@ -1,0 +1,260 @@
+//! What every request passes on the way to its service: authorization, limits, and the log.
+//!
+//! It also converts errors of the gRPC library, such as a malformed message or an unknown method, to a
+//! `Failure`.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
+use slog::{Logger, info, warn};
+use tonic::Status;
+use tonic::codegen::Service;
+use tonic::service::Routes;
+
+use super::authorization::Authorization;
+use super::budget::{Budget, Metered};
+use super::listener::ConnectionInfo;
+use super::methods::{Effect, Method, methods};
+use super::shares::Shares;
+use crate::net::{LogLimit, Validity, shortened};
+use ratoon_client::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status, failure_to_status};
+use ratoon_core::limits;
+use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
+
+pub(super) struct Middleware {
+    pub authorization: Authorization,
+    pub shares: Shares,
+    pub client_log: LogLimit,
+    pub anonymous_log: LogLimit,
+    methods: BTreeMap<String, Method>,
+    router: Router,
+    data_age_ms: DataAge,
+    logger: Logger,
+}
+
+/// See `Handle::data_age_ms`. Every response contains it, for callers with stale reads.
+pub(super) type DataAge = Box<dyn Fn() -> Option<u64> + Send + Sync>;
+
+/// The authorized client of a request, for its service.
+#[derive(Clone)]
+pub(super) struct Caller {
+    client: Arc<RegisteredClient>,
+    pub budget: Arc<Budget>,
+}
+
+impl Deref for Caller {
+    type Target = RegisteredClient;
+
+    fn deref(&self) -> &RegisteredClient {
+        &self.client
+    }
+}
+
+impl Middleware {
+    pub fn new(
+        routes: Routes,
+        authorization: Authorization,
+        data_age_ms: DataAge,
+        logger: Logger,
+    ) -> Self {
+        Middleware {
+            authorization,
+            shares: Shares::new(),
+            client_log: LogLimit::new(logger.clone(), limits::CLIENT_REFUSALS_LOGGED_MAX),
+            anonymous_log: LogLimit::new(logger.clone(), 1),
+            methods: methods(),
+            router: routes.prepare().into_axum_router(),
+            data_age_ms,
+            logger,
+        }
+    }
+
+    pub async fn answer(
+        self: Arc<Self>,
+        connection: Arc<ConnectionInfo>,
+        request: Request<Incoming>,
+    ) -> Response<Metered<Body>> {
+        let refuse = |path, effect, failure: Failure| {
+            self.log(&connection, path, effect, Some(&failure));
+            refusal(&failure).map(|body| Metered { body, budget: None })
+        };
+        let Some((path, method)) = self.methods.get_key_value(request.uri().path()) else {
+            return refuse("unknown", Effect::Nothing, no_such_method());
+        };
+        let (mut response, budget) = match self.run(&connection, request, *method).await {
+            Ok(answered) => answered,
+            Err(failure) => return refuse(path, method.effect, failure),
+        };
+        let failure = if method.is_standard { None } else { add_details(&mut response) };
+        self.log(&connection, path, method.effect, failure.as_ref());
+        if let Some(age_ms) = (self.data_age_ms)() {
+            let name = const { hyper::header::HeaderName::from_static(DATA_AGE_HEADER) };
+            response.headers_mut().insert(name, age_ms.into());
+        }
+        response.map(|body| Metered { body, budget })
+    }
+
+    /// Passes a request to its service, if it is authorized and within the limits of its client.
+    async fn run(
+        &self,
+        connection: &Arc<ConnectionInfo>,
+        request: Request<Incoming>,
+        mut method: Method,
+    ) -> Result<(Response, Option<Arc<Budget>>), Failure> {
+        let (client, validity) =
+            self.authorization.client(connection, method.access).await?.unzip();
+        let budget = match (&connection.client, &client) {
+            (Some((_, unit)), _) => Some(Budget::new(unit.share(), connection.clone())?),
+            // The client was not known at the handshake, or has too many connections.
+            (None, Some(client)) => {
+                Some(Budget::new(&self.shares.of(&client.name), connection.clone())?)
+            }
+            (None, None) => {
+                method.limit_ms = method.limit_ms.min(limits::ANONYMOUS_REQUEST_MS_MAX);
+                None
+            }
+        };
+        let mut request = request.map(|body| Metered { body, budget: budget.clone() });
+        if let Some((client, budget)) = client.zip(budget.clone()) {
+            request.extensions_mut().insert(Caller { client, budget });
+        }
+        request.extensions_mut().insert(connection.clone());
+        // A router is always ready.
+        let answer = self.router.clone().call(request);
+        let answered = tokio::time::timeout(Duration::from_millis(method.limit_ms), answer).await;
+        let Ok(mut response) = answered.map_err(|_| out_of_time(method))?;
+        if validity == Some(Validity::RenewalDue) {
+            response.headers_mut().insert(RENEW_HEADER, 1.into());
+        }
+        if let Some(budget) = &budget {
+            budget.release_request();
+        }
+        Ok((response, budget))
+    }
+
+    /// Logs administrative requests, refused access, and all failures of anonymous clients.
+    fn log(
+        &self,
+        connection: &ConnectionInfo,
+        path: &str,
+        effect: Effect,
+        failure: Option<&Failure>,
+    ) {
+        let from = connection.address;
+        let client = connection.client.as_ref().map(|(name, _)| name);
+        let Some(failure) = failure else {
+            if effect == Effect::Administration {
+                info!(self.logger, "administrative request"; "method" => path, "from" => %from,
+                    "client" => claimed_name(connection).map(Name::as_str));
+            }
+            return;
+        };
+        // Anybody can put a name in a certificate. These failures show that the client is registered.
+        let is_registered = failure.code == Code::PermissionDenied
+            || (failure.code == Code::Unauthenticated && failure.message.ends_with(" is disabled"));
+        let is_denied = matches!(
+            failure.code,
+            Code::Unauthenticated | Code::PermissionDenied | Code::CertificateOutdated
+        );
+        let client = client.or_else(|| claimed_name(connection).filter(|_| is_registered));
+        let logger = match client {
+            Some(name) if is_denied => self.client_log.admit(&format!("access of {name}")),
+            Some(name) if effect == Effect::Administration => {
+                self.client_log.admit(&format!("requests of {name}"))
+            }
+            Some(_) => None,
+            None => self.anonymous_log.admit(failure.code.as_str()),
+        };
+        if let Some(logger) = logger {
+            warn!(logger, "refused a request"; "method" => path, "from" => %from,
+                "client" => client.map(Name::as_str), "code" => failure.code.as_str(),
+                "reason" => shortened(&failure.message));
+        }
+    }
+}
+
+fn claimed_name(connection: &ConnectionInfo) -> Option<&Name> {
+    connection.certificate().ok().map(|certificate| &certificate.name)
+}
+
+/// Returns the failure in a response. An error of the gRPC library becomes one, as clients get it from
+/// the services.
+fn add_details(response: &mut Response) -> Option<Failure> {
+    let status = Status::from_header_map(response.headers())
+        .filter(|status| status.code() != tonic::Code::Ok)?;
+    failure_in_status(&status).or_else(|| {
+        let failure = explain(&status);
+        *response = refusal(&failure);
+        Some(failure)
+    })
+}
+
+fn no_such_method() -> Failure {
+    Failure::new(Code::InvalidArgument, "this node has no such method")
+        .hint("reflection lists the methods; a newer client may need newer nodes")
+}
+
+fn out_of_time(method: Method) -> Failure {
+    let message = format!("the request took longer than {} s", method.limit_ms / 1000);
+    if method.effect != Effect::Nothing {
+        Failure::new(Code::OutcomeUnknown, message)
+            .hint("retry in the same session, or read the affected keys first")
+    } else {
+        Failure::new(Code::Unavailable, message).hint("retry, or use another node")
+    }
+}
+
+fn refusal(failure: &Failure) -> Response {
+    failure_to_status(failure).into_http::<Body>()
+}
+
+/// Converts a status of the gRPC library to a failure.
+fn explain(status: &Status) -> Failure {
+    let message = status.message();
+    match status.code() {
+        tonic::Code::Unimplemented if message.is_empty() => no_such_method(),
+        tonic::Code::OutOfRange | tonic::Code::ResourceExhausted => {
+            Failure::new(Code::BatchTooLarge, message).hint("send several smaller requests")
+        }
+        tonic::Code::Internal | tonic::Code::Unimplemented | tonic::Code::InvalidArgument => {
+            Failure::new(Code::InvalidArgument, message)
+                .hint("the request is not a message of this method; check the client")
+        }
+        tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
+            Failure::new(Code::OutcomeUnknown, message)
+        }
+        _ => Failure::new(Code::Internal, message),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_timeout_a_write_is_unknown_and_a_read_may_be_retried() {
+        let methods = methods();
+        let code = |method: &str| out_of_time(methods[&format!("/ratoon.v1.{method}")]).code;
+        assert_eq!(code("Records/Put"), Code::OutcomeUnknown);
+        assert_eq!(code("Collections/DropCollection"), Code::OutcomeUnknown);
+        assert_eq!(code("Records/Get"), Code::Unavailable);
+    }
+
+    #[test]
+    fn a_malformed_message_becomes_an_invalid_argument_with_details() {
+        let status = Status::internal("failed to decode Protobuf message: invalid wire type");
+        let mut response = status.into_http::<Body>();
+        add_details(&mut response);
+        let status = Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(status.code(), tonic::Code::InvalidArgument);
+        assert_eq!(failure_in_status(&status).unwrap().code, Code::InvalidArgument);
+    }
+}

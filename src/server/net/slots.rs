@@ -1,0 +1,169 @@
+//! Limits the connections or handshakes of peers that are not authenticated.
+//!
+//! A newcomer is never refused, because then whoever came first could exclude everybody. It evicts the
+//! oldest connection of the source that has the most. Sources that are known to host a node or client
+//! have their own slots, so that no number of other addresses can evict them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::limiter::host_of;
+use ratoon_core::limits::KNOWN_SOURCES_MAX;
+
+/// Clones share the slots.
+#[derive(Clone)]
+pub struct Slots {
+    table: Arc<Mutex<Table>>,
+    slots_max: usize,
+    lifetime: Duration,
+}
+
+/// Released on drop.
+pub struct Slot {
+    slots: Slots,
+    is_known: bool,
+    source: IpAddr,
+    number: u64,
+    evicted: oneshot::Receiver<()>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// Orders slots and known sources by age.
+    next: u64,
+    known: BTreeMap<IpAddr, u64>,
+    /// Of unknown, and of known sources.
+    groups: [Group; 2],
+}
+
+#[derive(Default)]
+struct Group {
+    count: usize,
+    /// Oldest first, never empty. Dropping a sender evicts its slot.
+    by_source: BTreeMap<IpAddr, VecDeque<(u64, oneshot::Sender<()>)>>,
+}
+
+impl Slots {
+    /// Known and unknown sources have `slots_max` each.
+    pub fn new(slots_max: usize, lifetime_ms: u64) -> Self {
+        Slots { table: Arc::default(), slots_max, lifetime: Duration::from_millis(lifetime_ms) }
+    }
+
+    pub fn take(&self, address: IpAddr) -> Slot {
+        let source = host_of(address);
+        let mut table = self.lock();
+        let (number, is_known) = (table.next_number(), table.known.contains_key(&source));
+        let group = &mut table.groups[usize::from(is_known)];
+        if group.count >= self.slots_max {
+            let sources = group.by_source.iter();
+            let largest =
+                sources.map(|(source, all)| (all.len(), Reverse(all[0].0), *source)).max();
+            if let Some((_, Reverse(oldest), source)) = largest {
+                group.remove(source, oldest);
+            }
+        }
+        let (sender, evicted) = oneshot::channel();
+        group.by_source.entry(source).or_default().push_back((number, sender));
+        group.count += 1;
+        Slot { slots: self.clone(), is_known, source, number, evicted }
+    }
+
+    /// Notes that a node or client has this address.
+    pub fn add_known(&self, address: IpAddr) {
+        let mut table = self.lock();
+        let number = table.next_number();
+        table.known.insert(host_of(address), number);
+        if table.known.len() > KNOWN_SOURCES_MAX {
+            let oldest = table.known.values().copied().min();
+            table.known.retain(|_, number| Some(*number) != oldest);
+        }
+    }
+
+    pub fn is_known(&self, address: IpAddr) -> bool {
+        self.lock().known.contains_key(&host_of(address))
+    }
+
+    /// Number of slots in use.
+    pub fn count(&self) -> usize {
+        self.lock().groups.iter().map(|group| group.count).sum()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Slot {
+    /// Runs `work` in this slot. None: it was evicted, or its time is over.
+    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            _ = &mut self.evicted => None,
+            () = tokio::time::sleep(self.slots.lifetime) => None,
+            done = work => Some(done),
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.slots.lock().groups[usize::from(self.is_known)].remove(self.source, self.number);
+    }
+}
+
+impl Table {
+    fn next_number(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+}
+
+impl Group {
+    fn remove(&mut self, source: IpAddr, number: u64) {
+        let Some(slots) = self.by_source.get_mut(&source) else { return };
+        if let Ok(position) = slots.binary_search_by_key(&number, |slot| slot.0) {
+            slots.remove(position);
+            self.count -= 1;
+        }
+        if slots.is_empty() {
+            self.by_source.remove(&source);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn kept(slots: impl IntoIterator<Item = Slot>) -> Vec<bool> {
+        let runs = slots.into_iter().map(async |slot| slot.run(async {}).await.is_some());
+        futures::future::join_all(runs).await
+    }
+
+    #[tokio::test]
+    async fn a_newcomer_evicts_the_oldest_of_the_largest_source() {
+        let slots = Slots::new(3, 60_000);
+        let taken = [1, 2, 2, 3].map(|host| slots.take([10, 0, 0, host].into()));
+        assert_eq!(kept(taken).await, [true, false, true, true]);
+        assert_eq!(slots.count(), 0);
+    }
+
+    #[tokio::test]
+    async fn unknown_sources_never_evict_a_known_one() {
+        let slots = Slots::new(2, 60_000);
+        slots.add_known([10, 0, 0, 1].into());
+        let taken = [1, 1, 2, 3, 4].map(|host| slots.take([10, 0, 0, host].into()));
+        assert_eq!(kept(taken).await, [true, true, false, true, true]);
+    }
+
+    #[tokio::test]
+    async fn a_slot_expires() {
+        let slot = Slots::new(1, 10).take([10, 0, 0, 1].into());
+        assert_eq!(slot.run(std::future::pending::<()>()).await, None);
+    }
+}
