@@ -232,3 +232,17 @@ fn an_outdated_certificate_can_only_be_renewed_and_only_while_its_client_is_enab
         assert_eq!(refused.message, "the client app is disabled");
     });
 }
+
+#[test]
+fn replacing_the_own_key_rewrites_the_profile_and_changes_nothing_if_the_key_cannot_be_saved() {
+    let cluster = Cluster::of_three(&[]);
+    let before = profile(&cluster);
+    let unwritable = cluster.run(&["client", "renew", "admin", "--output", "/dev/null/x"]);
+    assert_ne!(unwritable.code, Some(0));
+    cluster.ok(&["client", "renew", "admin"]);
+    cluster.ok(&["audit", "--client", "admin"]);
+    assert_eq!(runtime().block_on(plain_request(&cluster, &before)), Err(Code::Unauthenticated));
+    assert_eq!(profile(&cluster).endpoints.len(), 3);
+    let files = std::fs::read_dir(before.file.unwrap().parent().unwrap()).unwrap();
+    assert_eq!(files.count(), 1, "no copy of a key remains");
+}

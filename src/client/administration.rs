@@ -89,7 +89,7 @@ impl Client {
             certificate_request: Bytes::copy_from_slice(certificate_request),
         };
         // Repeating the request has no further effect.
-        let answer = self.call(Kind::Read, request, method!(clients.create_client)).await?;
+        let answer = self.call(Kind::Session, request, method!(clients.create_client)).await?;
         answer.certificates.ok_or_else(|| missing("certificates"))
     }
 
@@ -100,7 +100,7 @@ impl Client {
         request: v1::UpdateClientRequest,
     ) -> Result<v1::UpdateClientResponse, Failure> {
         // Repeating the request has no further effect.
-        self.call(Kind::Read, request, method!(clients.update_client)).await
+        self.call(Kind::Session, request, method!(clients.update_client)).await
     }
 
     /// Removes a client of the cluster. Returns the log index.

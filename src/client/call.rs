@@ -74,7 +74,7 @@ pub(super) fn missing(what: &str) -> Failure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Read,
-    /// A write in a session, which the cluster executes only once even if it is sent repeatedly.
+    /// A write that may be sent repeatedly, because it has a session or is idempotent.
     Session,
     /// A write without a session. It is sent again only if the last attempt was certainly not
     /// executed.

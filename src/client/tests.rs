@@ -436,8 +436,9 @@ async fn certificate_problems_are_reported_at_once() {
     let address = serve(&trust, &Node::default()).await;
     let began = Instant::now();
 
-    let other = Trust::new();
-    let client = Client::connect_with(&other.profile(&[address]), options()).unwrap();
+    let other =
+        Profile { server_name: "api.other.ratoon".into(), ..Trust::new().profile(&[address]) };
+    let client = Client::connect_with(&other, options()).unwrap();
     let failure = client.get(&users(), "k").await.unwrap_err();
     assert_eq!(failure.code, Code::WrongCluster, "{failure}");
 

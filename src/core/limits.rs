@@ -20,6 +20,10 @@ pub const BATCH_WRITES_MAX: usize = 10_000;
 pub const BATCH_BYTES_MAX: usize = 8 * MIB;
 /// Old values that a batch replaces, deletes or checks. Every node reads them while it applies the batch.
 pub const BATCH_READ_BYTES_MAX: usize = 64 * MIB;
+/// Rate at which the writes of one client may read and parse old values: 250 MiB/s.
+pub const WORK_BYTES_PER_MS: usize = 256 * KIB;
+/// How far a client may be ahead of that rate.
+pub const WORK_AHEAD_MS_MAX: u64 = 1_000;
 /// Encoding overhead of one write, in addition to the bytes counted above.
 pub const BATCH_WRITE_OVERHEAD_BYTES_MAX: usize = 64;
 /// Total size of the keys, values and content types in one page of records. A page with a single
@@ -94,10 +98,10 @@ pub const COLLECTIONS_MAX: usize = 100_000;
 /// Client sessions; another one evicts the least recently used.
 pub const SESSIONS_MAX: usize = 10_000;
 pub const CLIENTS_MAX: usize = 10_000;
-/// Entries of the audit; another one removes the oldest.
+/// Entries in each of the two parts of the audit; another one removes the oldest.
 pub const AUDIT_ENTRIES_MAX: u64 = 100_000;
-/// Audit entries in one page.
-pub const AUDIT_PAGE_MAX: usize = 1_000;
+/// Audit entries in one page. An entry with all the grants of a client has up to 7 KiB.
+pub const AUDIT_PAGE_MAX: usize = 400;
 /// Grants of one client.
 pub const GRANTS_MAX: usize = 100;
 /// Unexpired, unused join tokens.

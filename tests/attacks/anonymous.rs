@@ -145,7 +145,8 @@ fn used_and_expired_tokens_cost_no_log_entries() {
             secret: token.secret.to_vec().into(),
             cluster_id: token.cluster.to_string(),
             addresses: Some(v1::Addresses { raft, bulk, api, version: 0 }),
-            certificate_request: PrivateKey::generate().unwrap().request_der().to_vec().into(),
+            certificate_request: PrivateKey::generate().unwrap().request().unwrap().into(),
+            encryption_key: vec![9; 32].into(),
         }
     };
     let send = |cluster: &_, request| {

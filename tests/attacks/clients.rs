@@ -227,3 +227,42 @@ fn a_client_can_neither_take_all_leases_nor_close_that_of_another() {
         honest.collections().renew_lease(renew).await.expect("the lease is open");
     });
 }
+
+#[test]
+fn streams_that_the_node_does_not_read_count_with_their_whole_window() {
+    let cluster = target();
+    runtime().block_on(async {
+        let mut connection = attacker(&cluster).connect(0, 0).await.unwrap();
+        let request = list_services();
+        for _ in 0..100 {
+            let stream = connection
+                .send("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &request);
+            let answer = stream.await.unwrap().await.unwrap();
+            connection.keep(answer);
+        }
+        assert!((1..=32).contains(&connection.unread.len()), "{} streams", connection.unread.len());
+    });
+}
+
+fn list_services() -> tonic_reflection::pb::v1::ServerReflectionRequest {
+    use tonic_reflection::pb::v1::{
+        ServerReflectionRequest, server_reflection_request::MessageRequest,
+    };
+    ServerReflectionRequest {
+        message_request: Some(MessageRequest::ListServices(String::new())),
+        host: String::new(),
+    }
+}
+
+#[test]
+fn a_thief_cannot_block_the_administrator_that_is_made_from_the_data_of_a_node() {
+    let cluster = target();
+    cluster.ok(&["client", "create", "admin-1"]);
+    cluster.ok(&["client", "disable", "admin-1"]);
+    for _ in 0..=CROSS_CERTIFICATES_MAX {
+        cluster.ok(&["ca", "rotate"]);
+    }
+    let data = cluster.node(1).data.to_str().unwrap();
+    cluster.ok(&["profile", "create", "--data", data, "--profile", "rescue"]);
+    cluster.ok(&["client", "disable", "admin", "--profile", "rescue"]);
+}

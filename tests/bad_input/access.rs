@@ -290,6 +290,7 @@ fn lists_show_only_what_a_client_may_read() {
         &["collection", "list"],
         &["collection", "list", "--dropped"],
         &["collection", "describe", "a/copy"],
+        &["collection", "describe", "a/copy", "--space"],
         &["lease", "list"],
         &["client", "list"],
     ] {

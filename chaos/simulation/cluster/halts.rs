@@ -90,8 +90,9 @@ impl World {
         lost.map(|(node, _)| *node).filter(|node| !self.checks.is_removed(*node)).collect()
     }
 
-    /// The current membership. None if none of these nodes runs and has applied all committed
-    /// entries, with every membership change that it goes by.
+    /// The current membership, as reported by a running node that `is_asked` selects. That node must
+    /// have applied all committed entries, and the entry of the membership that it uses. None if
+    /// there is no such node.
     pub(super) fn newest_members(&self, is_asked: impl Fn(NodeId) -> bool) -> Option<ConfState> {
         let newest = self.checks.committed_last();
         let asked = self.machines.iter().filter(|(node, _)| is_asked(**node));

@@ -164,7 +164,7 @@ impl Machine {
 }
 
 impl Process {
-    /// What the node tells others while it knows no leader.
+    /// What the node reports to others while it knows no leader.
     pub fn known(&self) -> Known {
         Known { addresses: self.book.all(), committed: self.core.last_committed() }
     }

@@ -184,7 +184,7 @@ impl World {
             }
             Input::Message { from, bytes, report, .. } => {
                 trace.describe(now, node, || format!("from {from}: {:?}", message::peek(bytes)));
-                // A contact counts for an election timeout, in ticks.
+                // The sender's report of its disk space stays valid for one election timeout.
                 let ticks = self.settings.election_ticks as u64 - 1;
                 let until_us = now + ticks * self.machine(node).tick_us;
                 self.note_disk_space((node, *from), report.spare_disk_bytes, until_us);

@@ -102,6 +102,7 @@ impl Reference {
             return Err(Code::InvalidArgument);
         }
         self.leases.retain(|_, lease| lease.client.iter().all(|name| changed.contains_key(name)));
+        self.sessions.retain(|_, it| it.client.iter().all(|name| changed.contains_key(name)));
         self.clients = changed;
         Ok(Reply::Done)
     }

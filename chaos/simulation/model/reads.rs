@@ -60,7 +60,7 @@ pub fn check_all(view: &dyn View, model: &Reference, figures: &mut Figures) -> R
     let expected: Vec<_> = model.clients.values().cloned().collect();
     ensure!(clients == expected, "the clients are {clients:?}");
     let mut names: Vec<(CollectionName, u64)> = Vec::new();
-    let listed = read::list_collections(view, None, &Bytes::new()).map_err(code)?;
+    let listed = read::list_collections(view, None, &Bytes::new(), |_| true).map_err(code)?;
     for info in listed.collections {
         names.push((collection_from(info.name)?, info.collection_id));
     }

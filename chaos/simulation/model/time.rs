@@ -5,7 +5,8 @@ use ratoon_core::types::Index;
 
 use super::reference::Reference;
 
-/// A time by the two running clocks, or a difference. The first clock takes only confirmed steps.
+/// A time or a duration, as [monotonic clock, assumed clock]. The monotonic clock includes only
+/// confirmed steps.
 pub type Running = [u64; 2];
 
 pub fn sum(one: Running, other: Running) -> Running {
@@ -71,7 +72,8 @@ impl Reference {
         self.times[last] = now;
     }
 
-    /// The first clock takes this time. That is no running time for the unconfirmed steps.
+    /// Advances the monotonic clock by `by`. This does not shorten the wait of the unconfirmed
+    /// steps.
     fn take(&mut self, by: u64) {
         self.steps.unconfirmed.iter_mut().for_each(|(_, since)| *since += by);
         let mut now = self.clock();
@@ -85,8 +87,8 @@ impl Reference {
         confirmed.iter().map(|(by, _)| by).sum()
     }
 
-    /// The time of day goes ahead or back. Without a step, confirms the earlier ones, and returns
-    /// their sum.
+    /// Moves the time of day by `by_ms`. If `by_ms` is 0 and `is_confirmed` is set, confirms all
+    /// earlier steps instead, and returns their sum.
     pub(super) fn step_clock(&mut self, by_ms: i64, is_confirmed: bool) -> u64 {
         let is_confirmed = is_confirmed || self.next_id == 1;
         if by_ms == 0 {
@@ -157,7 +159,7 @@ impl Reference {
         self.clock_of(index).running[0]
     }
 
-    /// The last index up to `last` that was committed by both running times, if still known.
+    /// The last index up to `last` whose commit time is at most `by` on both clocks, if still known.
     pub fn last_commit(&self, by: Running, last: Index) -> Option<Index> {
         let is_over = |time: &Time| time.running[0] <= by[0] && time.running[1] <= by[1];
         let count = self.times[..=last as usize].partition_point(is_over);

@@ -636,6 +636,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         learner: false,
         used_by: Some(3),
         host: "h".into(),
+        client: "a".into(),
     };
     let value =
         Record::Value { expires: Some(deadline), content_type: "text/plain", value: b"value" };
@@ -654,7 +655,8 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
                 collections: 2,
                 next_layer: 13,
                 leases: 1,
-                audited: 1,
+                audited: [1, 2],
+                busy_until_ms: vec![("a".into(), 3)],
             }),
         ),
         ("node", encode(&Node { raft, bulk, api, version: 5, learner: true })),

@@ -42,7 +42,7 @@ pub fn encode_join_register(register: &Register) -> Vec<u8> {
 }
 
 pub fn decode_join_register(bytes: &[u8]) -> Result<Register, DecodeError> {
-    let message: JoinRegister = decode("register", bytes, &[(OPERATORS_FIELD, CLIENTS_MAX)])?;
+    let message: JoinRegister = decode("register", bytes, &[(OPERATORS_FIELD, 2 * CLIENTS_MAX)])?;
     let keyring = Arc::new(decode_keyring(&message.keyring)?);
     let mut register = Register { keyring, ..Register::default() };
     for ClientKey { name, key } in message.operators {

@@ -57,7 +57,7 @@ rows! {
     AtIndex = "index row", 1;
     TimeRow = "time row", 1;
     Pin = "pin row", 1;
-    Token = "token row", 3;
+    Token = "token row", 4;
     Client = "client row", 1;
     AuditEntry = "audit row", 1;
     Session = "session row", 2;
@@ -218,8 +218,10 @@ pub struct Counters {
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
     pub leases: u64,
-    /// Entries of the audit.
-    pub audited: u64,
+    /// Entries in each part of the audit.
+    pub audited: [u64; 2],
+    /// For clients with expensive writes: the monotonic time until which they have used up their rate.
+    pub busy_until_ms: Vec<(String, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
@@ -524,6 +526,8 @@ pub struct Token {
     pub used_by: Option<u64>,
     /// Only a node that advertises this host may join with it; empty: any node.
     pub host: String,
+    /// The client that created it; empty: a node.
+    pub client: String,
 }
 
 /// A client that may use the cluster; its name is the key.

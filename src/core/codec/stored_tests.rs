@@ -53,8 +53,15 @@ fn the_encoding_of_cluster_rows_is_stable() {
         &mut Vec::new(),
     );
     golden(
-        &Counters { namespaces: 1, collections: 2, next_layer: 5, leases: 6, audited: 7 },
-        "070102050607",
+        &Counters {
+            namespaces: 1,
+            collections: 2,
+            next_layer: 5,
+            leases: 6,
+            audited: [7, 8],
+            busy_until_ms: vec![("a".into(), 9)],
+        },
+        "0701020506070801016109",
         &mut Vec::new(),
     );
     golden(
@@ -90,8 +97,9 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
             learner: false,
             used_by: Some(3),
             host: "h".into(),
+            client: "a".into(),
         },
-        "0307080001030168",
+        "04070800010301680161",
         &mut Vec::new(),
     );
     golden(

@@ -47,9 +47,9 @@ struct Batch {
     begun_ms: u64,
     /// A batch without reads is dropped at this time; otherwise 0.
     probe_ends_ms: u64,
-    /// The context of each attempt. The answer to any of them confirms the batch: on a slow network
-    /// it arrives after later attempts. Each attempt needs its own context, because a late answer to
-    /// an earlier one proves nothing about the leader at the time of a later one.
+    /// The context of each attempt. An answer to any attempt confirms the batch, because on a slow
+    /// network the answer may arrive after a retry. Contexts are never reused: a late answer to an
+    /// old attempt does not prove that the leader still led when a newer attempt began.
     attempts: Vec<Vec<u8>>,
     retry_at_ms: u64,
 }
@@ -67,8 +67,9 @@ impl Reads {
     /// Issues all queued reads to raft-rs as one batch, and repeats batches that raft-rs seems to
     /// have dropped.
     ///
-    /// Call it only immediately before the next Ready is processed: raft-rs panics if it reports a
-    /// written Ready while a follower has a new message.
+    /// Call this only immediately before the next Ready is processed. On a follower it queues a
+    /// message, and raft-rs panics if that message is still queued when it is told that a Ready was
+    /// written.
     pub fn issue(&mut self, cx: &mut Context) {
         if cx.raw.raft.leader_id == 0 {
             return;

@@ -76,14 +76,14 @@ impl AddressBook {
     /// Takes what another node knows.
     pub fn merge(&self, theirs: impl IntoIterator<Item = (NodeId, Addresses)>) {
         let mut known = self.lock();
-        for (node, told) in theirs {
+        for (node, reported) in theirs {
             let is_new = node > known.last_enrolled && known.newest.len() < KNOWN_NODES_MAX;
             match known.newest.get_mut(&node) {
-                Some(own) if node == self.node => renumber(own, &told),
-                Some(older) if told.version > older.version => *older = told,
+                Some(own) if node == self.node => renumber(own, &reported),
+                Some(older) if reported.version > older.version => *older = reported,
                 Some(_) => {}
                 None if is_new => {
-                    known.newest.insert(node, told);
+                    known.newest.insert(node, reported);
                 }
                 // It was removed.
                 None => {}
@@ -92,14 +92,14 @@ impl AddressBook {
     }
 }
 
-/// Another node has heard `told` of this node, whose addresses are `own`. They must replace older
+/// Another node has `reported` addresses for this node. The real ones, `own`, must replace older
 /// ones everywhere.
-fn renumber(own: &mut Addresses, told: &Addresses) {
-    let is_current = Addresses { version: own.version, ..told.clone() } == *own;
+fn renumber(own: &mut Addresses, reported: &Addresses) {
+    let is_current = Addresses { version: own.version, ..reported.clone() } == *own;
     if is_current {
-        own.version = own.version.max(told.version);
-    } else if told.version >= own.version {
-        own.version = told.version.saturating_add(1);
+        own.version = own.version.max(reported.version);
+    } else if reported.version >= own.version {
+        own.version = reported.version.saturating_add(1);
     }
 }
 
@@ -152,11 +152,11 @@ mod tests {
 
     #[test]
     fn the_newest_address_wins_whatever_the_order() {
-        let told = [at("old", 0), at("new", 2), at("older", 1)];
+        let reported = [at("old", 0), at("new", 2), at("older", 1)];
         for order in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
             let book = AddressBook::new(ONE, at("one", 0), &[]);
             for index in order {
-                book.merge([(TWO, told[index].clone())]);
+                book.merge([(TWO, reported[index].clone())]);
             }
             assert_eq!(raft_of(&book, TWO).as_deref(), Some("new:1"), "{order:?}");
             // The replicated list may be older than what the node itself has said.

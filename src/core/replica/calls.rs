@@ -112,7 +112,7 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
     })
 }
 
-/// What nodes without a leader tell each other.
+/// What nodes without a leader report to each other.
 #[derive(Debug)]
 pub struct Known {
     /// The content of the address book.

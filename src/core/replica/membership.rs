@@ -19,7 +19,7 @@ const LEADERLESS_MS: u64 = 5_000;
 /// A question of this node to the cluster.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Question {
-    /// Tells the given node all addresses that this node knows, and asks for those that it knows.
+    /// Sends the given node all addresses that this node knows, and asks for those that it knows.
     /// The given node refuses if this node was removed.
     Addresses(NodeId),
     /// A request to become a learner or to change this node's addresses. It goes to the given node;
@@ -188,17 +188,17 @@ mod tests {
     #[test]
     fn a_learner_tells_every_node_where_it_is_while_the_leader_it_knows_is_gone() {
         let (mut watch, status, nodes) = moved();
-        let mut told = Vec::new();
+        let mut receivers = Vec::new();
         for _ in 0..8 {
             let answer = match watch.next(0, &status, &nodes) {
                 Some(Question::Addresses(to)) => {
-                    told.push(to);
+                    receivers.push(to);
                     Ok(())
                 }
                 _ => Err(Failure::new(Code::Unavailable, "the leader does not answer")),
             };
             watch.answered(Some(answer)).expect("it goes on");
         }
-        assert!(told.contains(&NodeId(2)) && told.contains(&NodeId(3)), "{told:?}");
+        assert!(receivers.contains(&NodeId(2)) && receivers.contains(&NodeId(3)), "{receivers:?}");
     }
 }

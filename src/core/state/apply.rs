@@ -3,6 +3,7 @@
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
 //! index, the time, and the refusal in the client's session.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +33,8 @@ pub struct Execution<'a> {
     pub digest_due: bool,
     /// The client whose command is executed; None: a node's own command, which may do everything.
     pub client: Option<Arc<RegisteredClient>>,
+    /// Bytes of old values that the entry has read and parsed.
+    pub work_bytes: Cell<usize>,
 }
 
 /// Applies the entry that follows the last applied one.
@@ -53,12 +56,23 @@ pub fn apply(
     applied.term = committed.term;
     let counters = state.counters.clone();
     let (pins_changed, nodes_changed, digest_due) = (false, false, false);
-    let mut execution =
-        Execution { state, transaction, pins_changed, nodes_changed, digest_due, client: None };
+    let mut execution = Execution {
+        state,
+        transaction,
+        pins_changed,
+        nodes_changed,
+        digest_due,
+        client: None,
+        work_bytes: Cell::new(0),
+    };
     let (index, reply) = match &committed.payload {
         Payload::Empty => (committed.index, Ok(Reply::Done)),
         Payload::Command(entry) => match execution.open(entry)? {
-            Ok(Some((request, bytes))) => execution.run(&request, &bytes)?,
+            Ok(Some((request, bytes))) => {
+                let executed = execution.run(&request, &bytes)?;
+                execution.charge_work(bytes.len());
+                executed
+            }
             Ok(None) => {
                 // The only purpose of an entry without a request is to end leases and to expire
                 // records.

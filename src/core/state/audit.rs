@@ -10,7 +10,7 @@ use crate::types::{
 
 use super::apply::Execution;
 use super::error::StateError;
-use super::key::Key;
+use super::key::{AuditPart, Key};
 use super::rows;
 
 impl Execution<'_> {
@@ -18,22 +18,29 @@ impl Execution<'_> {
     pub fn audit(&mut self, command: &Command, reply: &Reply) -> Result<(), StateError> {
         let Some((action, object)) = describe(command, reply) else { return Ok(()) };
         let client = self.client_name().to_owned();
-        // Commands of nodes are routine, unless they admit a node or an administrator.
-        if client.is_empty() && !matches!(command, Command::RedeemToken { .. } | Command::Client(_))
-        {
+        let part = match command {
+            Command::Namespace(_)
+            | Command::Collection(_)
+            | Command::Retention(_)
+            | Command::DeleteRange(_) => AuditPart::Data,
+            _ => AuditPart::Access,
+        };
+        // Commands of nodes are routine, unless they give access.
+        let is_routine = matches!(command, Command::PromoteNode(_) | Command::StepClock { .. });
+        if client.is_empty() && (is_routine || part == AuditPart::Data) {
             return Ok(());
         }
-        match self.state.counters.audited >= AUDIT_ENTRIES_MAX {
+        match self.state.counters.audited[part as usize] >= AUDIT_ENTRIES_MAX {
             true => {
-                if let Some((oldest, _)) = rows::audit().first(&self.transaction)? {
-                    self.transaction.delete(&Key::Audit(oldest));
+                if let Some((oldest, _)) = rows::audit(part).first(&self.transaction)? {
+                    self.transaction.delete(&Key::Audit(part, oldest));
                 }
             }
-            false => self.state.counters.audited += 1,
+            false => self.state.counters.audited[part as usize] += 1,
         }
         let entry =
             AuditEntry { unix_ms: self.time().unix_ms, client, action: action.to_owned(), object };
-        self.transaction.put(&Key::Audit(self.index()), &entry);
+        self.transaction.put(&Key::Audit(part, self.index()), &entry);
         Ok(())
     }
 }
@@ -56,7 +63,7 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             ("drop tag", format!("{collection}@{tag}"))
         }
         Command::DeleteRange(range) => {
-            let (start, end) = (escape(&range.start), escape(&range.end));
+            let (start, end) = (shortened(&range.start), shortened(&range.end));
             ("delete range", format!("{} from {start:?} to {end:?}", range.collection))
         }
         Command::Client(command) => match command {
@@ -117,5 +124,13 @@ fn describe_collection_command(command: &CollectionCommand) -> (&'static str, St
             ("clone collection", format!("{} to {}", clone.source, clone.target))
         }
         CollectionCommand::Materialize { name, .. } => ("materialize collection", name.to_string()),
+    }
+}
+
+fn shortened(key: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 64;
+    match key.len() > SHOWN_BYTES_MAX {
+        true => escape(&key[..SHOWN_BYTES_MAX]) + "...",
+        false => escape(key),
     }
 }

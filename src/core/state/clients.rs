@@ -23,7 +23,10 @@ impl Execution<'_> {
         client.require_key(key)?;
         client.permit(command)?;
         self.client = Some(client);
-        Ok(())
+        match command {
+            Command::Write(_) => self.require_work_left(),
+            _ => Ok(()),
+        }
     }
 
     /// The name of the client whose command is executed; empty for a node.
@@ -52,7 +55,10 @@ impl Execution<'_> {
                         let message = format!("there is already a client {name}");
                         return Err(Failure::new(Code::AlreadyExists, message).into());
                     }
-                    None if self.state.register.clients.len() >= CLIENTS_MAX => {
+                    // A node can always register an administrator from its data directory.
+                    None if self.client.is_some()
+                        && self.state.register.clients.len() >= CLIENTS_MAX =>
+                    {
                         let message = format!("the cluster has its limit of {CLIENTS_MAX} clients");
                         return Err(Failure::new(Code::LimitReached, message).into());
                     }
@@ -66,6 +72,10 @@ impl Execution<'_> {
                 client.key = key.unwrap_or(client.key);
                 client.grants = grants.clone().unwrap_or(client.grants);
                 client.disabled = disabled.unwrap_or(client.disabled);
+                // A thief must not keep access through tokens that were made with the stolen key.
+                if !client.is_administrator() || client.key != known.key {
+                    self.revoke_tokens(Some(name))?;
+                }
                 self.put_client(client)?;
             }
             ClientCommand::Drop(name) => {
@@ -73,7 +83,10 @@ impl Execution<'_> {
                     return Err(client_not_found(name).into());
                 }
                 self.require_other_administrator(name)?;
+                // A later client with this name inherits nothing.
+                self.end_sessions_of(name);
                 self.end_leases_of(name)?;
+                self.revoke_tokens(Some(name))?;
                 self.transaction.delete(&Key::Client(name.clone()));
                 Arc::make_mut(&mut self.state.register).clients.remove(name);
             }

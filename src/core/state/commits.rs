@@ -68,8 +68,8 @@ pub fn last_of_age(
     let Some(commit) = by_monotonic.filter(|commit| !is_old(commit)) else {
         return Ok(by_monotonic);
     };
-    // A step was confirmed since, so it is younger by the assumed clock. Binary search: both clocks
-    // sort the rows in the same way.
+    // A clock step was confirmed after this commit, so the commit is not yet old enough by the
+    // assumed clock. Find an older one by binary search: both clocks sort the rows in the same way.
     let (mut low, mut high, mut last) = (0, commit.time.monotonic_ms, None);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -143,7 +143,7 @@ pub fn index_at(view: &dyn View, unix_ms: u64) -> Result<Option<Index>, RequestE
     }
     let mut newest = last_in_era(view, now.monotonic_ms)?;
     while let Some((commit, era_began_ms)) = newest {
-        // The last commit of an era shows its difference between the clocks.
+        // The last commit of an era gives the era's offset between time of day and monotonic clock.
         let CommitTime { monotonic_ms, unix_ms: last_unix_ms, .. } = commit.time;
         let back_ms = last_unix_ms.saturating_sub(unix_ms);
         match monotonic_ms.checked_sub(back_ms).filter(|time| *time >= era_began_ms) {

@@ -62,7 +62,8 @@ pub fn genesis(genesis: &Genesis) -> Batch {
             collections: 0,
             next_layer: 1,
             leases: 0,
-            audited: 0,
+            audited: [0; 2],
+            busy_until_ms: Vec::new(),
         }),
     );
     put(Key::Node(node.id), stored::encode(&stored::Node::from(node)));

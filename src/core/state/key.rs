@@ -44,7 +44,26 @@ pub const PIN: u8 = 0x22;
 pub const TOKEN: u8 = 0x23;
 pub const CLIENT: u8 = 0x24;
 pub const AUDIT: u8 = 0x25;
+pub const ACCESS_AUDIT: u8 = 0x26;
 pub const SESSION: u8 = 0x30;
+
+/// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum AuditPart {
+    /// Namespaces, collections, tags and ranges.
+    Data,
+    /// Clients, tokens, nodes, the certificate authority and the clock.
+    Access,
+}
+
+impl AuditPart {
+    pub fn tag(self) -> u8 {
+        match self {
+            AuditPart::Data => AUDIT,
+            AuditPart::Access => ACCESS_AUDIT,
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Key {
@@ -86,7 +105,7 @@ pub enum Key {
     Token([u8; 32]),
     Client(Name),
     /// What the entry at an index changed, for the audit.
-    Audit(Index),
+    Audit(AuditPart, Index),
     Session(u64),
     /// A version of a record.
     Record {
@@ -190,7 +209,7 @@ impl Key {
             Key::Pin(receiver) => tagged(PIN, &[&receiver.0.to_be_bytes()]),
             Key::Token(hash) => tagged(TOKEN, &[hash]),
             Key::Client(name) => tagged(CLIENT, &[name.as_str().as_bytes()]),
-            Key::Audit(index) => tagged(AUDIT, &[&index.to_be_bytes()]),
+            Key::Audit(part, index) => tagged(part.tag(), &[&index.to_be_bytes()]),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::Record { layer, key, index } | Key::Range { layer, start: key, index } => {
                 version_row(&versions_of(*layer, key), *index)
@@ -348,7 +367,8 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         PIN => number(rest).map(NodeId).map(Key::Pin),
         TOKEN => fixed(rest).map(Key::Token),
         CLIENT => name("client", rest).map(Key::Client),
-        AUDIT => number(rest).map(Key::Audit),
+        AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Data, index)),
+        ACCESS_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Access, index)),
         SESSION => number(rest).map(Key::Session),
         _ => None,
     }

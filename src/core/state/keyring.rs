@@ -47,11 +47,7 @@ impl Execution<'_> {
         if !is_next || nodes(next) != nodes(current) {
             return Err(outdated());
         }
-        for (hash, token) in rows::tokens().all(&self.transaction)? {
-            if token.used_by.is_none() {
-                self.transaction.delete(&Key::Token(hash));
-            }
-        }
+        self.revoke_tokens(None)?;
         self.put_keyring(next.clone())?;
         Ok(Reply::Done)
     }

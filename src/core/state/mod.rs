@@ -34,6 +34,7 @@ mod rows;
 mod sessions;
 mod tokens;
 mod transaction;
+mod work;
 mod write;
 
 #[cfg(test)]

@@ -224,8 +224,8 @@ pub fn clients() -> Table<Name, stored::Client> {
 }
 
 /// By index.
-pub fn audit() -> Table<Index, stored::AuditEntry> {
-    Table::new(Family::Meta, vec![key::AUDIT], fields!(Key::Audit(index) => index))
+pub fn audit(part: key::AuditPart) -> Table<Index, stored::AuditEntry> {
+    Table::new(Family::Meta, vec![part.tag()], fields!(Key::Audit(_, index) => index))
 }
 
 pub fn sessions() -> Table<u64, stored::Session> {

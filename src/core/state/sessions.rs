@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use crate::codec::stored::{self, Answer};
 use crate::kv::Family;
 use crate::limits::SESSIONS_MAX;
-use crate::types::{Code, Digest, Failure, Index, Reply, Request, SessionSequence};
+use crate::types::{Code, Digest, Failure, Index, Name, Reply, Request, SessionSequence};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -61,7 +61,10 @@ impl Execution<'_> {
             );
             (index, Err(Failure::new(Code::SequenceStale, message)))
         };
-        self.transaction.put(&key, &session);
+        // A client that has dropped itself has no sessions any more.
+        if self.state.session_uses.contains_key(&session.client) {
+            self.transaction.put(&key, &session);
+        }
         Ok(executed)
     }
 
@@ -86,6 +89,12 @@ impl Execution<'_> {
         let session = stored::Session { client, last_use: id, sequence: 0, outcome: None };
         self.transaction.put(&Key::Session(id), &session);
         Reply::Session(id)
+    }
+
+    pub fn end_sessions_of(&mut self, client: &Name) {
+        for (_, id) in self.state.session_uses.remove(client.as_str()).unwrap_or_default() {
+            self.transaction.delete(&Key::Session(id));
+        }
     }
 
     /// The least recently used session of the client that has the most sessions. So a client cannot

@@ -308,7 +308,7 @@ impl Replica {
         let view = &self.view();
         self.state = State::load(view)?;
         read::list_namespaces(view)?;
-        read::list_collections(view, None, &Bytes::new())?;
+        read::list_collections(view, None, &Bytes::new(), |_| true)?;
         read::cluster(view)?;
         read::removed_nodes(view)?;
         read::get(view, &collection("c"), b"a", &Moment::Now)?;
@@ -344,7 +344,7 @@ pub fn listed(
     replica: &Replica,
     namespace: Option<&Name>,
 ) -> Result<Vec<v1::Collection>, RequestError> {
-    let page = read::list_collections(&replica.view(), namespace, &Bytes::new())?;
+    let page = read::list_collections(&replica.view(), namespace, &Bytes::new(), |_| true)?;
     assert!(page.cursor.is_empty());
     Ok(page.collections)
 }

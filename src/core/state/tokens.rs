@@ -11,7 +11,7 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
 use crate::types::{
-    Addresses, Code, Failure, JoinKeys, Node, NodeId, Reply, Retry, ShownDuration, TokenId,
+    Addresses, Code, Failure, JoinKeys, Name, Node, NodeId, Reply, Retry, ShownDuration, TokenId,
 };
 
 use super::apply::Execution;
@@ -46,6 +46,7 @@ impl Execution<'_> {
             learner,
             used_by: None,
             host: host.to_owned(),
+            client: self.client_name().to_owned(),
         };
         self.transaction.put(&key, &token);
         Ok(Reply::Done)
@@ -65,6 +66,16 @@ impl Execution<'_> {
                     .into())
             }
         }
+    }
+
+    /// Revokes the unused tokens that a client has created; None: all of them.
+    pub fn revoke_tokens(&mut self, of: Option<&Name>) -> Result<(), StateError> {
+        for (hash, token) in rows::tokens().all(&self.transaction)? {
+            if token.used_by.is_none() && of.is_none_or(|client| client.as_str() == token.client) {
+                self.transaction.delete(&Key::Token(hash));
+            }
+        }
+        Ok(())
     }
 
     /// Deletes tokens that expired long ago, and the oldest expired ones if there are still too

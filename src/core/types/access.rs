@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{
-    CloneCollection, Code, CollectionCommand, Command, Failure, Name, NamespaceCommand,
+    CloneCollection, Code, CollectionCommand, Command, Failure, Name, NamespaceCommand, NodeId,
     RetentionCommand,
 };
 use crate::limits::GRANTS_MAX;
@@ -141,6 +141,11 @@ impl RegisteredClient {
     pub fn first(key: [u8; 32]) -> RegisteredClient {
         let name = Name::parse("client", "admin").expect("the constant is a name");
         RegisteredClient { name, key, grants: Grants::admin(), disabled: false }
+    }
+
+    /// The name of the administrator that is created from the data directory of a node.
+    pub fn local_name(node: NodeId) -> Name {
+        Name::parse("client", &format!("admin-{node}")).expect("a number fits in a name")
     }
 
     /// Whether the client can give rights to others.

@@ -14,7 +14,7 @@ use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming};
 use tonic::Status;
 
-use super::listener::ConnectionInfo;
+use super::listener::{ConnectionInfo, STREAM_WINDOW_BYTES};
 use super::shares::{Resource, Share, Units};
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits;
@@ -74,6 +74,12 @@ impl Budget {
 
     pub fn release_request(&self) {
         lock(&self.request_bytes).take();
+    }
+
+    /// Reserves the bytes that a client can send on a stream before the service reads them.
+    pub fn reserve_window(&self) -> Result<(), Failure> {
+        self.receive(STREAM_WINDOW_BYTES as usize)
+            .ok_or_else(|| Failure::new(Code::Overloaded, "the client has too many open streams"))
     }
 
     fn receive(&self, bytes: usize) -> Option<()> {

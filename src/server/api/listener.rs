@@ -38,7 +38,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Time to find the client of a connection. This waits for the leader if the client is unknown here.
 const LOOKUP: Duration = Duration::from_secs(1);
-const STREAM_WINDOW_BYTES: u32 = 2 * limits::MIB as u32;
+pub(super) const STREAM_WINDOW_BYTES: u32 = 2 * limits::MIB as u32;
 const CONNECTION_WINDOW_BYTES: u32 = 8 * limits::MIB as u32;
 /// The smallest window that a new HTTP/2 connection can have.
 const ANONYMOUS_WINDOW_BYTES: u32 = 65_535;

@@ -38,6 +38,8 @@ pub(super) struct Method {
     pub limit_ms: u64,
     /// A method of a standard gRPC service. Its clients expect standard errors, without details.
     pub is_standard: bool,
+    /// The service may stop reading requests while the client goes on sending them.
+    pub streams_requests: bool,
 }
 
 type Row = (&'static str, Access, Effect);
@@ -148,6 +150,7 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 access: *access,
                 effect: *effect,
                 limit_ms,
+                streams_requests: rows == REFLECTION,
                 is_standard: service.starts_with("grpc."),
             };
             methods.insert(format!("/{service}/{name}"), method);

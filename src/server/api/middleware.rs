@@ -121,6 +121,9 @@ impl Middleware {
                 None
             }
         };
+        if let Some(budget) = budget.as_ref().filter(|_| method.streams_requests) {
+            budget.reserve_window()?;
+        }
         let mut request = request.map(|body| Metered { body, budget: budget.clone() });
         if let Some((client, budget)) = client.zip(budget.clone()) {
             request.extensions_mut().insert(Caller { client, budget });
@@ -133,7 +136,7 @@ impl Middleware {
         if validity == Some(Validity::RenewalDue) {
             response.headers_mut().insert(RENEW_HEADER, 1.into());
         }
-        if let Some(budget) = &budget {
+        if let Some(budget) = budget.as_ref().filter(|_| !method.streams_requests) {
             budget.release_request();
         }
         Ok((response, budget))

@@ -10,9 +10,10 @@ use super::failure::CliError;
 use super::{parse, text};
 
 const NOTES: &str = "\
-The audit covers everything except writes of single records: namespaces, collections, tags, deleted
-ranges, clients, join tokens, nodes and the clock. It has the last 100,000 changes, the same on every
-node. Refused requests are in the log of the node that refused them.
+The audit has the last 100,000 changes of namespaces, collections, tags and ranges of keys, and as
+many of clients, join tokens, nodes, the certificate authority and the clock. It is the same on every
+node. It has no reads, and no writes of single records. Refused requests, snapshots and transfers of
+the leadership are in the log of the node that received them, with the address of the client.
 
 Examples:
   ratoon audit --since 1d
@@ -24,6 +25,9 @@ pub struct Arguments {
     /// Only changes of this last period.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     since: Option<Duration>,
+    /// Only changes by this client.
+    #[arg(long, value_name = "NAME", value_parser = parse::client)]
+    client: Option<ratoon_core::types::Name>,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
@@ -41,6 +45,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             .map_or(0, |now| now.as_millis() as u64);
         let from_unix_ms = now_unix_ms.saturating_sub(parse::milliseconds(since));
         found.retain(|entry| entry.unix_ms >= from_unix_ms);
+    }
+    if let Some(client) = arguments.client {
+        found.retain(|entry| entry.client == client.as_str());
     }
     let rows = found.iter().map(|entry| {
         let client = if entry.client.is_empty() { "-" } else { &entry.client };

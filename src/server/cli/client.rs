@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::context::Context;
+use super::context::{Context, api_endpoints};
 use super::failure::CliError;
 use super::{parse, text};
-use crate::net::PrivateKey;
+use crate::net::{PrivateKey, Subject};
 use ratoon_client::{Client, Profile, v1};
-use ratoon_core::types::{Failure, Grants, Name};
+use ratoon_core::types::{Failure, Grants, Name, Retry};
 
 const GRANTS: &str = "\
 Grants:
@@ -71,6 +71,8 @@ pub enum Verb {
         name: Name,
     },
     /// Give a client a new key, and write a profile with it. The old key is refused.
+    ///
+    /// For your own client, this replaces the profile in use. `ratoon profile renew` keeps the key.
     Renew {
         /// Name of the client.
         #[arg(value_parser = parse::client)]
@@ -98,11 +100,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
         Verb::Create { name, grants, output } => {
             let grants = Grants::parse(&grants)?;
-            let profile = NewProfile::prepare(context, &name, output)?;
-            let request = &profile.key.request().map_err(Failure::from)?;
-            let certificate = client.create_client(&name, &grants, request).await?;
+            let new = NewProfile::stage(context, &client, &name, output, false).await?;
+            let created = client.create_client(&name, &grants, &new.request).await;
+            let path = new.finish(created)?;
             note_missing_namespaces(context, &client, &grants).await;
-            let path = profile.write(&certificate, &name)?;
             let document =
                 json!({"client": name.as_str(), "grants": grants.to_texts(), "profile_path": path});
             let text =
@@ -131,11 +132,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Disable { name } => set_disabled(context, &client, &name, true).await,
         Verb::Enable { name } => set_disabled(context, &client, &name, false).await,
         Verb::Renew { name, output } => {
-            let profile = NewProfile::prepare(context, &name, output)?;
-            let certificate_request = profile.key.request().map_err(Failure::from)?.into();
+            let new = NewProfile::stage(context, &client, &name, output, true).await?;
+            let certificate_request = new.request.clone().into();
             let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
-            let updated = client.update_client(request).await?;
-            let path = profile.write(&updated.certificates.unwrap_or_default(), &name)?;
+            let updated = client.update_client(request).await;
+            let path = new.finish(updated.map(|it| it.certificates.unwrap_or_default()))?;
             let document = json!({"client": name.as_str(), "profile_path": path});
             context
                 .output
@@ -176,42 +177,70 @@ async fn note_missing_namespaces(context: &Context, client: &Client, grants: &Gr
     }
 }
 
-/// The profile of a client whose key is not registered yet.
+/// The profile of a client whose key is not registered yet. The key is on disk before the cluster
+/// registers it, so no failure can lose it.
 struct NewProfile {
-    key: PrivateKey,
     profile: Profile,
+    /// PKCS#10, for the new key.
+    request: Vec<u8>,
+    staged: PathBuf,
     path: PathBuf,
 }
 
 impl NewProfile {
-    /// Checks everything that can fail before the cluster registers the key.
-    fn prepare(context: &Context, name: &Name, output: Output) -> Result<NewProfile, CliError> {
+    /// `replaces`: an existing profile of this client may be overwritten.
+    async fn stage(
+        context: &Context,
+        client: &Client,
+        name: &Name,
+        Output { output }: Output,
+        replaces: bool,
+    ) -> Result<NewProfile, CliError> {
         let directory = context.config_directory()?;
-        let path = match output.output {
-            Some(path) if path.exists() => {
-                return Err(CliError::refused(
-                    "already_exists",
-                    format!("{} exists", path.display()),
-                    "it may contain the only key of another client; choose another --output",
-                ));
-            }
+        let mut profile = Profile::load_from(&directory, &context.global.profile)?;
+        let own = Subject::of_pem(&profile.certificate_pem).map_err(Failure::from)?;
+        let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
+        let path = match output.or(profile.file.take().filter(|_| own == subject)) {
             Some(path) => path,
-            None => {
-                Profile::refuse_existing(&directory, name.as_str())?;
-                Profile::path_in(&directory, name.as_str())?
-            }
+            None => Profile::path_in(&directory, name.as_str())?,
         };
-        let profile = Profile::load_from(&directory, &context.global.profile)?;
-        let key = PrivateKey::generate().map_err(|error| CliError::defect(error.to_string()))?;
-        Ok(NewProfile { key, profile, path })
+        let is_its_own =
+            |old: Profile| Subject::of_pem(&old.certificate_pem).is_ok_and(|it| it == subject);
+        let is_taken = path.metadata().is_ok_and(|found| !found.is_file() || found.len() > 0);
+        if is_taken && !(replaces && Profile::read(&path).is_ok_and(is_its_own)) {
+            let hint = "it may contain the only key of a client; name another file with --output";
+            return Err(CliError::refused(
+                "already_exists",
+                format!("{} exists", path.display()),
+                hint,
+            ));
+        }
+        let mut endpoints = api_endpoints(client).await?;
+        endpoints.retain(|endpoint| !profile.endpoints.contains(endpoint));
+        profile.endpoints.extend(endpoints);
+        let key = PrivateKey::generate().map_err(Failure::from)?;
+        profile.key_pem = key.pem();
+        profile.certificate_pem = key.provisional_certificate(&subject).map_err(Failure::from)?;
+        let staged = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
+        profile.save_as(&staged)?;
+        Ok(NewProfile { profile, request: key.request().map_err(Failure::from)?, staged, path })
     }
 
-    fn write(self, certificates: &v1::Certificates, name: &Name) -> Result<String, Failure> {
-        let profile = Profile { key_pem: self.key.pem(), ..self.profile };
-        let written = profile.with_certificates(certificates).save_as(&self.path);
-        written.map_err(|failure| {
-            failure.hint(format!("the key is lost; make another: `ratoon client renew {name}`"))
-        })?;
-        Ok(self.path.display().to_string())
+    /// Takes the answer of the cluster. Returns the path of the profile.
+    fn finish(self, answer: Result<v1::Certificates, Failure>) -> Result<String, Failure> {
+        let NewProfile { profile, staged, path, .. } = self;
+        let is_refused = answer.as_ref().is_err_and(|failure| failure.retry != Retry::Unknown);
+        let saved = answer.and_then(|new| profile.with_certificates(&new).save_as(&path));
+        match saved {
+            Err(failure) if !is_refused => Err(failure.hint(format!(
+                "if the cluster has registered the new key, use {} as the profile",
+                staged.display()
+            ))),
+            saved => {
+                // A leftover file is private, and commands ignore it.
+                let _removed = std::fs::remove_file(&staged);
+                saved.map(|()| path.display().to_string())
+            }
+        }
     }
 }

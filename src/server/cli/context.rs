@@ -250,6 +250,12 @@ async fn node_endpoints(client: &Client) -> BTreeMap<NodeId, String> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
+/// The advertised API addresses of all nodes.
+pub async fn api_endpoints(client: &Client) -> Result<Vec<String>, Failure> {
+    let nodes = client.list_nodes().await?;
+    Ok(nodes.into_iter().filter_map(|node| Some(node.addresses?.api)).collect())
+}
+
 /// The error for nodes that did not answer.
 pub fn unreachable_nodes(nodes: &[NodeId]) -> CliError {
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();

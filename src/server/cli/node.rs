@@ -9,7 +9,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::{parse, text};
 use ratoon_core::proto::v1;
-use ratoon_core::types::NodeId;
+use ratoon_core::types::{NodeId, RegisteredClient};
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -51,7 +51,14 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let api = |node: v1::Node| (node.id, node.addresses.unwrap_or_default().api);
             let mut endpoints: BTreeMap<u64, String> =
                 client.list_nodes().await?.into_iter().map(api).collect();
+            let clients = client.list_clients().await?;
             let index = client.remove_node(node).await?;
+            let local = RegisteredClient::local_name(node);
+            if clients.iter().any(|client| client.name == local.as_str() && !client.disabled) {
+                output.note(&format!(
+                    "the administrator {local}, created on that node, still has access"
+                ));
+            }
             if output.is_watched() {
                 output
                     .note("if others may read the disk of that node, also run `ratoon ca rotate`");

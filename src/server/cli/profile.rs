@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::context::Context;
+use super::context::{Context, api_endpoints};
 use super::failure::CliError;
 use super::{node_flags, text};
 use crate::service;
@@ -36,7 +36,7 @@ pub enum Verb {
     /// Create a profile with the rights of an administrator, from the data of a node.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArguments),
-    /// Renew the certificate in the profile now. The key stays the same.
+    /// Renew the certificate in the profile, and add the endpoints of new nodes. The key stays the same.
     #[command(after_help = RENEW_HELP)]
     Renew,
 }
@@ -52,8 +52,9 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     match verb {
         Verb::List => list(context),
         Verb::Renew => {
-            let expires_unix_ms =
-                context.default_client()?.renew_certificate().await?.expires_unix_ms;
+            let client = context.default_client()?;
+            let expires_unix_ms = client.renew_certificate().await?.expires_unix_ms;
+            context.learn_endpoints(&api_endpoints(&client).await?, None);
             let (name, expires) = (&context.global.profile, text::time(expires_unix_ms));
             let text =
                 format!("renewed the certificate of profile {name}; it expires at {expires}");

@@ -84,7 +84,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         true => count(context, &mut pages).await,
         false => print(context, &mut pages, &arguments).await,
     };
-    // `head` may have ended before the scan.
+    // The scan may be unfinished, for example if the output was piped to `head`.
     pages.close().await;
     printed
 }

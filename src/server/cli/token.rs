@@ -58,9 +58,16 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let rows = tokens.iter().map(|token| {
                 let role = if token.learner { "learner" } else { "" };
                 let expires = text::time(token.expires_unix_ms);
-                vec![token.id.clone(), expires, role.to_owned(), token.host.clone()]
+                vec![
+                    token.id.clone(),
+                    token.client.clone(),
+                    expires,
+                    role.to_owned(),
+                    token.host.clone(),
+                ]
             });
-            let table = text::table(&["TOKEN", "EXPIRES", "ROLE", "HOST"], &[], rows.collect());
+            let table =
+                text::table(&["TOKEN", "CLIENT", "EXPIRES", "ROLE", "HOST"], &[], rows.collect());
             context.output.result(json!({"tokens": tokens}), &table)
         }
         Verb::Revoke { token } => {

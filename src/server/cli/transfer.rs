@@ -7,7 +7,7 @@ use super::context::{Context, unreachable_nodes};
 use super::failure::CliError;
 use super::{parse, text};
 use ratoon_core::proto::v1;
-use ratoon_core::types::NodeId;
+use ratoon_core::types::{NodeId, Retry};
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -63,10 +63,16 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 async fn limit(context: &Context, arguments: &LimitArguments) -> Result<(), CliError> {
-    let members = context.members(arguments.node).await?;
+    let mut members = context.members(arguments.node).await?;
     let (mut documents, mut lines) = (Vec::new(), Vec::new());
     for member in &members.reachable {
-        let rate = member.client.limit_transfers(arguments.bytes_per_second).await?;
+        let rate = match member.client.limit_transfers(arguments.bytes_per_second).await {
+            Err(failure) if failure.retry == Retry::Later => {
+                members.unreachable.push(member.id);
+                continue;
+            }
+            answer => answer?,
+        };
         documents.push(json!({"node": member.id.0, "bytes_per_second": rate}));
         let shown = match rate {
             0 => "no limit".to_owned(),

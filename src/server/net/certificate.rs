@@ -12,6 +12,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
     SubjectPublicKeyInfo,
 };
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
@@ -32,6 +33,12 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// The subject of a certificate, without verifying it.
+    pub fn of_pem(pem: &str) -> Result<Subject, NetError> {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(key_material)?;
+        Ok(parse_certificate(&der)?.0)
+    }
+
     pub fn cluster(&self) -> ClusterId {
         match self {
             Subject::Node { cluster, .. } | Subject::Client { cluster, .. } => *cluster,
@@ -123,6 +130,11 @@ impl PrivateKey {
         let issuer = Issuer::from_ca_cert_der(&own.into(), &self.0).map_err(key_material)?;
         let key = SubjectPublicKeyInfo::from_der(&key.0).map_err(key_material)?;
         Ok(params.signed_by(&key, &issuer).map_err(key_material)?.der().to_vec())
+    }
+
+    /// A self-signed certificate, PEM. Once the key is registered, the client can renew this certificate.
+    pub fn provisional_certificate(&self, subject: &Subject) -> Result<String, NetError> {
+        Ok(certificate_pem(&self.sign_own(&subject.params()?)?))
     }
 
     pub(super) fn sign_own(&self, params: &CertificateParams) -> Result<Vec<u8>, NetError> {

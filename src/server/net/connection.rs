@@ -19,7 +19,7 @@ use ratoon_core::types::{Admission, Keyring, NodeId, NodeKey};
 const CLOSE_NORMAL: u32 = 0;
 /// Too many connections with this identity.
 const CLOSE_TOO_MANY: u32 = 1;
-/// The peer was removed from the cluster.
+/// The peer was removed from the cluster. The reason is `proof_of_removal`.
 const CLOSE_REMOVED: u32 = 2;
 /// The acceptor opens a stream with this single byte once it has accepted the peer.
 const WELCOME: u8 = 1;
@@ -78,11 +78,19 @@ fn keep_or_close(link: &quinn::Connection, chain: &[NodeKey], keyring: &Keyring)
     let (node, _) = chain[0];
     let (code, reason) = match keyring.admit(chain) {
         Admission::Accepted => return true,
-        Admission::Removed => (CLOSE_REMOVED, format!("node {node} was removed from this cluster")),
-        Admission::Unregistered => (CLOSE_NORMAL, unregistered(node).to_string()),
+        Admission::Removed => (CLOSE_REMOVED, proof_of_removal(link).unwrap_or_default()),
+        Admission::Unregistered => (CLOSE_NORMAL, unregistered(node).to_string().into_bytes()),
     };
-    link.close(code.into(), reason.as_bytes());
+    link.close(code.into(), &reason);
     false
+}
+
+/// A secret of the TLS session. A code alone proves nothing: quinn also accepts a close frame in the first
+/// packets of a connection, which anyone can forge.
+fn proof_of_removal(link: &quinn::Connection) -> Option<Vec<u8>> {
+    let mut proof = vec![0; 16];
+    link.export_keying_material(&mut proof, b"EXPORTER-ratoon-removal", b"").ok()?;
+    Some(proof)
 }
 
 impl fmt::Debug for Connection {
@@ -188,13 +196,23 @@ impl Connection {
     }
 
     fn error(&self, error: ConnectionError) -> NetError {
-        connection_error(error, self.inner.channel)
+        self.inner.error(error)
     }
 }
 
 impl Inner {
-    pub fn channel(&self) -> Channel {
-        self.channel
+    pub fn error(&self, error: ConnectionError) -> NetError {
+        match &error {
+            ConnectionError::ApplicationClosed(close)
+                if proof_of_removal(&self.link).is_some_and(|proof| close.reason == proof) =>
+            {
+                NetError::Removed(format!(
+                    "node {} reports that this node was removed",
+                    self.peer.node
+                ))
+            }
+            _ => connection_error(error, self.channel),
+        }
     }
 }
 
@@ -212,8 +230,6 @@ pub(super) fn connection_error(error: ConnectionError, channel: Channel) -> NetE
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
             if close.error_code == VarInt::from_u32(CLOSE_TOO_MANY) {
                 NetError::PeerBusy(reason)
-            } else if close.error_code == VarInt::from_u32(CLOSE_REMOVED) {
-                NetError::Removed(reason)
             } else {
                 NetError::ClosedByPeer(reason)
             }
@@ -229,5 +245,21 @@ pub(super) fn connection_error(error: ConnectionError, channel: Channel) -> NetE
             }
         }
         other => NetError::ConnectionLost(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::net::tests::linked;
+
+    #[tokio::test]
+    async fn a_close_frame_without_the_secret_of_the_session_is_no_removal() {
+        let (_first, _second, here, there) = linked(Channel::Raft).await;
+        there.inner.link.close(CLOSE_REMOVED.into(), &[0; 16]);
+        assert!(matches!(here.closed().await, NetError::ClosedByPeer(_)));
+        let in_handshake = connection_error(here.inner.link.close_reason().unwrap(), Channel::Raft);
+        assert!(matches!(in_handshake, NetError::ClosedByPeer(_)));
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quinn::{ReadError, ReadExactError, VarInt, WriteError};
 
 use super::NetError;
-use super::connection::{Inner, connection_error};
+use super::connection::Inner;
 use super::frame::{self, FrameAssembler};
 
 const RESET_ABANDONED: u32 = 0;
@@ -78,7 +78,7 @@ impl SendStream {
     fn write_error(&self, error: WriteError) -> NetError {
         match error {
             WriteError::Stopped(code) => NetError::StreamStopped(stream_code(code)),
-            WriteError::ConnectionLost(error) => connection_error(error, self.connection.channel()),
+            WriteError::ConnectionLost(error) => self.connection.error(error),
             WriteError::ClosedStream => NetError::Closed,
             WriteError::ZeroRttRejected => unreachable!("early data is off"),
         }
@@ -195,7 +195,7 @@ impl RecvStream {
     fn read_error(&self, error: ReadError) -> NetError {
         match error {
             ReadError::Reset(code) => NetError::StreamReset(stream_code(code)),
-            ReadError::ConnectionLost(error) => connection_error(error, self.connection.channel()),
+            ReadError::ConnectionLost(error) => self.connection.error(error),
             ReadError::ClosedStream => NetError::Closed,
             ReadError::IllegalOrderedRead => unreachable!("all reads are ordered"),
             ReadError::ZeroRttRejected => unreachable!("early data is off"),

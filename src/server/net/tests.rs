@@ -30,7 +30,7 @@ fn address(endpoint: &Endpoint) -> String {
 }
 
 /// Two connected nodes of one cluster; the dialler's end comes first.
-async fn linked(channel: Channel) -> (Endpoint, Endpoint, Connection, Connection) {
+pub(super) async fn linked(channel: Channel) -> (Endpoint, Endpoint, Connection, Connection) {
     let sponsor = founder(1);
     let (first, second) =
         (endpoint(channel, &identity(&sponsor, 1)), endpoint(channel, &identity(&sponsor, 2)));

@@ -47,7 +47,7 @@ pub(super) async fn own(
     advertised(options.addresses.clone(), &peers, own.first().map(|own| &own.addresses))
 }
 
-/// Tells `to` all addresses that this node knows, and learns those that `to` knows.
+/// Sends `to` all addresses that this node knows, and learns those that `to` knows.
 pub(super) async fn exchange(shared: &Shared, to: NodeId) -> Result<(), Failure> {
     take_answer(shared, calls::call(shared, to, request(shared), EXCHANGE_TIMEOUT).await)
 }
@@ -77,14 +77,14 @@ pub(super) fn answer(
     shared: &Shared,
     from: NodeId,
     caller: IpAddr,
-    told: Known,
+    reported: Known,
 ) -> Result<KnownAddresses, Failure> {
-    if let Some((_, own)) = told.addresses.iter().find(|(node, _)| *node == from)
+    if let Some((_, own)) = reported.addresses.iter().find(|(node, _)| *node == from)
         && !is_own_address(caller)
     {
         refuse_loopback(&format!("node {from}"), own)?;
     }
-    learn(shared, told);
+    learn(shared, reported);
     Ok(encode_known(known(shared)))
 }
 

@@ -65,11 +65,11 @@ async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure
         ClientCertificate::parse(&certificate, shared.identity.cluster())?;
     let command = match shared.live.register().clients.get(&name) {
         None => ClientCommand::Create { name: name.clone(), key, grants: Grants::admin() },
-        Some(known) if known.grants.admin => {
-            let (key, disabled) = (Some(key), Some(false));
-            ClientCommand::Update { name: name.clone(), key, grants: None, disabled }
+        // A thief with an administrator's key may have taken the name to prevent this.
+        Some(_) => {
+            let (key, grants) = (Some(key), Some(Grants::admin()));
+            ClientCommand::Update { name: name.clone(), key, grants, disabled: Some(false) }
         }
-        Some(_) => return Err(invalid("another client has this name")),
     };
     Handle { shared: shared.clone() }.execute_here(Command::Client(command).into()).await?;
     Ok(name)

@@ -15,7 +15,8 @@ pub(super) async fn measure(shared: Arc<Shared>) {
     loop {
         let measuring = shared.clone();
         let spare_bytes = tokio::task::spawn_blocking(move || spare_bytes(&measuring)).await;
-        // A disk that cannot be measured fails the next write, which reports it.
+        // Ignore a failed measurement: the next write to this disk will also fail, and report the
+        // error.
         if let Ok(Some(spare_bytes)) = spare_bytes
             && !shared.inbox.put(Input::DiskSpace { spare_bytes }).await
         {

@@ -27,7 +27,7 @@ impl Handle {
         if self.shared.live.current().is_none() {
             return Err(not_ready());
         }
-        if self.is_registering() {
+        if self.is_registering(name) {
             let message = "this node is registering a new administrator";
             return Err(Failure::new(Code::NotReady, message).hint("try again in a moment"));
         }
@@ -55,9 +55,10 @@ impl Handle {
         Err(Failure::new(Code::Unavailable, message).hint("try again"))
     }
 
-    /// Whether an administrator that was created on this machine is not registered yet.
-    fn is_registering(&self) -> bool {
-        self.shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty())
+    /// Whether this is the administrator that was created on this machine, and it is not registered yet.
+    fn is_registering(&self, name: &Name) -> bool {
+        *name == RegisteredClient::local_name(self.shared.id())
+            && self.shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty())
     }
 
     pub fn issue_client(&self, name: &Name, key: &PublicKey) -> Result<v1::Certificates, Failure> {

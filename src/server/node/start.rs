@@ -444,6 +444,13 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
         if before.rotations != keyring.rotations {
             slog::info!(shared.logger, "the certificate authority was rotated";
                 "rotations" => keyring.rotations);
+            // `ratoon profile create` reads the authority from the files of the state.
+            let (live, logger) = (shared.live.clone(), shared.logger.clone());
+            shared.runtime.spawn_blocking(move || {
+                if let Err(error) = flush(&live) {
+                    slog::warn!(logger, "the new authority is not flushed yet"; "error" => %error);
+                }
+            });
         }
     }
     shared.collected.note_applied(&output.report);

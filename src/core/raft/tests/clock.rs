@@ -30,7 +30,8 @@ impl Tester {
         self.ticks(1);
     }
 
-    /// How far the time of day of the state is ahead of the machine's, after another entry.
+    /// Commits an entry, then asserts that the state's time of day is `ahead_ms` ahead of the
+    /// machine's wall clock.
     #[track_caller]
     fn assert_ahead(&mut self, ahead_ms: i64) {
         self.write(10);
@@ -93,7 +94,8 @@ fn a_leader_waits_for_the_right_time_after_an_outage_of_all_nodes() {
 
 #[test]
 fn sleep() {
-    // The machine's monotonic clock runs on, but only its other clock says how long it slept.
+    // Both clocks of the machine advance during the sleep. The node ignores the jump of the
+    // monotonic clock, and treats that of the wall clock as an unconfirmed step.
     let mut node = Tester::alone(0);
     node.now.monotonic_ms += 8 * HOUR_MS as u64;
     node.set_clock(8 * HOUR_MS);
@@ -103,7 +105,7 @@ fn sleep() {
 
 #[test]
 fn a_step_of_all_clocks_while_the_nodes_run_is_not_confirmed() {
-    // NTP has answered late. Records that were written in the meantime are not hours old.
+    // NTP corrects the clocks late. Records written before the correction must not age by hours.
     let mut leader = Tester::leader();
     leader.set_clock(8 * HOUR_MS);
     leader.ticks(ELECTION_TICKS);

@@ -11,7 +11,7 @@ use crate::codec::stored::{CollectionEntry, Commit, Counts, Layer, LayerRef, Ori
 use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
 use crate::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Moment, Name,
-    Reply, Right, SettingsChange, ShownTime,
+    RegisteredClient, Reply, Right, SettingsChange, ShownTime,
 };
 
 use super::updated_settings;
@@ -236,7 +236,7 @@ impl Execution<'_> {
             };
             match dependants {
                 Dependants::Refuse if !clones.is_empty() => {
-                    return Err(has_dependants(&name, &clones).into());
+                    return Err(has_dependants(&name, &clones, self.client.as_deref()).into());
                 }
                 Dependants::Refuse | Dependants::Detach => {}
                 Dependants::Materialize => self.materialize_all(&clones)?,
@@ -258,11 +258,19 @@ impl Execution<'_> {
 fn has_dependants(
     name: &CollectionName,
     clones: &BTreeMap<CollectionName, CollectionEntry>,
+    client: Option<&RegisteredClient>,
 ) -> Failure {
-    let listed: Vec<String> =
-        clones.keys().take(DEPENDANTS_LISTED_MAX).map(CollectionName::to_string).collect();
+    let may_read =
+        |clone: &&CollectionName| client.is_none_or(|it| it.has(&clone.namespace, Right::Read));
+    let listed: Vec<String> = clones
+        .keys()
+        .filter(may_read)
+        .take(DEPENDANTS_LISTED_MAX)
+        .map(CollectionName::to_string)
+        .collect();
     let more = match clones.len() - listed.len() {
         0 => String::new(),
+        more if listed.is_empty() => format!("{more} in other namespaces"),
         more => format!(" and {more} more"),
     };
     Failure::new(

@@ -18,11 +18,13 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows::{self, Table};
 
-/// One page of the collections of one namespace or of all, sorted by full name.
+/// One page of the collections of one namespace or of all, sorted by full name. Neither the page nor its
+/// cursor names a collection in a namespace for which `may_read` is false.
 pub fn list_collections(
     view: &dyn View,
     namespace: Option<&Name>,
     cursor: &Bytes,
+    may_read: impl Fn(&Name) -> bool,
 ) -> Result<v1::ListCollectionsResponse, RequestError> {
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
     let (mut page, mut last) = (v1::ListCollectionsResponse::default(), Bytes::new());
@@ -32,6 +34,9 @@ pub fn list_collections(
             break;
         }
         let (name, entry) = row?;
+        if !may_read(&name.namespace) {
+            continue;
+        }
         page.collections.push(collection(view, &name, entry.collection_id)?);
         last = Key::Collection(name).encode().into();
     }
@@ -93,6 +98,7 @@ pub fn list_dropped(
     view: &dyn View,
     namespace: Option<&Name>,
     cursor: &Bytes,
+    may_read: impl Fn(&Name) -> bool,
 ) -> Result<v1::ListDroppedResponse, RequestError> {
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
     let (mut page, mut last) = (v1::ListDroppedResponse::default(), Bytes::new());
@@ -102,6 +108,9 @@ pub fn list_dropped(
             break;
         }
         let ((name, collection_id), at) = row?;
+        if !may_read(&name.namespace) {
+            continue;
+        }
         page.dropped.extend(dropped(view, &name, collection_id, at.index)?);
         last = Key::Dropped { name, collection_id }.encode().into();
     }

@@ -27,7 +27,7 @@ use crate::types::{
 };
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
+use super::key::{AuditPart, Key};
 use super::rows;
 use super::tokens::{require_usable, token_unknown, usable_tokens};
 use super::write::validate_key;
@@ -102,18 +102,24 @@ pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
         expires_unix_ms: token.expires_unix_ms,
         learner: token.learner,
         host: token.host,
+        client: token.client,
     });
     Ok(tokens.collect())
 }
 
 /// One page of the audit, with the entries after an index.
 pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, StateError> {
-    let rows = rows::audit().starting_at(&Key::Audit(after.saturating_add(1))).rows(view);
-    let entries = rows.take(AUDIT_PAGE_MAX).map(|row| {
-        let (index, stored::AuditEntry { unix_ms, client, action, object }) = row?;
-        Ok(v1::AuditEntry { index, unix_ms, client, action, object })
-    });
-    entries.collect()
+    let mut entries = Vec::new();
+    for part in [AuditPart::Data, AuditPart::Access] {
+        let table = rows::audit(part).starting_at(&Key::Audit(part, after.saturating_add(1)));
+        for row in table.rows(view).take(AUDIT_PAGE_MAX) {
+            let (index, stored::AuditEntry { unix_ms, client, action, object }) = row?;
+            entries.push(v1::AuditEntry { index, unix_ms, client, action, object });
+        }
+    }
+    entries.sort_by_key(|entry| entry.index);
+    entries.truncate(AUDIT_PAGE_MAX);
+    Ok(entries)
 }
 
 /// The registered clients, by name.

@@ -1,6 +1,6 @@
 //! Clients and their rights, as they are checked when an entry is applied.
 
-use crate::limits::{LEASES_OF_CLIENT_MAX, SESSIONS_MAX};
+use crate::limits::{AUDIT_ENTRIES_MAX, LEASES_OF_CLIENT_MAX, SESSIONS_MAX};
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
 use crate::types::{
@@ -116,12 +116,30 @@ fn sessions_and_leases_belong_to_their_client() {
     let close = || RetentionCommand::CloseLease(id);
     assert_refused(run_as(&mut replica, "other", close()), Code::LeaseExpired);
     run_as(&mut replica, "admin", close()).unwrap();
-    // A client that takes many leaves places for the others.
+    // A client that takes many leaves some for the others.
     for _ in 0..LEASES_OF_CLIENT_MAX {
         run_as(&mut replica, "app", lease()).unwrap();
     }
     assert_refused(run_as(&mut replica, "app", lease()), Code::LimitReached);
     run_as(&mut replica, "other", lease()).unwrap();
+}
+
+#[test]
+fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
+    let mut replica = Replica::with_collection();
+    create(&mut replica, "app", &["admin"]);
+    let sessions = [(); 2].map(|()| match run_as(&mut replica, "app", Command::OpenSession) {
+        Ok(Reply::Session(session)) => session,
+        other => panic!("{other:?}"),
+    });
+    run_in(&mut replica, "app", sessions[0], ClientCommand::Drop(name("app")).into())
+        .reply
+        .unwrap();
+    create(&mut replica, "app", &["default=write"]);
+    for session in sessions {
+        let inherited = run_in(&mut replica, "app", session, put_to("c", "k", "1")).reply;
+        assert_refused(inherited, Code::SessionExpired);
+    }
 }
 
 #[test]
@@ -192,14 +210,15 @@ fn the_audit_names_the_client_of_each_administrative_change() {
     };
     let shown: Vec<String> = entries.iter().map(shown).collect();
     assert_eq!(
-        shown[..3],
+        shown[..4],
         [
+            " create client app with default=own",
             "app clone collection default/c to default/d",
             "app delete range default/d from \"a\" to \"b\"",
             "admin update client app with default=read disabled",
         ]
     );
-    assert!(shown[3].starts_with(" join node 2 with token "), "{}", shown[3]);
+    assert!(shown[5].starts_with(" join node 2 with token "), "{}", shown[5]);
     assert_eq!(read::audit(&replica.view(), entries[2].index).unwrap(), entries[3..]);
 }
 
@@ -221,4 +240,70 @@ fn a_new_client_with_an_old_name_inherits_neither_requests_nor_leases() {
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "1")), Code::Unauthenticated);
     replica.write_batch();
     assert_eq!(read::list_leases(&replica.view()).unwrap(), []);
+}
+
+#[test]
+fn the_owner_of_a_namespace_can_neither_bloat_the_audit_nor_displace_changes_of_access() {
+    let mut replica = Replica::with_collection();
+    create(&mut replica, "app", &["default=own"]);
+    replica.state.counters.audited[0] = AUDIT_ENTRIES_MAX;
+    for _ in 0..3 {
+        run_as(&mut replica, "app", delete_range("c", "a".repeat(4096).leak(), "b")).unwrap();
+    }
+    let [created, deleted] = &read::audit(&replica.view(), 0).unwrap()[..] else { panic!() };
+    assert!(created.action == "create client" && deleted.object.len() < 200);
+}
+
+#[test]
+fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not() {
+    use crate::types::Write;
+    let mut replica = Replica::with_collection();
+    create(&mut replica, "app", &["default=write"]);
+    let nested = |inner: &str| format!("{}{inner}{}", r#"{"a":"#.repeat(60), "}".repeat(60));
+    replica.put("k", &nested(&format!("{:?}", "x".repeat(3_000_000))));
+    let c = collection("c");
+    let attack = || {
+        Command::Write(
+            [Write::patch(&c, "k", nested("1")), Write::delete(&c, "none").if_version(1)].into(),
+        )
+    };
+    for code in [Code::ConditionFailed, Code::ConditionFailed, Code::Overloaded] {
+        assert_refused(run_as(&mut replica, "app", attack()), code);
+        replica.write_batch();
+        replica.state = State::load(&replica.view()).unwrap();
+    }
+    run_as(&mut replica, "admin", put_to("c", "other", "1")).unwrap();
+    replica.clock_ms += 1_000;
+    run_as(&mut replica, "app", put_to("c", "other", "2")).unwrap();
+}
+
+#[test]
+fn the_tokens_of_an_administrator_end_with_its_key_or_its_rights() {
+    let new_key = ClientCommand::Update {
+        name: name("bob"),
+        key: Some([2; 32]),
+        grants: None,
+        disabled: None,
+    };
+    for change in [
+        update("bob", None, Some(true)),
+        update("bob", Some(&[]), None),
+        new_key,
+        ClientCommand::Drop(name("bob")),
+    ] {
+        let mut replica = Replica::new();
+        create(&mut replica, "bob", &["admin"]);
+        for (client, secret_hash) in [("admin", [1; 32]), ("bob", [2; 32])] {
+            let token = Command::CreateToken {
+                secret_hash,
+                ttl_ms: 1000,
+                learner: false,
+                host: String::new(),
+            };
+            run_as(&mut replica, client, token).unwrap();
+        }
+        replica.run(change).unwrap();
+        let left = read::tokens(&replica.view()).unwrap();
+        assert_eq!(left.iter().map(|token| &token.client).collect::<Vec<_>>(), ["admin"]);
+    }
 }

@@ -115,7 +115,7 @@ fn dropped_collections_are_listed_until_they_are_collected() {
         replica.run(Command::create_collection(collection("c"))).unwrap();
     }
     let list = |replica: &mut Replica| {
-        let page = read::list_dropped(&replica.view(), None, &Bytes::new()).unwrap();
+        let page = read::list_dropped(&replica.view(), None, &Bytes::new(), |_| true).unwrap();
         assert!(page.cursor.is_empty());
         page.dropped
     };
@@ -132,7 +132,7 @@ fn dropped_collections_are_listed_until_they_are_collected() {
     replica.run(put_to("c", "tick", "")).unwrap();
     replica.collect(dropped[1].collection_id);
     assert!(list(&mut replica).is_empty());
-    let refused = read::list_dropped(&replica.view(), Some(&name("none")), &Bytes::new());
+    let refused = read::list_dropped(&replica.view(), Some(&name("none")), &Bytes::new(), |_| true);
     assert_refused(refused, Code::NamespaceNotFound);
 }
 
@@ -144,7 +144,9 @@ fn long_lists_of_collections_have_pages() {
     for name in &names {
         replica.run(Command::create_collection(name.clone())).unwrap();
     }
-    let list = |cursor: &Bytes| read::list_collections(&replica.view(), None, cursor);
+    let hidden = read::list_collections(&replica.view(), None, &Bytes::new(), |_| false);
+    assert_eq!(hidden.unwrap(), Default::default(), "a cursor would contain a name");
+    let list = |cursor: &Bytes| read::list_collections(&replica.view(), None, cursor, |_| true);
     let first = list(&Bytes::new()).unwrap();
     let second = list(&first.cursor).unwrap();
     assert_eq!((first.collections.len(), second.cursor.len()), (COLLECTIONS_PAGE_MAX, 0));
@@ -156,11 +158,11 @@ fn long_lists_of_collections_have_pages() {
     for name in names {
         replica.run(Command::drop_collection(name)).unwrap();
     }
-    let first = read::list_dropped(&replica.view(), None, &Bytes::new()).unwrap();
+    let first = read::list_dropped(&replica.view(), None, &Bytes::new(), |_| true).unwrap();
     assert_eq!(first.dropped.len(), COLLECTIONS_PAGE_MAX);
-    let second = read::list_dropped(&replica.view(), None, &first.cursor).unwrap();
+    let second = read::list_dropped(&replica.view(), None, &first.cursor, |_| true).unwrap();
     assert_eq!((second.dropped.len(), second.cursor.len()), (1, 0));
     assert!(first.dropped.iter().all(|one| one.name != second.dropped[0].name));
-    let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"));
+    let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"), |_| true);
     assert_refused(refused, Code::CursorInvalid);
 }

@@ -124,6 +124,7 @@ fn the_total_number_of_tokens_is_limited() {
             learner: false,
             used_by: None,
             host: String::new(),
+            client: String::new(),
         };
         let key = Key::Token(numbered(number)).encode();
         replica.batch.put(Family::Meta, key, stored::encode(&row));

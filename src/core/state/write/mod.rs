@@ -6,6 +6,7 @@
 mod patch;
 mod validate;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -134,6 +135,7 @@ impl Execution<'_> {
                 bytes: value.len(),
                 document: is_patch.then(|| (content_type.to_owned(), value.to_vec())),
             })?;
+        self.work_bytes.update(|bytes| bytes + old.as_ref().map_or(0, |old| old.taken.bytes));
         let live = old.as_ref().filter(|old| !old.is_expired);
         check_condition(write, live.map(|old| old.version))?;
         let settings = &target.row.settings;
@@ -149,7 +151,7 @@ impl Execution<'_> {
                 },
                 value: value.clone(),
             },
-            Action::Patch { patch } => patched(write, patch, live, settings)?,
+            Action::Patch { patch } => patched(write, patch, live, settings, &self.work_bytes)?,
         };
         if let Effect::Put { value, .. } = &effect
             && value.len() as u64 > settings.value_bytes_max
@@ -233,9 +235,10 @@ fn patched(
     patch: &[u8],
     live: Option<&Found<OldValue>>,
     settings: &Settings,
+    work_bytes: &Cell<usize>,
 ) -> Result<Effect, Failure> {
     let document = live.and_then(|old| old.taken.document.as_ref());
-    let value = merge_patch(document.map(|(_, value)| value.as_slice()), patch)
+    let value = merge_patch(document.map(|(_, value)| value.as_slice()), patch, work_bytes)
         .map_err(|problem| Failure::new(Code::NotJson, format!("{}: {problem}", shown(write))))?;
     let default = || match settings.content_type.is_empty() {
         true => JSON.to_owned(),

@@ -5,15 +5,23 @@
 //! differently. In merged objects, white space between members is lost, and names may be escaped
 //! differently.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
 use crate::limits::JSON_DEPTH_MAX;
 
+/// Merging one member takes about as long as parsing this many bytes.
+const MEMBER_WORK_BYTES: usize = 512;
+
 /// Applies `patch` to `document`; an absent document counts as `{}`. The error says which of the
-/// two is invalid.
-pub fn merge_patch(document: Option<&[u8]>, patch: &[u8]) -> Result<Vec<u8>, String> {
+/// two is invalid. Adds to `work_bytes` what it parses: each level of an object once more.
+pub fn merge_patch(
+    document: Option<&[u8]>,
+    patch: &[u8],
+    work_bytes: &Cell<usize>,
+) -> Result<Vec<u8>, String> {
     let patch =
         parse(patch).map_err(|problem| format!("the patch is not valid JSON: {problem}"))?;
     let document = document
@@ -21,7 +29,7 @@ pub fn merge_patch(document: Option<&[u8]>, patch: &[u8]) -> Result<Vec<u8>, Str
         .transpose()
         .map_err(|problem| format!("the value is not valid JSON: {problem}"))?;
     let mut merged = String::new();
-    merge(document, patch, 0, &mut merged)?;
+    merge(document, patch, 0, work_bytes, &mut merged)?;
     Ok(merged.into_bytes())
 }
 
@@ -48,6 +56,7 @@ fn merge(
     document: Option<&RawValue>,
     patch: &RawValue,
     depth: usize,
+    work_bytes: &Cell<usize>,
     merged: &mut String,
 ) -> Result<(), String> {
     if depth > JSON_DEPTH_MAX {
@@ -61,6 +70,8 @@ fn merge(
         Some(document) => members(document)?.unwrap_or_default(),
         None => Vec::new(),
     };
+    let parsed = patch.get().len() + document.map_or(0, |document| document.get().len());
+    work_bytes.update(|bytes| bytes + parsed + (changes.len() + before.len()) * MEMBER_WORK_BYTES);
     // Maps, because both sides may have a hundred thousand members.
     let change_of: BTreeMap<&str, &RawValue> =
         changes.iter().map(|(name, change)| (name.as_str(), *change)).collect();
@@ -81,7 +92,7 @@ fn merge(
             Some(change) if change.get() == "null" => {}
             Some(change) => {
                 member(name, merged)?;
-                merge(Some(value), change, depth + 1, merged)?;
+                merge(Some(value), change, depth + 1, work_bytes, merged)?;
             }
             None => {
                 member(name, merged)?;
@@ -94,7 +105,7 @@ fn merge(
             continue;
         }
         member(name, merged)?;
-        merge(None, change, depth + 1, merged)?;
+        merge(None, change, depth + 1, work_bytes, merged)?;
     }
     merged.push('}');
     Ok(())
@@ -144,6 +155,10 @@ mod tests {
     use serde_json::{Map, Value};
 
     use super::*;
+
+    fn merge_patch(document: Option<&[u8]>, patch: &[u8]) -> Result<Vec<u8>, String> {
+        super::merge_patch(document, patch, &Cell::new(0))
+    }
 
     fn merged(document: &str, patch: &str) -> String {
         let document = (!document.is_empty()).then_some(document.as_bytes());

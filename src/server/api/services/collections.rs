@@ -159,9 +159,9 @@ impl Collections for CollectionsService {
         let within = within(&client, &request.namespace).map_err(refuse)?;
         let cursor = cursor_from(request.cursor).map_err(refuse)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
-            let mut page = read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor)?;
-            page.dropped.retain(|dropped| may_see(client, dropped.name.as_ref()));
-            Ok(page)
+            read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, |namespace| {
+                client.has(namespace, Right::Read)
+            })
         };
         let (page, index) = self.read(client, request.consistency, reading).await?;
         Ok(Response::new(ListDroppedResponse { index, ..page }))
@@ -202,8 +202,12 @@ impl Collections for CollectionsService {
         let within = within(&client, &request.namespace).map_err(refuse)?;
         let cursor = cursor_from(request.cursor).map_err(refuse)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
-            let mut page = read::list_collections(state.view.as_ref(), within.as_ref(), &cursor)?;
-            page.collections.retain(|collection| may_see(client, collection.name.as_ref()));
+            let mut page = read::list_collections(
+                state.view.as_ref(),
+                within.as_ref(),
+                &cursor,
+                |namespace| client.has(namespace, Right::Read),
+            )?;
             page.collections.iter_mut().for_each(|collection| conceal(client, collection));
             Ok(page)
         };
@@ -239,8 +243,12 @@ impl Collections for CollectionsService {
         let name = readable(&client, request.collection).map_err(refuse)?;
         let cursor = cursor_from(request.cursor).map_err(refuse)?;
         let cursor = request.read_keys.then_some(cursor);
-        let reading = move |state: &StateView, _: &RegisteredClient| {
-            read::space(state.view.as_ref(), &name, cursor.as_ref())
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            let mut space = read::space(state.view.as_ref(), &name, cursor.as_ref())?;
+            space.below.retain(|layer| {
+                layer.collection.as_ref().is_none_or(|name| may_read(client, &name.namespace))
+            });
+            Ok(space)
         };
         let (space, _) = self.read(client, request.consistency, reading).await?;
         Ok(Response::new(space))

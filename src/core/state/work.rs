@@ -1,0 +1,42 @@
+//! Limits how much of the applier's time one client can take with small requests.
+//!
+//! A short batch can make every node read and parse large values. Its cost is known only when it is
+//! applied, and then thousands more may already be committed. So the state keeps an account for each
+//! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
+
+use crate::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
+use crate::types::{Code, Failure};
+
+use super::apply::Execution;
+
+impl Execution<'_> {
+    pub fn require_work_left(&self) -> Result<(), Failure> {
+        if self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX {
+            return Ok(());
+        }
+        let message =
+            format!("the writes of the client {} read too much old data", self.client_name());
+        Err(Failure::new(Code::Overloaded, message).hint("try again in a second"))
+    }
+
+    /// Charges the client for the work that exceeds the size of its request, even if that was refused.
+    pub fn charge_work(&mut self, request_bytes: usize) {
+        let cost_ms =
+            (self.work_bytes.get().saturating_sub(request_bytes) / WORK_BYTES_PER_MS) as u64;
+        if cost_ms == 0 || self.client.is_none() {
+            return;
+        }
+        let (client, now_ms) = (self.client_name().to_owned(), self.time().monotonic_ms);
+        let until_ms = self.busy_until_ms().saturating_add(cost_ms);
+        let busy = &mut self.state.counters.busy_until_ms;
+        busy.retain(|(other, until_ms)| *other != client && *until_ms > now_ms);
+        busy.push((client, until_ms));
+    }
+
+    /// Never earlier than now.
+    fn busy_until_ms(&self) -> u64 {
+        let mut busy = self.state.counters.busy_until_ms.iter();
+        let own = busy.find(|(client, _)| client == self.client_name());
+        own.map_or(0, |(_, until_ms)| *until_ms).max(self.time().monotonic_ms)
+    }
+}
