@@ -246,3 +246,47 @@ fn replacing_the_own_key_rewrites_the_profile_and_changes_nothing_if_the_key_can
     let files = std::fs::read_dir(before.file.unwrap().parent().unwrap()).unwrap();
     assert_eq!(files.count(), 1, "no copy of a key remains");
 }
+
+#[test]
+fn a_new_key_survives_concurrent_edits_and_reaches_the_target_of_a_link() {
+    let cluster = Cluster::of_three(&[]);
+    let link = profile(&cluster).file.unwrap();
+    let target = link.with_extension("target");
+    std::fs::rename(&link, &target).unwrap();
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+    let (has_read, read) = std::sync::mpsc::channel();
+    let slow_editor = std::thread::spawn(move || {
+        Profile::edit_file(&target, |profile| {
+            has_read.send(()).unwrap();
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            profile.endpoints.push("localhost:1".to_owned());
+        })
+    });
+    read.recv().unwrap();
+    cluster.ok(&["client", "renew", "admin"]);
+    slow_editor.join().unwrap().unwrap();
+    assert!(link.is_symlink());
+    cluster.ok(&["client", "list"]);
+}
+
+#[test]
+fn a_node_that_has_missed_a_new_grant_does_not_deny_it() {
+    let mut cluster = Cluster::of_three(&[]);
+    let mut app = application(&cluster, "app");
+    cluster.wait_until_equal();
+    cluster.stop(3);
+    cluster.ok(&["client", "set", "app", "--grant", "admin"]);
+    app.endpoints = vec![cluster.node(3).addresses.api.to_string()];
+    let runtime = runtime();
+    // The requests arrive from the first moment at which the node listens.
+    let requests: Vec<_> = (0..20)
+        .map(|_| {
+            let app = app.clone();
+            runtime.spawn(async move { Client::connect(&app)?.list_tokens().await })
+        })
+        .collect();
+    cluster.start(3);
+    for request in requests {
+        runtime.block_on(request).unwrap().unwrap();
+    }
+}

@@ -6,6 +6,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -119,26 +120,35 @@ impl Profile {
         Profile { certificate_pem, ca_pem, ..self }
     }
 
-    /// Writes a changed profile back to [`file`](Profile::file), if there is one. The file keeps its owner,
-    /// its mode and the links to it.
-    pub fn update_file(&self) -> Result<(), Failure> {
-        let Some(path) = &self.file else { return Ok(()) };
-        let text = self.to_toml()?;
-        let write = || match fs::metadata(path)? {
-            old if old.mode() & 0o200 == 0 => Err(io::Error::other("it is read-only")),
-            old => write_private(&fs::canonicalize(path)?, text.as_bytes(), Some(&old)),
-        };
-        write().map_err(|error| unwritable(path, &error))
+    /// Reads the profile at `path`, and writes it back if `edit` has changed it. The file keeps its owner,
+    /// its mode and the links to it. Concurrent edits, also of other processes, run one after the other.
+    pub fn edit_file(path: &Path, edit: impl FnOnce(&mut Profile)) -> Result<(), Failure> {
+        let failed = |error: io::Error| unwritable(path, &error);
+        let target = fs::canonicalize(path).map_err(failed)?;
+        let _lock = lock_directory_of(&target).map_err(failed)?;
+        let mut profile = Profile::read(path)?;
+        let before = profile.to_toml()?;
+        edit(&mut profile);
+        let text = profile.to_toml()?;
+        match fs::metadata(&target).map_err(failed)? {
+            _ if text == before => Ok(()),
+            old if old.mode() & 0o200 == 0 => Err(failed(io::Error::other("it is read-only"))),
+            old => write_private(&target, text.as_bytes(), Some(&old)).map_err(failed),
+        }
     }
 
-    /// Replaces the certificates in `file`, unless the file now contains another key.
-    pub(super) fn save_certificates(&self) -> Result<(), Failure> {
+    /// Replaces the certificates in `file`, unless another process has saved another key or another
+    /// authority since this one loaded `previous`. A retired authority must not come back.
+    pub(super) fn save_certificates(&self, previous: &Profile) -> Result<(), Failure> {
         let Some(path) = &self.file else { return Ok(()) };
-        let saved = Profile::read(path)?;
-        match saved.key_pem == self.key_pem {
-            true => Profile { endpoints: saved.endpoints, ..self.clone() }.update_file(),
-            false => Ok(()),
-        }
+        Profile::edit_file(path, |saved| {
+            if saved.key_pem == self.key_pem
+                && [&previous.ca_pem, &self.ca_pem].contains(&&saved.ca_pem)
+            {
+                saved.ca_pem.clone_from(&self.ca_pem);
+                saved.certificate_pem.clone_from(&self.certificate_pem);
+            }
+        })
     }
 
     /// The path of the profile `name` below `config_directory`.
@@ -274,6 +284,19 @@ fn write_private(path: &Path, bytes: &[u8], like: Option<&fs::Metadata>) -> io::
     }
     written?;
     fs::File::open(directory)?.sync_all()
+}
+
+/// Locks the directory, because an edit replaces the file. Waits at most five seconds.
+fn lock_directory_of(file: &Path) -> io::Result<fs::File> {
+    let directory = fs::File::open(file.parent().unwrap_or(file))?;
+    for _ in 0..500 {
+        match directory.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(10)),
+            // Some network file systems cannot lock directories.
+            Ok(()) | Err(fs::TryLockError::Error(_)) => return Ok(directory),
+        }
+    }
+    Err(io::Error::other("another process has locked its directory"))
 }
 
 fn write_durably(temporary: &Path, bytes: &[u8], like: Option<&fs::Metadata>) -> io::Result<()> {
@@ -434,12 +457,14 @@ mod tests {
         std::os::unix::fs::symlink(&path, &link).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
         let renewed = Profile { ca_pem: "new".into(), ..Profile::read(&link).unwrap() };
-        renewed.save_certificates().unwrap();
+        renewed.save_certificates(&profile()).unwrap();
+        // Another process still has the retired authority.
+        Profile { file: Some(link), ..profile() }.save_certificates(&profile()).unwrap();
         assert_eq!(load(directory.path()).ca_pem, "new");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
         let replaced = Profile { key_pem: "another".into(), ..profile() };
         replaced.save_as(&path).unwrap();
-        renewed.save_certificates().unwrap();
+        renewed.save_certificates(&profile()).unwrap();
         assert_eq!(load(directory.path()), replaced);
     }
 

@@ -20,7 +20,7 @@ const ADVISED_INTERVAL: Duration = Duration::from_secs(10);
 /// The current profile of a client and of all its copies.
 pub(super) struct Credentials {
     profile: Mutex<Arc<Profile>>,
-    /// Locked during an automatic renewal. Contains the time of the last advised one.
+    /// Locked during a renewal. Contains the time of the last advised one.
     renewing: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -35,9 +35,10 @@ impl Credentials {
 
     /// Uses new certificates from now on. Fails only if the profile's file cannot be updated.
     async fn replace(&self, certificates: &v1::Certificates) -> Result<(), Failure> {
-        let renewed = Arc::new(Profile::clone(&self.profile()).with_certificates(certificates));
+        let previous = self.profile();
+        let renewed = Arc::new(Profile::clone(&previous).with_certificates(certificates));
         *self.profile.lock().unwrap_or_else(PoisonError::into_inner) = renewed.clone();
-        let saved = tokio::task::spawn_blocking(move || renewed.save_certificates()).await;
+        let saved = tokio::task::spawn_blocking(move || renewed.save_certificates(&previous)).await;
         // The task is lost only if the runtime is shutting down.
         saved.unwrap_or(Ok(()))
     }
@@ -53,9 +54,15 @@ impl Client {
     /// client uses the new certificates anyway.
     pub async fn renew_certificate(&self) -> Result<v1::Certificates, Failure> {
         let request = v1::RenewCertificateRequest {};
+        let credentials = &self.endpoints.credentials;
+        let previous = credentials.profile();
         let answer = self.call(Kind::Read, request, method!(clients.renew_certificate)).await?;
         let certificates = answer.certificates.ok_or_else(|| missing("certificates"))?;
-        self.endpoints.credentials.replace(&certificates).await?;
+        let _renewing = credentials.renewing.lock().await;
+        // A concurrent renewal may have brought a newer authority.
+        if credentials.profile().ca_pem == previous.ca_pem {
+            credentials.replace(&certificates).await?;
+        }
         Ok(certificates)
     }
 

@@ -23,10 +23,7 @@ impl Execution<'_> {
         client.require_key(key)?;
         client.permit(command)?;
         self.client = Some(client);
-        match command {
-            Command::Write(_) => self.require_work_left(),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// The name of the client whose command is executed; empty for a node.

@@ -33,6 +33,11 @@ impl Execution<'_> {
         {
             return Ok((index, Err(failure)));
         }
+        if let Err(failure) = self.require_work_left(&request.command)
+            && !self.is_repeated(request)?
+        {
+            return Ok((index, Err(failure)));
+        }
         let Some(position) = request.session else {
             return Ok((index, self.execute(&request.command)?));
         };
@@ -66,6 +71,13 @@ impl Execution<'_> {
             self.transaction.put(&key, &session);
         }
         Ok(executed)
+    }
+
+    /// Whether the session has already used this sequence number. Such a request is not executed.
+    fn is_repeated(&self, request: &Request) -> Result<bool, StateError> {
+        let Some(position) = request.session else { return Ok(false) };
+        let session = self.find::<stored::Session>(&Key::Session(position.session))?;
+        Ok(session.is_some_and(|session| position.sequence <= session.sequence))
     }
 
     /// Moves a session to the end of the eviction order.

@@ -162,7 +162,7 @@ impl Code {
                 "materialize the source first (`ratoon collection materialize --wait`), or clone a collection with fewer sources"
             }
             Code::HasDependants => {
-                "`ratoon collection drop --detach` keeps the clones, --materialize copies the records into them first, --cascade drops them too"
+                "`ratoon collection drop --detach` keeps the clones, --materialize also copies the records into them in the background, --cascade drops them too"
             }
             Code::LeaseExpired => "open a new lease; the moment may no longer be readable",
             Code::ConditionFailed => "read the record again, and retry with its new version",

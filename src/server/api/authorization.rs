@@ -12,6 +12,7 @@ use ratoon_core::types::{ClusterId, Code, Failure, RegisteredClient};
 pub(super) struct Authorization {
     pub cluster: ClusterId,
     pub find_client: FindClient,
+    pub confirm_denial: ConfirmDenial,
 }
 
 /// A client, and the state of the certificate that it has presented.
@@ -20,6 +21,10 @@ type Found = (Arc<RegisteredClient>, Validity);
 /// See `Handle::client`.
 pub(super) type FindClient =
     Box<dyn Fn(&ClientCertificate) -> BoxFuture<'_, Result<Found, Failure>> + Send + Sync>;
+
+/// See `Handle::confirm_denial`.
+pub(super) type ConfirmDenial =
+    Box<dyn Fn(&RegisteredClient) -> BoxFuture<'_, Result<(), Failure>> + Send + Sync>;
 
 impl Authorization {
     /// Reads the certificate (DER) of a new connection.
@@ -32,7 +37,7 @@ impl Authorization {
         ClientCertificate::parse(der, self.cluster).map_err(|error| refused(error.to_string()))
     }
 
-    /// The client of a connection, if it has this access. None: the method is open to anyone.
+    /// The client of a connection. None: the method is open to anyone.
     pub async fn client(
         &self,
         connection: &ConnectionInfo,
@@ -44,18 +49,28 @@ impl Authorization {
         let (client, validity) = (self.find_client)(connection.certificate()?).await?;
         match access {
             // The response to a renewal must not advise another one.
-            Access::RegisteredKey => return Ok(Some((client, Validity::Valid))),
+            Access::RegisteredKey => Ok(Some((client, Validity::Valid))),
             _ if validity == Validity::Outdated => {
                 let message = format!(
                     "the certificate of the client {} has expired, or is from an earlier authority",
                     client.name
                 );
-                return Err(Failure::new(Code::CertificateOutdated, message));
+                Err(Failure::new(Code::CertificateOutdated, message))
             }
-            Access::Anyone | Access::Client => {}
-            Access::Operator => client.require_operate()?,
-            Access::Administrator => client.require_admin()?,
+            _ => Ok(Some((client, validity))),
         }
-        Ok(Some((client, validity)))
+    }
+
+    /// Fails unless the grants of the client permit this access.
+    pub async fn require(&self, client: &RegisteredClient, access: Access) -> Result<(), Failure> {
+        let permitted = match access {
+            Access::Anyone | Access::RegisteredKey | Access::Client => Ok(()),
+            Access::Operator => client.require_operate(),
+            Access::Administrator => client.require_admin(),
+        };
+        if permitted.is_err() {
+            (self.confirm_denial)(client).await?;
+        }
+        permitted
     }
 }

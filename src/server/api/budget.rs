@@ -95,7 +95,12 @@ impl Budget {
         let reserved = match read {
             _ if data.len() <= limits::API_SMALL_ANSWER_BYTES_MAX => None,
             Some(mut units) => Some(units.resize(data.len()).then_some(units)?),
-            None => Some(self.request.share().try_take(Resource::AnswerBytes, data.len())?),
+            // Waiting reads get all free answer bytes, but the work of this request is already done.
+            None => Some(
+                [Resource::AnswerBytes, Resource::RequestBytes]
+                    .into_iter()
+                    .find_map(|resource| self.request.share().try_take(resource, data.len()))?,
+            ),
         };
         let transfer_ms = data.len() as u64 / limits::API_ANSWER_BYTES_PER_MS_MIN;
         let limit = Duration::from_millis(limits::API_ANSWER_MS_MAX + transfer_ms);

@@ -125,7 +125,8 @@ impl Middleware {
             budget.reserve_window()?;
         }
         let mut request = request.map(|body| Metered { body, budget: budget.clone() });
-        if let Some((client, budget)) = client.zip(budget.clone()) {
+        if let Some((client, budget)) = client.clone().zip(budget.clone()) {
+            self.authorization.require(&client, method.access).await?;
             request.extensions_mut().insert(Caller { client, budget });
         }
         request.extensions_mut().insert(connection.clone());
@@ -133,6 +134,12 @@ impl Middleware {
         let answer = self.router.clone().call(request);
         let answered = tokio::time::timeout(Duration::from_millis(method.limit_ms), answer).await;
         let Ok(mut response) = answered.map_err(|_| out_of_time(method))?;
+        if let Some(client) = &client
+            && Status::from_header_map(response.headers())
+                .is_some_and(|status| status.code() == tonic::Code::PermissionDenied)
+        {
+            (self.authorization.confirm_denial)(client).await?;
+        }
         if validity == Some(Validity::RenewalDue) {
             response.headers_mut().insert(RENEW_HEADER, 1.into());
         }

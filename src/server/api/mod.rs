@@ -70,10 +70,15 @@ pub async fn serve(
     let data_age = Box::new(move || aged.data_age_ms());
     let probed = handle.clone();
     let probe = move || probed.health();
+    let confirming = handle.clone();
+    let confirm_denial: authorization::ConfirmDenial = Box::new(move |client| {
+        let handle = confirming.clone();
+        Box::pin(async move { handle.confirm_denial(client).await })
+    });
     let find_client: authorization::FindClient = Box::new(move |certificate| {
         let handle = handle.clone();
         Box::pin(async move { handle.client(certificate).await })
     });
-    let authorization = authorization::Authorization { cluster, find_client };
+    let authorization = authorization::Authorization { cluster, find_client, confirm_denial };
     server::serve_routes(options, routes, authorization, data_age, probe, logger, shutdown).await
 }

@@ -180,6 +180,7 @@ impl Bench {
             authorization::Authorization {
                 cluster: CLUSTER,
                 find_client: find_client(authority.keyring().clone()),
+                confirm_denial: Box::new(|_| Box::pin(async { Ok(()) })),
             },
             Box::new(|| None),
             probe,

@@ -230,7 +230,12 @@ impl NewProfile {
     fn finish(self, answer: Result<v1::Certificates, Failure>) -> Result<String, Failure> {
         let NewProfile { profile, staged, path, .. } = self;
         let is_refused = answer.as_ref().is_err_and(|failure| failure.retry != Retry::Unknown);
-        let saved = answer.and_then(|new| profile.with_certificates(&new).save_as(&path));
+        let saved = answer.map(|new| profile.with_certificates(&new)).and_then(|new| {
+            match Profile::read(&path) {
+                Ok(_) => Profile::edit_file(&path, |old| *old = new),
+                Err(_) => new.save_as(&path),
+            }
+        });
         match saved {
             Err(failure) if !is_refused => Err(failure.hint(format!(
                 "if the cluster has registered the new key, use {} as the profile",

@@ -156,9 +156,7 @@ impl Context {
     /// node used so far is gone. Existing endpoints stay first, because the user may have chosen
     /// them. `removed` is the endpoint of a node that has left the cluster.
     pub fn learn_endpoints(&self, endpoints: &[String], removed: Option<&str>) {
-        let updated = || -> Result<(), CliError> {
-            let directory = self.config_directory()?;
-            let mut profile = Profile::load_from(&directory, &self.global.profile)?;
+        let learn = |profile: &mut Profile| {
             let before = profile.endpoints.clone();
             let has_left = |known: &String| Some(known.as_str()) == removed;
             profile.endpoints.retain(|known| !has_left(known) || endpoints.contains(known));
@@ -173,10 +171,13 @@ impl Context {
                     profile.endpoints[..=at].rotate_right(1);
                 }
             }
-            if profile.endpoints != before && !profile.endpoints.is_empty() {
-                profile.update_file()?;
+            if profile.endpoints.is_empty() {
+                profile.endpoints = before;
             }
-            Ok(())
+        };
+        let updated = || -> Result<(), CliError> {
+            let path = Profile::path_in(&self.config_directory()?, &self.global.profile)?;
+            Ok(Profile::edit_file(&path, learn)?)
         };
         if let Err(error) = updated() {
             // The command itself has succeeded.

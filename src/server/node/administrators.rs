@@ -16,7 +16,7 @@ use super::Handle;
 use super::shared::Shared;
 use crate::net::ClientCertificate;
 use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::{ClientCommand, Code, Command, Failure, Grants, Name, Retry};
+use ratoon_core::types::{ClientCommand, Code, Command, Consistency, Failure, Grants, Name, Retry};
 
 /// Interval of the search for new certificates.
 const EVERY: Duration = Duration::from_millis(250);
@@ -52,6 +52,9 @@ pub(super) async fn register(shared: Arc<Shared>) {
 }
 
 async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure> {
+    let handle = Handle { shared: shared.clone() };
+    // The command depends on the register, which is old after a start.
+    handle.wait_for(Consistency::Linearizable).await?;
     let invalid = |problem: &str| Failure::new(Code::InvalidArgument, problem);
     // The node tries again, because it deletes a certificate that it refuses.
     let unreadable = |error: io::Error| Failure::new(Code::Unavailable, error.to_string());
@@ -71,6 +74,13 @@ async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure
             ClientCommand::Update { name: name.clone(), key, grants, disabled: Some(false) }
         }
     };
-    Handle { shared: shared.clone() }.execute_here(Command::Client(command).into()).await?;
-    Ok(name)
+    let raced = || Failure::new(Code::Unavailable, "the client or its certificate has changed");
+    match handle.execute_here(Command::Client(command).into()).await {
+        Err(failure) if matches!(failure.code, Code::AlreadyExists | Code::ClientNotFound) => {
+            Err(raced())
+        }
+        Err(failure) => Err(failure),
+        Ok(_) if fs::read(path).map_err(unreadable)? != pem => Err(raced()),
+        Ok(_) => Ok(name),
+    }
 }

@@ -3,6 +3,7 @@
 //! Every node can issue certificates without a leader, because it can decrypt the authority's key.
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use super::Handle;
 use super::shared::not_ready;
@@ -11,6 +12,8 @@ use ratoon_core::proto::v1;
 use ratoon_core::types::{
     Code, Command, Consistency, Digest, Failure, Name, RegisteredClient, Request,
 };
+
+const DENIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 
 impl Handle {
     /// The enabled client that has the key of this certificate.
@@ -53,6 +56,15 @@ impl Handle {
         let message =
             format!("the grants of the client {} changed during the request", client.name);
         Err(Failure::new(Code::Unavailable, message).hint("try again"))
+    }
+
+    /// Fails with an error that permits a retry if a request was denied only because this node lags.
+    pub async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        self.shared.live.current().ok_or_else(not_ready)?;
+        // Without a leader, the state of this node decides.
+        let newest = self.wait_for(Consistency::Linearizable);
+        let _caught_up = tokio::time::timeout(DENIAL_DELAY_MAX, newest).await;
+        self.confirm_client(client)
     }
 
     /// Whether this is the administrator that was created on this machine, and it is not registered yet.

@@ -267,11 +267,17 @@ fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not(
             [Write::patch(&c, "k", nested("1")), Write::delete(&c, "none").if_version(1)].into(),
         )
     };
+    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OpenSession) else {
+        panic!("every client may open sessions");
+    };
+    run_in(&mut replica, "app", session, put_to("c", "early", "1")).reply.unwrap();
     for code in [Code::ConditionFailed, Code::ConditionFailed, Code::Overloaded] {
         assert_refused(run_as(&mut replica, "app", attack()), code);
         replica.write_batch();
         replica.state = State::load(&replica.view()).unwrap();
     }
+    // A retry gets its outcome: a refusal would claim that it was not executed.
+    run_in(&mut replica, "app", session, put_to("c", "early", "1")).reply.unwrap();
     run_as(&mut replica, "admin", put_to("c", "other", "1")).unwrap();
     replica.clock_ms += 1_000;
     run_as(&mut replica, "app", put_to("c", "other", "2")).unwrap();
