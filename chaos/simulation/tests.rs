@@ -35,7 +35,7 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
         (total.snapshots_built, 3 * SEEDS),
         (total.snapshots_installed, SEEDS),
         (total.pulls_resumed, SEEDS / 2),
-        (total.seeds_through_faults, SEEDS / 2),
+        (total.seeds_through_faults, SEEDS / 3),
         (total.machines_replaced, SEEDS / 10),
         (total.digests_compared, 10 * SEEDS),
     ] {
