@@ -7,7 +7,7 @@ use crate::figures::Figures;
 use crate::run::{Options, run};
 
 /// Seeds per test. Each has its own sizes, rates, budgets and faults.
-const SEEDS: u64 = 120;
+const SEEDS: u64 = 400;
 
 #[test]
 fn clusters_survive_their_faults_and_recover_by_themselves() {
@@ -28,14 +28,14 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
         (total.crashes, 5 * SEEDS),
         (total.cuts, 10 * SEEDS),
         (total.operations, 100 * SEEDS),
-        (total.experiments, 30 * SEEDS),
+        (total.experiments, 40 * SEEDS),
         (total.membership_changes, 5 * SEEDS),
         (total.compactions, 5 * SEEDS),
         (total.cold_reads, SEEDS / 2),
         (total.snapshots_built, 3 * SEEDS),
         (total.snapshots_installed, SEEDS),
         (total.pulls_resumed, SEEDS / 2),
-        (total.seeds_through_faults, SEEDS / 3),
+        (total.seeds_through_faults, SEEDS / 2),
         (total.machines_replaced, SEEDS / 10),
         (total.digests_compared, 10 * SEEDS),
     ] {
