@@ -49,6 +49,18 @@ fn row_key(load: &Load, store: &str) -> String {
     format!("{load}; {store}")
 }
 
+/// The geometric mean of the ratios, with two standard errors if there are several.
+fn mean_ratio(ratios: impl Iterator<Item = f64>) -> String {
+    let logs: Vec<f64> = ratios.map(f64::ln).collect();
+    let count = logs.len() as f64;
+    let mean = logs.iter().sum::<f64>() / count;
+    if logs.len() < 2 {
+        return format!("{}x", digits(mean.exp()));
+    }
+    let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    format!("{}x (±{:.1} %)", digits(mean.exp()), 200.0 * (variance / count).sqrt())
+}
+
 impl Figures {
     pub fn add_baseline(&mut self, appends: Appends) {
         self.baseline.push(appends);
@@ -126,23 +138,24 @@ impl Figures {
         self.all().into_iter().map(cells).collect()
     }
 
-    /// Compares the first store with each other one, for each load. The numbers are ratios of medians.
+    /// Compares the first store with each other one, for each load. The speed of a shared machine
+    /// drifts, so only measurements of the same run are compared.
     pub fn comparisons(&self) -> Vec<String> {
         let Some((_, own)) = self.order.first() else { return Vec::new() };
         let others = self.order.iter().filter(|(_, store)| store != own);
         let compare = |(load, other): &(Load, String)| {
             let ratio = |figure: fn(&Measured) -> f64| {
-                let of = |store: &str| Some(self.spread(load, store, figure)?.median);
-                Some(digits(of(own)? / of(other)?))
+                let runs = |store| self.measured[&row_key(load, store)].iter().map(figure);
+                mean_ratio(runs(own).zip(runs(other)).map(|(own, other)| own / other))
             };
-            Some(format!(
-                "{load}: {own} has {}x the rate of {other}, {}x its p99, {}x its processor time",
-                ratio(|measured| measured.rate)?,
-                ratio(|measured| measured.milliseconds(0.99))?,
-                ratio(|measured| measured.servers_cpu_microseconds)?,
-            ))
+            format!(
+                "{load}: {own} has {} the rate of {other}, {} its p99, {} its processor time",
+                ratio(|measured| measured.rate),
+                ratio(|measured| measured.milliseconds(0.99)),
+                ratio(|measured| measured.servers_cpu_microseconds),
+            )
         };
-        others.filter_map(compare).collect()
+        others.map(compare).collect()
     }
 
     pub fn document(&self, machine: &Machine, notes: &[String]) -> impl Serialize {

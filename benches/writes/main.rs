@@ -129,6 +129,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                 figures.add(store.name(), load, measured);
             }
         }
+        // A measurement inherits the background work of the one before, so each store goes first in turn.
+        stores.rotate_left(1);
     }
     notes.extend(figures.comparisons());
     report::result(&machine.lines(), figures::COLUMNS, figures.rows(), &notes);
