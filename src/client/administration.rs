@@ -59,14 +59,12 @@ impl Client {
         Ok(self.call(Kind::Once, request, method!(cluster.revoke_token)).await?.index)
     }
 
-    /// Redeems a join token. The profile needs no client certificate. The request is sent only
-    /// once, because the first one that arrives consumes the token.
+    /// Redeems a join token. The profile needs no client certificate. If the outcome is unknown,
+    /// send the same request to any node: a used token is answered again for the same key.
     pub async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Failure> {
         let joined = self.call(Kind::Once, request, method!(enrollment.join)).await;
         joined.map_err(|failure| match failure.code {
-            Code::OutcomeUnknown => {
-                failure.hint("the token may be consumed; if joining again fails, create a new one")
-            }
+            Code::OutcomeUnknown => failure.hint("run the same command again"),
             _ => failure,
         })
     }

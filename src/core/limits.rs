@@ -392,7 +392,7 @@ pub const CLIENT_REFUSALS_LOGGED_MAX: u64 = 20;
 pub const ANONYMOUS_CONNECTIONS_MAX: usize = 64;
 /// Concurrent requests on an anonymous connection.
 pub const ANONYMOUS_STREAMS_MAX: u32 = 2;
-/// After this time, an anonymous client is told to use a new connection for further requests.
+/// After this time, an anonymous client must use a new connection for further requests.
 pub const ANONYMOUS_DRAIN_AFTER_MS: u64 = 5_000;
 /// Timeout of requests from clients without a certificate.
 pub const ANONYMOUS_REQUEST_MS_MAX: u64 = 15_000;

@@ -155,17 +155,19 @@ fn used_and_expired_tokens_cost_no_log_entries() {
         }))
     };
     let used = cluster.token();
-    send(&cluster, join(&used)).unwrap();
+    let first = join(&used);
+    let node = send(&cluster, first.clone()).unwrap().into_inner().node_id;
     let expired = cluster.ok(&["token", "create", "--ttl", "1s"]);
     std::thread::sleep(Duration::from_secs(2));
     let before = cluster.status_of(1)["last_index"].as_u64().unwrap();
     for _ in 0..REPLAYS {
+        assert_eq!(send(&cluster, first.clone()).unwrap().into_inner().node_id, node);
         refused("a used token", Code::TokenUsed, send(&cluster, join(&used)));
         let expired = join(expired["token"].as_str().unwrap());
         refused("an expired token", Code::TokenExpired, send(&cluster, expired));
     }
     let entries = cluster.status_of(1)["last_index"].as_u64().unwrap() - before;
-    println!("{} replays cost {entries} entries", 2 * REPLAYS);
+    println!("{} replays cost {entries} entries", 3 * REPLAYS);
     // The leader also proposes entries by itself.
     assert!(entries < REPLAYS / 2);
 }

@@ -171,11 +171,15 @@ impl World {
                 learner: *learner,
                 host: String::new(),
             }),
-            Step::RedeemToken { number, sponsor, register } => in_session(Command::RedeemToken {
-                secret_hash: keys::key(*number),
-                addresses: addresses(NodeId(operator.next_node + 2), 0),
-                keys: Box::new(keys::join_keys(*sponsor, &register.keyring, *number)),
-            }),
+            // A joining machine has no session.
+            Step::RedeemToken { number, sponsor, register } => propose(
+                None,
+                Command::RedeemToken {
+                    secret_hash: keys::key(*number),
+                    addresses: addresses(NodeId(operator.next_node + 2), 0),
+                    keys: Box::new(keys::join_keys(*sponsor, &register.keyring, *number)),
+                },
+            ),
             Step::Rotate(register) => {
                 in_session(Command::RotateAuthority(keys::rotated(&register.keyring).into()))
             }

@@ -52,7 +52,7 @@ pub async fn init(options: &FailpointOptions, failpoint: &str) -> Result<String>
     Ok(outcome.to_owned())
 }
 
-/// `join` crashes at `failpoint` and is run again, with a new token if the first one was used.
+/// `join` crashes at `failpoint` and is run again with the same token.
 pub async fn join(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let mut node = test.cluster.joiner(true).await?;
     let launcher = test.cluster.launcher.clone();
@@ -60,21 +60,11 @@ pub async fn join(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let arguments = |token: String| [vec!["join".to_owned()], node.flags(), vec![token]].concat();
     crash_at(&launcher, &arguments(token.clone()), failpoint)?;
     let second = launcher.run(&arguments(token), &[])?;
-    let outcome = match second.code {
-        Some(0) => "the same command joined the cluster",
-        Some(3) if second.stderr.contains("token was used") => {
-            ensure!(second.stderr.contains("token create"), "the message has no hint: {second:?}");
-            let token = test.cluster.client.create_token(0, true, "").await?.token;
-            let third = launcher.run(&arguments(token), &[])?;
-            ensure!(third.code == Some(0), "with a new token: {}", third.stderr);
-            "joined with a new token, as the message says"
-        }
-        _ => bail!("the second join: {second:?}"),
-    };
+    ensure!(second.code == Some(0), "the second join: {second:?}");
     restart(&mut node).await?;
     test.check(Some(&mut node)).await?;
     test.cluster.remove(node).await?;
-    Ok(outcome.to_owned())
+    Ok("the same command joined the cluster".to_owned())
 }
 
 /// The disk of a node is restored from an old copy. The node crashes at `failpoint` while it

@@ -70,6 +70,7 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
             "log.creation.named",
             "settings.staged",
             "settings.written",
+            "join.key.staged",
             "join.admitted",
             "join.seeds.staged",
             "join.seeds.saved",

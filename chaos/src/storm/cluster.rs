@@ -291,9 +291,8 @@ impl ChaosCluster {
         let id = self
             .wait_for(&what, ANSWER_TIMEOUT, async |cluster| {
                 if cluster.node(number).process.pid().is_none() {
-                    // It crashed at a failpoint. Its token may already be used.
+                    // It crashed at a failpoint.
                     cluster.node(number).clear_failpoint();
-                    cluster.set_token(number).await?;
                     cluster.start_process(number)?;
                 }
                 let Ok(nodes) = cluster.admin.list_nodes().await else { return Ok(None) };

@@ -195,6 +195,8 @@ points! {
     SettingsWritten = "settings.written", can_fail: false;
     /// The first state of a new cluster is flushed, and not live yet.
     GenesisFlushed = "genesis.flushed", can_fail: false;
+    /// The key of a joining node is written, but not renamed yet.
+    JoinKeyStaged = "join.key.staged", can_fail: true;
     /// The cluster has admitted this node; only memory knows.
     JoinAdmitted = "join.admitted", can_fail: false;
     /// The addresses of other nodes are written under a temporary name.

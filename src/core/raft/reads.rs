@@ -68,7 +68,7 @@ impl Reads {
     /// have dropped.
     ///
     /// Call this only immediately before the next Ready is processed. On a follower it queues a
-    /// message, and raft-rs panics if that message is still queued when it is told that a Ready was
+    /// message, and raft-rs panics if that message is still queued when it learns that a Ready was
     /// written.
     pub fn issue(&mut self, cx: &mut Context) {
         if cx.raw.raft.leader_id == 0 {

@@ -112,11 +112,12 @@ impl Execution<'_> {
         keys: &JoinKeys,
     ) -> Result<Reply, RequestError> {
         validate_addresses(addresses)?;
+        let joined = check_token(&self.transaction, secret_hash, addresses, &keys.key, self.time());
+        if let Some(node) = joined? {
+            return Ok(Reply::Node(node));
+        }
         let key = Key::Token(*secret_hash);
-        let Some(token) = self.find::<Token>(&key)? else {
-            return Err(token_unknown());
-        };
-        require_usable(&token, addresses, self.time())?;
+        let token: Token = rows::required(&self.transaction, &key)?;
         if self.state.nodes.len() >= NODES_MAX {
             let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
             return Err(Failure::new(Code::LimitReached, message)
@@ -152,13 +153,24 @@ impl Execution<'_> {
     }
 }
 
-/// Fails if the token does not admit a node with these addresses at this time.
-pub fn require_usable(
-    token: &Token,
+/// Fails if the token does not admit a node with these addresses and this key hash at this time.
+///
+/// Returns the node if it has already joined with this token and key: it asks again because the answer
+/// was lost.
+pub fn check_token(
+    view: &dyn View,
+    secret_hash: &[u8; 32],
     addresses: &Addresses,
+    key: &[u8],
     now: CommitTime,
-) -> Result<(), RequestError> {
-    require_unused(token)?;
+) -> Result<Option<NodeId>, RequestError> {
+    let Some(token) = &rows::find::<Token>(view, &Key::Token(*secret_hash))? else {
+        return Err(refused(Code::TokenUnknown, "the join token is unknown, or was revoked"));
+    };
+    if let Some(node) = token.used_by.map(NodeId) {
+        let is_same = super::read::cluster(view)?.1.node(node).is_some_and(|keys| keys.key == key);
+        return if is_same { Ok(Some(node)) } else { Err(token_used(node).into()) };
+    }
     if has_expired(token, now) {
         return Err(refused(Code::TokenExpired, "the join token has expired"));
     }
@@ -168,18 +180,15 @@ pub fn require_usable(
             .hint("set advertise.* to that host, or create a token for this one")
             .into());
     }
-    Ok(())
+    Ok(None)
 }
 
-/// Fails if a node has joined with the token, which is final.
-fn require_unused(token: &Token) -> Result<(), Failure> {
-    let Some(node) = token.used_by else { return Ok(()) };
-    // After an interrupted join, the joining machine does not know that id.
+fn token_used(node: NodeId) -> Failure {
     let hint = format!(
-        "{NEW_TOKEN}; if this machine's own join was interrupted, remove that node: ratoon node \
-         remove {node}"
+        "{NEW_TOKEN}; if that was this machine and its data directory is gone, also run: ratoon \
+         node remove {node}"
     );
-    Err(Failure::new(Code::TokenUsed, format!("the join token was used by node {node}")).hint(hint))
+    Failure::new(Code::TokenUsed, format!("the join token was used by node {node}")).hint(hint)
 }
 
 /// A host that a node advertises although its token is for another one.
@@ -211,10 +220,6 @@ fn validate_addresses(addresses: &Addresses) -> Result<(), Failure> {
         )),
         _ => Ok(()),
     }
-}
-
-pub fn token_unknown() -> RequestError {
-    refused(Code::TokenUnknown, "the join token is unknown, or was revoked")
 }
 
 fn refused(code: Code, problem: &str) -> RequestError {

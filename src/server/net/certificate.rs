@@ -96,7 +96,7 @@ impl PrivateKey {
     }
 
     /// From PKCS#8.
-    pub(super) fn from_der(der: &[u8]) -> Result<Self, NetError> {
+    pub(crate) fn from_der(der: &[u8]) -> Result<Self, NetError> {
         KeyPair::try_from(der).map(PrivateKey).map_err(key_material)
     }
 
@@ -111,7 +111,7 @@ impl PrivateKey {
     }
 
     /// PKCS#8. Secret.
-    pub(super) fn der(&self) -> &[u8] {
+    pub(crate) fn der(&self) -> &[u8] {
         self.0.serialized_der()
     }
 

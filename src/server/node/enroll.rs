@@ -7,12 +7,13 @@ use bytes::Bytes;
 use super::{Handle, status};
 use crate::net::{PublicKey, is_own_address};
 use ratoon_core::codec::keys::encode_join_register;
+use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::replica::refuse_loopback;
 use ratoon_core::state::read;
 use ratoon_core::types::{
-    Addresses, Code, Command, Consistency, Digest, Failure, JoinToken, RegisteredClient, Reply,
-    Request,
+    Addresses, Code, Command, Consistency, Digest, Failure, JoinToken, NodeId, RegisteredClient,
+    Reply, Request,
 };
 
 /// A join request, validated as far as possible without the state.
@@ -58,28 +59,13 @@ impl Handle {
         caller: IpAddr,
         joining: Joining,
     ) -> Result<v1::JoinResponse, Failure> {
-        let Joining { secret, addresses, certificate_request, encryption_key } = joining;
-        let (shared, secret_hash) = (&self.shared, Digest::of(&secret).0);
-        self.require_token(&secret_hash, &addresses).await?;
-        if !is_own_address(caller) {
-            // From now on the cluster extends over several machines.
-            refuse_loopback("the new node", &addresses)?;
-            for node in &*shared.nodes.borrow() {
-                refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
-            }
-        }
-        let key = PublicKey::of_request(&certificate_request)?;
-        let keys = Box::new(self.authority()?.join_keys(shared.id(), &key, encryption_key)?);
-        let command = Command::RedeemToken { secret_hash, addresses, keys };
-        // Afterwards the register of this node contains the new node.
-        let node = match self.execute_here(command.into()).await? {
-            (_, Reply::Node(node)) => node,
-            (_, other) => {
-                return Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}")));
-            }
+        let shared = &self.shared;
+        let key = PublicKey::of_request(&joining.certificate_request)?;
+        let node = match self.check_token(&joining, &key).await? {
+            Some(enrolled) => enrolled,
+            None => self.redeem_token(caller, joining, &key).await?,
         };
         let chain = shared.identity.sponsor(node, &key)?;
-        slog::info!(shared.logger, "enrolled a node"; "node" => node.0, "from" => %caller);
         Ok(v1::JoinResponse {
             node_id: node.0,
             certificates_der: chain.into_iter().map(Bytes::from).collect(),
@@ -88,19 +74,50 @@ impl Handle {
         })
     }
 
-    /// Anonymous clients may ask to join, so an invalid token must not cost a log entry.
-    async fn require_token(
+    async fn redeem_token(
         &self,
-        secret_hash: &[u8; 32],
-        addresses: &Addresses,
-    ) -> Result<(), Failure> {
-        let now = || self.shared.commit_clock.now(self.shared.clock.now());
-        let here = self.view(Consistency::Stale { min_index: 0 }).await?;
-        if read::require_token(&*here.view, secret_hash, addresses, now()).is_err() {
-            // This node may lag behind: the newest state decides.
-            let newest = self.view(Consistency::Linearizable).await?;
-            read::require_token(&*newest.view, secret_hash, addresses, now())?;
+        caller: IpAddr,
+        joining: Joining,
+        key: &PublicKey,
+    ) -> Result<NodeId, Failure> {
+        let Joining { secret, addresses, encryption_key, .. } = joining;
+        let (shared, secret_hash) = (&self.shared, Digest::of(&secret).0);
+        if !is_own_address(caller) {
+            // From now on the cluster extends over several machines.
+            refuse_loopback("the new node", &addresses)?;
+            for node in &*shared.nodes.borrow() {
+                refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
+            }
         }
-        Ok(())
+        let keys = Box::new(self.authority()?.join_keys(shared.id(), key, encryption_key)?);
+        let command = Command::RedeemToken { secret_hash, addresses, keys };
+        // Afterwards the register of this node contains the new node.
+        let node = match self.execute_here(command.into()).await? {
+            (_, Reply::Node(node)) => node,
+            (_, other) => {
+                return Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}")));
+            }
+        };
+        slog::info!(shared.logger, "enrolled a node"; "node" => node.0, "from" => %caller);
+        Ok(node)
+    }
+
+    /// Anonymous clients may ask to join, so neither an invalid token nor a repeated request may cost
+    /// a log entry.
+    async fn check_token(
+        &self,
+        joining: &Joining,
+        key: &PublicKey,
+    ) -> Result<Option<NodeId>, Failure> {
+        let (secret_hash, key) = (Digest::of(&joining.secret).0, key.hash());
+        let check = |view: &dyn View| {
+            let now = self.shared.commit_clock.now(self.shared.clock.now());
+            read::check_token(view, &secret_hash, &joining.addresses, &key, now)
+        };
+        if let Ok(None) = check(&*self.view(Consistency::Stale { min_index: 0 }).await?.view) {
+            return Ok(None);
+        }
+        // This node may lag behind: the newest state decides.
+        Ok(check(&*self.view(Consistency::Linearizable).await?.view)?)
     }
 }

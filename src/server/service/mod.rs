@@ -34,8 +34,8 @@ use ratoon_core::proto::v1;
 use ratoon_core::state::Genesis;
 use ratoon_core::storage::Generations;
 use ratoon_core::types::{
-    Addresses, ClusterId, Code, Failure, JoinToken, Node as EnrolledNode, NodeId, RegisteredClient,
-    Retry,
+    Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
+    RegisteredClient, Retry,
 };
 
 /// A client's request fails with an unknown outcome after this time.
@@ -168,13 +168,14 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
             return Err(Failure::new(Code::WrongCluster, message)
                 .hint("name another data directory, or use a token of that cluster"));
         }
+        data.remove_join_key().map_err(of_storage)?;
         return Ok(identity.node());
     }
     // Do this before redeeming the token: an unusable directory must not consume the token.
     create_joiner(&data, &storage_options(config), &Logger::root(Discard, o!()))
         .map_err(of_node)?;
     save_settings(&data, config)?;
-    let key = PrivateKey::generate().map_err(of_net)?;
+    let key = join_key(&data, token)?;
     let answer = ask_to_join(config, token, &key).await?;
     fault::point(Point::JoinAdmitted);
     let keys = decode_join_register(&answer.register)?;
@@ -195,12 +196,23 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
     data.save_seeds(&seeds, &keys).map_err(of_storage)?;
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
+    data.remove_join_key().map_err(of_storage)?;
     Ok(identity.node())
 }
 
-/// Tries the token's endpoints until one admits the node. An endpoint that is unavailable (no
-/// leader, no state, shutting down) has not consumed the token, so the next one is tried. A
-/// rejection or an unknown outcome is final.
+/// The key of the joining node. It is on disk before the first request, because the cluster answers
+/// a used token again only for the same key.
+fn join_key(data: &DataDir, token: &JoinToken) -> Result<PrivateKey, Failure> {
+    let token = Digest::of(&token.secret).0;
+    if let Some(der) = data.load_join_key(&token).map_err(of_storage)? {
+        return PrivateKey::from_der(&der).map_err(of_net);
+    }
+    let key = PrivateKey::generate().map_err(of_net)?;
+    data.save_join_key(&token, key.der()).map_err(of_storage)?;
+    Ok(key)
+}
+
+/// Tries the token's endpoints until one admits or rejects the node.
 async fn ask_to_join(
     config: &Config,
     token: &JoinToken,
@@ -242,7 +254,7 @@ async fn ask_to_join(
         };
         match Client::connect_with(&profile, options)?.join(request).await {
             Ok(answer) => return Ok(answer),
-            Err(failure) if failure.retry == Retry::Later => last = failure,
+            Err(failure) if failure.retry != Retry::Never => last = failure,
             Err(failure) => return Err(failure),
         }
     }

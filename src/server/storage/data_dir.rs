@@ -4,6 +4,7 @@
 //! ```text
 //! DATA/
 //!   LOCK                 locked by the running process (flock)
+//!   JOINING              the key of a node whose join has not finished
 //!   SEEDS                of a node that joined: addresses of members to contact first
 //!   raft/                the raft log; `init` creates it after the first state
 //!   identity/            0700; created last: if it exists, the node is complete
@@ -53,6 +54,8 @@ const LOST_BYTES_MAX: usize = 64 * 1024;
 
 /// Below this number of files that the disk can still hold, it is full.
 const FREE_FILES_MIN: u64 = 1_000;
+
+const JOINING_BYTES_MAX: usize = 4096;
 
 const SEEDS_KEY: &[u8] = b"seeds";
 const SEEDS_VERSION: u8 = 3;
@@ -202,6 +205,25 @@ impl DataDir {
 
     fn lost(&self) -> PathBuf {
         self.path.join("LOST")
+    }
+
+    /// Saves the private key with which this node redeems the token with the hash `token`.
+    pub fn save_join_key(&self, token: &[u8], key: &[u8]) -> Result<(), StorageError> {
+        durable_file::replace(&self.joining(), &[token, key].concat(), Point::JoinKeyStaged)
+    }
+
+    /// None if no key was saved for this token.
+    pub fn load_join_key(&self, token: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        let saved = durable_file::read(&self.joining(), JOINING_BYTES_MAX)?;
+        Ok(saved.and_then(|bytes| bytes.strip_prefix(token).map(<[u8]>::to_vec)))
+    }
+
+    pub fn remove_join_key(&self) -> Result<(), StorageError> {
+        durable_file::remove(&self.joining())
+    }
+
+    fn joining(&self) -> PathBuf {
+        self.path.join("JOINING")
     }
 
     /// Saves the nodes that a joining node contacts, and the keys that it accepts, until it has a state.

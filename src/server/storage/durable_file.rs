@@ -4,6 +4,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use ratoon_core::fault::{self, Point};
@@ -17,6 +18,7 @@ pub fn replace(path: &Path, bytes: &[u8], staged: Point) -> Result<(), StorageEr
         .write(true)
         .create(true)
         .truncate(true)
+        .mode(0o600)
         .open(&temporary)
         .map_err(StorageError::io_at("creating", &temporary))?;
     file.write_all(bytes).map_err(StorageError::io_at("writing", &temporary))?;

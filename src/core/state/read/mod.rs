@@ -29,12 +29,13 @@ use crate::types::{
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Key};
 use super::rows;
-use super::tokens::{require_usable, token_unknown, usable_tokens};
+use super::tokens::usable_tokens;
 use super::write::validate_key;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use read_view::{ReadView, resolve};
 
+pub use super::tokens::check_token;
 pub use describe::{
     collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
 };
@@ -54,19 +55,6 @@ pub fn time(view: &dyn View) -> Result<CommitTime, StateError> {
 /// How far the time of day went ahead without a confirmation.
 pub fn clock_unconfirmed_ms(view: &dyn View) -> Result<u64, StateError> {
     Ok(rows::required::<Applied>(view, &Key::Applied)?.clock.unconfirmed_ms())
-}
-
-/// Refuses an unusable join token with the same failure as the entry that would redeem it.
-pub fn require_token(
-    view: &dyn View,
-    secret_hash: &[u8; 32],
-    addresses: &v1::Addresses,
-    now: CommitTime,
-) -> Result<(), RequestError> {
-    match rows::find::<stored::Token>(view, &Key::Token(*secret_hash))? {
-        Some(token) => require_usable(&token, addresses, now),
-        None => Err(token_unknown()),
-    }
 }
 
 pub fn conf_state(view: &dyn View) -> Result<ConfState, StateError> {

@@ -7,6 +7,7 @@ use crate::limits::{
 };
 use crate::state::key::Key;
 use crate::state::testing::*;
+use crate::types::JoinKeys;
 
 fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<Reply, Failure> {
     replica.run(Command::CreateToken {
@@ -21,7 +22,7 @@ fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<Reply, Fa
     replica.run(Command::RedeemToken {
         secret_hash: hash,
         addresses: addresses(host),
-        keys: join_keys(),
+        keys: Box::new(JoinKeys { key: host.as_bytes().to_vec().into(), ..*join_keys() }),
     })
 }
 
@@ -45,9 +46,19 @@ fn a_token_enrols_one_node_and_is_used_up() {
     assert!(!replica.state.conf_state().contains(NodeId(2)), "enrolled, not yet a member");
     let used = redeem(&mut replica, [1; 32], "two").unwrap_err();
     assert_eq!(used.code, Code::TokenUsed);
-    // After an interrupted join, the joining machine does not know its node id.
     assert!(used.hint.contains("ratoon node remove 2"), "{}", used.hint);
     assert_refused(redeem(&mut replica, [2; 32], "two"), Code::TokenUnknown);
+    assert_eq!(replica.state.nodes().len(), 2);
+}
+
+#[test]
+fn a_join_whose_answer_was_lost_can_be_repeated_with_the_same_key() {
+    let mut replica = Replica::new();
+    create(&mut replica, [1; 32], 1000).unwrap();
+    for _ in 0..2 {
+        assert_eq!(redeem(&mut replica, [1; 32], "two"), Ok(Reply::Node(NodeId(2))));
+    }
+    assert_refused(redeem(&mut replica, [1; 32], "three"), Code::TokenUsed);
     assert_eq!(replica.state.nodes().len(), 2);
 }
 
