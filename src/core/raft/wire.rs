@@ -28,7 +28,7 @@ pub enum WireError {
 
 /// `message_validation` checks the content.
 pub fn decode_message(bytes: &Bytes) -> Result<eraftpb::Message, WireError> {
-    refuse_groups(bytes, message_fields)?;
+    refuse_groups(bytes, 0, message_fields)?;
     let entries = count_nested(bytes, &[], ENTRIES_FIELD, APPEND_ENTRIES_MAX);
     if entries.map_err(WireError::Malformed)? > APPEND_ENTRIES_MAX {
         return Err(WireError::Malformed(format!("more than {APPEND_ENTRIES_MAX} entries")));
@@ -37,7 +37,7 @@ pub fn decode_message(bytes: &Bytes) -> Result<eraftpb::Message, WireError> {
     message.merge_from_bytes(bytes).map_err(|e| WireError::Malformed(e.to_string()))?;
     for entry in message.get_entries() {
         if entry.get_entry_type() != eraftpb::EntryType::EntryNormal {
-            refuse_groups(entry.get_data(), conf_change_fields)?;
+            refuse_groups(entry.get_data(), 0, conf_change_fields)?;
         }
     }
     Ok(message)
@@ -48,7 +48,7 @@ pub fn encode_message(message: &eraftpb::Message) -> Bytes {
 }
 
 pub fn decode_entry(stored: &LogEntry) -> Result<eraftpb::Entry, WireError> {
-    refuse_groups(&stored.bytes, |_, _| false)?;
+    refuse_groups(&stored.bytes, 0, |_, _| false)?;
     let mut entry = eraftpb::Entry::default();
     entry.merge_from_bytes(&stored.bytes).map_err(|e| WireError::Malformed(e.to_string()))?;
     if entry.index != stored.index || entry.term != stored.term {
@@ -91,31 +91,32 @@ pub fn conf_state_to_raft(from: &ConfState) -> eraftpb::ConfState {
     to
 }
 
-/// Reads protobuf fields without recursion and refuses groups. `is_message(depth, field)` returns
-/// whether the schema nests a message in this field; the parser descends into no other fields.
-fn refuse_groups(bytes: &[u8], is_message: fn(usize, u64) -> bool) -> Result<(), WireError> {
-    let mut pending: Vec<(&[u8], usize)> = vec![(bytes, 0)];
-    while let Some((mut rest, depth)) = pending.pop() {
-        while !rest.is_empty() {
-            let tag = varint(&mut rest)?;
-            match tag & 7 {
-                0 => {
-                    varint(&mut rest)?;
-                }
-                1 => skip(&mut rest, 8)?,
-                5 => skip(&mut rest, 4)?,
-                2 => {
-                    let length = usize::try_from(varint(&mut rest)?)
-                        .map_err(|_| WireError::Malformed("length overflows".into()))?;
-                    let field = rest;
-                    skip(&mut rest, length)?;
-                    if is_message(depth, tag >> 3) {
-                        pending.push((&field[..length], depth + 1));
-                    }
-                }
-                3 | 4 => return Err(WireError::Group),
-                other => return Err(WireError::Malformed(format!("wire type {other}"))),
+/// Refuses groups, without allocating. `is_message(depth, field)` returns whether the schema nests a
+/// message in this field. The parser descends into no other fields, so the schema bounds the recursion.
+fn refuse_groups(
+    mut rest: &[u8],
+    depth: usize,
+    is_message: fn(usize, u64) -> bool,
+) -> Result<(), WireError> {
+    while !rest.is_empty() {
+        let tag = varint(&mut rest)?;
+        match tag & 7 {
+            0 => {
+                varint(&mut rest)?;
             }
+            1 => skip(&mut rest, 8)?,
+            5 => skip(&mut rest, 4)?,
+            2 => {
+                let length = usize::try_from(varint(&mut rest)?)
+                    .map_err(|_| WireError::Malformed("length overflows".into()))?;
+                let field = rest;
+                skip(&mut rest, length)?;
+                if length > 0 && is_message(depth, tag >> 3) {
+                    refuse_groups(&field[..length], depth + 1, is_message)?;
+                }
+            }
+            3 | 4 => return Err(WireError::Group),
+            other => return Err(WireError::Malformed(format!("wire type {other}"))),
         }
     }
     Ok(())
