@@ -97,7 +97,9 @@ bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'
 	$(CARGO) bench --locked --profile dev -- $(ARGS)
 
 .PHONY: chaos
-chaos: simulation storm ## Simulate SEEDS=100 clusters with faults, then run a short storm.
+chaos: simulation storm ## Simulate SEEDS=100 clusters and pairs with faults, then run short storms.
+	"$(BIN)/ratoon-sim" --pair --seeds $(SEEDS)
+	"$(BIN)/ratoon-chaos" pair --megabytes 80 --rounds 3
 
 .PHONY: simulation
 simulation: prepare

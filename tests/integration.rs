@@ -14,6 +14,8 @@ mod faults;
 mod full_disk;
 mod guide;
 mod keys;
+mod links;
+mod merges;
 mod proxy;
 mod replication;
 mod resume;

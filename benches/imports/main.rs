@@ -1,7 +1,6 @@
 //! Measures `ratoon import`: the first import of a file, the same again, and a replacement with few changes; on
 //! loopback and over a connection with a delay. docs/benches.md explains the results.
 
-mod delay;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -11,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use delay::DelayedPort;
+use ratoon_harness::TcpProxy;
 use serde::Serialize;
 use support::Failed;
 use support::arguments::Common;
@@ -75,10 +74,10 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     // A cluster with other content, as in use.
     cluster::fill(&cluster, &cluster::collection("records"), 10_000, 100, 0).await?;
     let direct = cluster.endpoints().first().ok_or("the cluster has no endpoint")?.clone();
-    let delayed = DelayedPort::open(&direct, Duration::from_millis(delay_ms)).await?;
+    let delayed = TcpProxy::open(&cluster.endpoints(), Duration::from_millis(delay_ms)).await?;
     let places = [
         ("loopback".to_owned(), direct),
-        (format!("{delay_ms} ms of delay"), delayed.address().to_string()),
+        (format!("{delay_ms} ms of delay"), delayed.endpoints[0].clone()),
     ];
     let mut rows = Vec::new();
     for (place, endpoint) in places {

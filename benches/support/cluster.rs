@@ -24,12 +24,7 @@ pub fn collection(name: &str) -> CollectionName {
 
 /// Starts a cluster of `nodes` voters that run `program`, with their files in `directory`.
 pub async fn start(program: &Path, directory: &Path, nodes: usize) -> Result<Cluster, Failed> {
-    let mut cluster = Cluster::start(program, directory, &[]).await?;
-    while cluster.nodes.len() < nodes {
-        cluster.join().await?;
-        cluster.wait_for_voters().await?;
-    }
-    cluster.connect().await?;
+    let cluster = Cluster::of(nodes, program, directory).await?;
     cluster.client.create_namespace(&Name::parse("namespace", NAMESPACE)?).await?;
     cluster.client.create_collection(&collection("records")).await?;
     Ok(cluster)

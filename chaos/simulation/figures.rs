@@ -53,6 +53,18 @@ figures! {
     Usual unknown "unknown outcomes",
     /// Executed random commands of all kinds, such as clones, patches and drops.
     Usual experiments "experiments",
+    /// The next ones are counted only for pairs of clusters.
+    Usual publications "publications",
+    Usual resyncs "resyncs",
+    Usual planned_promotions "planned promotions",
+    Usual forced_promotions "forced promotions",
+    Usual failbacks "failbacks",
+    Usual merges "merges",
+    Usual staged_merges "staged merges",
+    Usual rollbacks "rollbacks",
+    Usual diffs "diffs",
+    Usual watch_events "watch events",
+    Usual watch_gaps "watch gaps",
     Usual membership_changes "membership changes",
     Usual rotations "rotations of the CA",
     Usual compactions "compactions",

@@ -10,6 +10,7 @@ mod cluster;
 pub mod corpus;
 mod figures;
 mod model;
+mod pair;
 pub mod random;
 mod run;
 mod settings;

@@ -8,12 +8,16 @@ use ratoon_simulation::campaign::Campaign;
 use ratoon_simulation::corpus::{Case, parse};
 use ratoon_simulation::{Figures, Listener, Options, Report, STEPS_DEFAULT, minimise, run};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str = "usage: ratoon-sim [--seed N] [--seeds COUNT] [--steps N] [--corpus FILE] ...
   --seed N        the first seed (default 1)
   --seeds COUNT   number of consecutive seeds (default 1)
   --steps N       number of events before all faults end (default 15000)
   --corpus FILE   run the seeds in a file instead, one per line: SEED [steps=N] [# note]
   --jobs N        number of threads (default: one per core); does not change the output
+  --pair          two clusters with watches, merges and mirrors; --steps counts ticks (default 700)
   --twice         run each seed twice and compare the traces
   --rare          print the rare events of each seed
   --trace         print every event of a single seed to stderr
@@ -32,6 +36,7 @@ struct Arguments {
     jobs: usize,
     corpus: Option<String>,
     twice: bool,
+    pair: bool,
     rare: bool,
     trace: bool,
     minimise: bool,
@@ -53,6 +58,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--jobs" => parsed.jobs = number(value()?)?.clamp(1, 1024) as usize,
             "--corpus" => parsed.corpus = Some(value()?),
             "--twice" => parsed.twice = true,
+            "--pair" => parsed.pair = true,
             "--rare" => parsed.rare = true,
             "--trace" => parsed.trace = true,
             "--minimise" => parsed.minimise = true,
@@ -62,6 +68,9 @@ fn arguments() -> Result<Option<Arguments>, String> {
     }
     if parsed.trace && (parsed.count != 1 || parsed.corpus.is_some()) {
         return Err("--trace works with only one seed: select it with --seed".to_owned());
+    }
+    if parsed.pair && parsed.minimise {
+        return Err("--minimise does not work with --pair".to_owned());
     }
     Ok(Some(parsed))
 }
@@ -101,9 +110,14 @@ fn main() -> ExitCode {
     let mut tally = Tally::new(cases.len());
     if arguments.trace {
         let Case { seed, steps } = cases[0];
-        tally.take(&arguments, cases[0], run(&Options { seed, steps, listener: Listener::Stderr }));
+        tally.take(
+            &arguments,
+            cases[0],
+            run(&Options { seed, steps, pair: arguments.pair, listener: Listener::Stderr }),
+        );
     } else {
-        let campaign = Campaign { threads: arguments.jobs, twice: arguments.twice };
+        let campaign =
+            Campaign { threads: arguments.jobs, twice: arguments.twice, pair: arguments.pair };
         campaign.run(&cases, |case, report| tally.take(&arguments, case, report));
     }
     tally.print();
@@ -182,10 +196,11 @@ fn print_failure(arguments: &Arguments, Case { seed, steps }: Case, violation: &
         steps => format!(" --steps {steps}"),
     };
     println!("FAILED seed {seed}: {violation}");
-    println!("  reproduce: ratoon-sim --seed {seed}{} --trace", with(steps));
+    let pair = if arguments.pair { " --pair" } else { "" };
+    println!("  reproduce: ratoon-sim{pair} --seed {seed}{} --trace", with(steps));
     let listener = Listener::tail();
     // Only the output matters; the result is known.
-    let _ = run(&Options { seed, steps, listener: listener.clone() });
+    let _ = run(&Options { seed, steps, pair: arguments.pair, listener: listener.clone() });
     for line in listener.lines() {
         println!("  | {line}");
     }

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use anyhow::{Context, Result, anyhow, bail};
+use ratoon_core::types::ClusterId;
 
 use crate::cluster::World;
 use crate::figures::Figures;
@@ -23,6 +24,8 @@ pub struct Options {
     pub seed: u64,
     /// Events in the phase of faults; 0: the default.
     pub steps: u64,
+    /// Simulate two linked clusters. `steps` then counts the ticks of their actors.
+    pub pair: bool,
     /// Receives the events of the trace.
     pub listener: Listener,
 }
@@ -39,8 +42,11 @@ pub struct Report {
 
 /// Runs one seed. A panic inside the cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
+    if options.pair {
+        return crate::pair::run(options);
+    }
     let (listener, trace) = (&options.listener, Trace::new(options.listener.clone()));
-    let mut world = World::new(options.seed, trace, listener.logger());
+    let mut world = World::new(options.seed, ClusterId([7; 16]), trace, listener.logger());
     let steps = if options.steps == 0 { STEPS_DEFAULT } else { options.steps };
     let result = catch(|| play(&mut world, steps));
     let violation = result.err().map(|error| format!("{error:#}"));
@@ -72,6 +78,11 @@ fn play(world: &mut World, steps: u64) -> Result<()> {
         step(world)?;
     }
     world.end_faults();
+    recover(world)
+}
+
+/// The calm phase.
+pub fn recover(world: &mut World) -> Result<()> {
     let calm_since_us = world.now_us();
     for steps in 1.. {
         step(world)?;
@@ -88,7 +99,7 @@ fn play(world: &mut World, steps: u64) -> Result<()> {
     world.judge()
 }
 
-fn step(world: &mut World) -> Result<()> {
+pub fn step(world: &mut World) -> Result<()> {
     match world.step().and_then(|more| world.checks.take_violation().map(|()| more)) {
         Ok(true) => Ok(()),
         Ok(false) => bail!("no event is left"),
@@ -102,7 +113,7 @@ thread_local! {
 }
 
 /// Turns a panic into an error with its location. Safe to use on several threads.
-fn catch(play: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn catch(play: impl FnOnce() -> Result<()>) -> Result<()> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = std::panic::take_hook();

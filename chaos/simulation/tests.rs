@@ -44,11 +44,40 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
 }
 
 #[test]
+fn pairs_of_clusters_show_only_what_their_source_had() {
+    let mut total = Figures::default();
+    for seed in 1..=SEEDS {
+        let options = Options { seed, pair: true, ..Options::default() };
+        let report = run(&options);
+        assert_eq!(report.violation, None, "ratoon-sim --pair --seed {seed}");
+        assert!(
+            seed > 16 || run(&options).trace_hash == report.trace_hash,
+            "seed {seed} has two traces"
+        );
+        total.add(&report.figures);
+    }
+    for (count, least) in [
+        (total.publications, 15 * SEEDS),
+        (total.resyncs, SEEDS / 40),
+        (total.planned_promotions, SEEDS / 2),
+        (total.forced_promotions, SEEDS),
+        (total.failbacks, SEEDS),
+        (total.staged_merges, SEEDS),
+        (total.rollbacks, SEEDS / 20),
+        (total.diffs, 10 * SEEDS),
+        (total.watch_events, 500 * SEEDS),
+        (total.watch_gaps, SEEDS / 10),
+    ] {
+        assert!(count >= least, "too few events: {count}, expected at least {least}: {total:?}");
+    }
+}
+
+#[test]
 fn the_corpus_reaches_every_rare_path() {
     let cases = corpus::parse(include_str!("../corpus/simulation.seeds")).unwrap();
     let (mut total, mut violations) = (Figures::default(), Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    Campaign { threads, twice: false }.run(&cases, |case, report| {
+    Campaign { threads, twice: false, pair: false }.run(&cases, |case, report| {
         total.add(&report.figures);
         let seed = case.seed;
         violations.extend(report.violation.map(|violation| format!("seed {seed}: {violation}")));
@@ -66,7 +95,7 @@ fn the_report_does_not_depend_on_the_number_of_threads() {
         (50..58).map(|seed| corpus::Case { seed, steps: 2_000 }).collect();
     let reports = |threads| {
         let mut reports = Vec::new();
-        Campaign { threads, twice: true }.run(&cases, |case, report| {
+        Campaign { threads, twice: true, pair: false }.run(&cases, |case, report| {
             reports.push((case.seed, report.trace_hash, report.violation));
             true
         });

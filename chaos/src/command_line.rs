@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::faults::{self, FailpointOptions};
+use crate::pair;
 use crate::storm::{self, OnProgress, Report, RunOptions, SCENARIOS, Verdict};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
@@ -47,6 +48,14 @@ enum Command {
     },
     /// Crash a node at every failpoint; it must recover with all acknowledged writes.
     Failpoints(FailpointArgs),
+    /// Copy, watch and mirror between two clusters, with kills and cuts.
+    Pair {
+        #[command(flatten)]
+        options: pair::Options,
+        /// The `ratoon` program to test [default: the one in the directory of this program].
+        #[arg(long, value_name = "PATH")]
+        program: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -126,6 +135,19 @@ async fn execute(line: CommandLine) -> Result<Verdict> {
             Ok(Verdict::Passed)
         }
         Some(Command::Failpoints(args)) => run_failpoints(args).await,
+        Some(Command::Pair { options, program: given }) => {
+            let (program, mut verdict) = (program(given, "ratoon")?, Verdict::Passed);
+            for scenario in &options.scenarios {
+                print(&match pair::run(&program, *scenario, &options).await {
+                    Ok(checked) => format!("{scenario:?} passed: {checked}"),
+                    Err(error) => {
+                        verdict = Verdict::Failed;
+                        format!("{scenario:?} BROKEN: {error:#}")
+                    }
+                })?;
+            }
+            Ok(verdict)
+        }
         None if line.run.list => {
             for scenario in SCENARIOS {
                 print(&format!("{:<16} {}", scenario.name, scenario.about))?;

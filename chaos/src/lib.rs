@@ -1,10 +1,12 @@
 //! Fault injection on real processes. Nothing here is part of the product.
 //!
 //! `faults` crashes a node at every failpoint. `storm` runs a cluster under random faults and
-//! checks every client operation. `power` is a file system that loses unsynced data.
+//! checks every client operation. `pair` does so for two clusters.
+//! `power` is a file system that loses unsynced data.
 
 pub mod command_line;
 pub mod faults;
+pub mod pair;
 pub mod power;
 pub mod storm;
 

@@ -19,10 +19,12 @@ use tonic::{ConnectError, Request, Response, Status};
 use super::Client;
 use super::endpoints::Choice;
 use super::verifier::OTHER_AUTHORITY;
+use crate::grpc::changes_client::ChangesClient;
 use crate::grpc::clients_client::ClientsClient;
 use crate::grpc::cluster_client::ClusterClient;
 use crate::grpc::collections_client::CollectionsClient;
 use crate::grpc::enrollment_client::EnrollmentClient;
+use crate::grpc::links_client::LinksClient;
 use crate::grpc::records_client::RecordsClient;
 use crate::grpc::snapshots_client::SnapshotsClient;
 use crate::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status};
@@ -50,10 +52,12 @@ macro_rules! services {
 }
 
 services! {
+    changes: ChangesClient;
     clients: ClientsClient;
     cluster: ClusterClient;
     collections: CollectionsClient;
     enrollment: EnrollmentClient;
+    links: LinksClient;
     records: RecordsClient;
     snapshots: SnapshotsClient;
 }
@@ -238,6 +242,22 @@ impl Client {
         self.attempts(kind, message, times, send).await.map_err(|failed| failed.failure)
     }
 
+    /// A repeatable call over a slow connection: one attempt may take minutes, but failed attempts are
+    /// repeated only briefly.
+    pub(super) async fn call_slow<Message, Answer, Sending>(
+        &self,
+        message: Message,
+        send: impl Fn(Channel, Request<Message>) -> Sending,
+    ) -> Result<Answer, Failure>
+    where
+        Message: Clone,
+        Sending: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        let (now, attempt_max) = (Instant::now(), LONG_REPEATS_MAX);
+        let times = Times { repeats_end: now + BACKOFF_MAX, end: now + attempt_max, attempt_max };
+        self.attempts(Kind::Read, message, times, send).await.map_err(|failed| failed.failure)
+    }
+
     /// Like `call`, with these time limits.
     pub(super) async fn attempts<Message, Answer, Sending>(
         &self,
@@ -252,7 +272,7 @@ impl Client {
     {
         let began = Instant::now();
         let endpoints = self.endpoints.count();
-        let mut attempts = 0u32;
+        let (mut attempts, mut timeouts) = (0u32, 0);
         // Consecutive endpoints that belong to another cluster.
         let mut foreign = 0;
         let mut may_have_run = false;
@@ -263,7 +283,10 @@ impl Client {
                 .choose()
                 .map_err(|failure| Failed { failure, earlier_may_have_run: may_have_run })?;
             let left = times.end.saturating_duration_since(Instant::now());
-            let limit = left.min(times.attempt_max);
+            // A large value on a slow connection needs more time, once every endpoint has been too slow.
+            let limit =
+                left.min(times.attempt_max.saturating_mul(1 + 3 * (timeouts / endpoints) as u32));
+            let due = Instant::now() + limit;
             let mut request = Request::new(message.clone());
             request.set_timeout(limit);
             let answer = tokio::time::timeout(limit, send(choice.channel.clone(), request));
@@ -291,6 +314,7 @@ impl Client {
                 self.endpoints.failed(choice.position);
             }
             attempts += 1;
+            timeouts += usize::from(Instant::now() >= due);
             let earlier_may_have_run = may_have_run;
             may_have_run |= attempt.may_have_run;
             let is_foreign = attempt.try_next && attempt.failure.retry == Retry::Never;

@@ -103,6 +103,25 @@
 //!
 //! Earlier states can be read, too, as far back as the collection's history reaches: see [`Moment`].
 //!
+//! # Watching changes
+//!
+//! [`Client::watch`] returns every committed change once and in order, or an error if the history no
+//! longer has it. Store the cursor together with what you derive from the events:
+//!
+//! ```no_run
+//! # async fn example(client: ratoon_client::Client) -> Result<(), ratoon_client::Failure> {
+//! let options = ratoon_client::WatchOptions { with_content: true, ..Default::default() };
+//! let mut watch = client.watch(&"default/users".parse()?, options);
+//! loop {
+//!     let response = watch.next().await?;
+//!     for event in &response.events {
+//!         println!("{:?} at index {}: {:?}", event.kind(), event.index, event.record);
+//!     }
+//!     println!("after a restart, continue at {:?}", response.cursor);
+//! }
+//! # }
+//! ```
+//!
 //! # Retries and sessions
 //!
 //! Each call has a time limit ([`ClientOptions::timeout`], 30 s), within which the client retries failed
@@ -131,8 +150,10 @@
 
 mod administration;
 mod call;
+mod changes;
 mod collections;
 mod endpoints;
+mod links;
 mod pages;
 mod profile;
 mod read_lease;
@@ -166,14 +187,15 @@ use self::endpoints::Endpoints;
 use self::renewal::Credentials;
 use self::session::Sessions;
 
+pub use self::changes::{Diff, Watch, WatchOptions};
 pub use self::pages::Pages;
 pub use self::profile::Profile;
 pub use ratoon_core::proto::v1::{self, BatchResponse as Written};
 pub use ratoon_core::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
-    Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyVersion, Moment, Name, NodeId,
-    OpenLease, Record, Retry, ScanOptions, ScanPage, ScanShow, SettingsChange, SnapshotId, TokenId,
-    Write, WriteBatch,
+    Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyVersion, LinkAction, Moment,
+    Name, NodeId, OnConflict, OpenLease, Record, Retry, ScanOptions, ScanPage, ScanShow, Scope,
+    SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
 
 /// Time limits of a [`Client`], and its number of concurrent writes.
@@ -182,7 +204,8 @@ pub struct ClientOptions {
     /// Total time for one call with all its retries. Default: 30 s.
     pub timeout: Duration,
     /// Time for one attempt at one endpoint, after which the client tries the next. Default: 10 s.
-    /// It is shorter if there would not be time for an attempt at every endpoint.
+    /// It is shorter if there would not be time for an attempt at every endpoint, and grows once
+    /// all of them have timed out.
     pub attempt_timeout: Duration,
     /// Time after which a call fails if the cluster is down: nothing listens at any endpoint, or a
     /// majority of the voters is unreachable. Default: 30 s.

@@ -80,6 +80,9 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::CollectionNotFound
         | Code::RecordNotFound
         | Code::TagNotFound
+        | Code::SlotNotFound
+        | Code::RemoteNotFound
+        | Code::LinkNotFound
         | Code::ClientNotFound
         | Code::NodeNotFound
         | Code::SnapshotNotFound
@@ -89,6 +92,10 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::ConditionFailed
         | Code::DepthExceeded
         | Code::HasDependants
+        | Code::LinkRefused
+        | Code::Diverged
+        | Code::ReadOnly
+        | Code::MergeConflict
         | Code::LeaseExpired
         | Code::BelowGcHorizon
         | Code::SessionExpired
@@ -101,7 +108,7 @@ fn grpc_code(code: Code) -> tonic::Code {
             tonic::Code::PermissionDenied
         }
         Code::Unauthenticated | Code::CertificateOutdated => tonic::Code::Unauthenticated,
-        Code::MembershipBusy => tonic::Code::Aborted,
+        Code::MembershipBusy | Code::CollectionBusy | Code::MirrorBehind => tonic::Code::Aborted,
         Code::DiskFull | Code::LimitReached | Code::Overloaded => tonic::Code::ResourceExhausted,
         Code::Corrupt => tonic::Code::DataLoss,
         Code::Unavailable | Code::NoMajority | Code::NotReady | Code::ShuttingDown => {

@@ -2,7 +2,7 @@
 //! client crates generate the services.
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 18] = [
+const JSON: [(&str, &[(&str, &str)]); 22] = [
     ("Addresses", &[]),
     ("AuditEntry", &[]),
     ("Client", &[("name", r#"rename = "client""#)]),
@@ -12,8 +12,10 @@ const JSON: [(&str, &[(&str, &str)]); 18] = [
     ),
     ("CollectionSettings", &[]),
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
+    ("Failure", &[("retry", "skip")]),
     ("LayerSpace", &[]),
     ("Lease", &[("id", r#"rename = "lease""#)]),
+    ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
     ("Namespace", &[("name", r#"rename = "namespace""#)]),
     ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),
     (
@@ -33,6 +35,8 @@ const JSON: [(&str, &[(&str, &str)]); 18] = [
     ),
     ("Origin", &[("name", r#"rename = "collection""#)]),
     ("Pin", &[]),
+    ("Received", &[]),
+    ("Slot", &[("name", r#"rename = "slot""#)]),
     ("Snapshot", &[]),
     ("Tag", &[("name", r#"rename = "tag""#)]),
     ("Token", &[("id", r#"rename = "token""#)]),
@@ -41,9 +45,11 @@ const JSON: [(&str, &[(&str, &str)]); 18] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../proto");
-    let names = ["clients", "cluster", "collections", "records", "snapshots", "types"]
-        .map(|name| format!("v1/{name}"));
-    let internal = ["bulk", "entry", "keys", "peer"].map(|name| format!("internal/v1/{name}"));
+    let names =
+        ["changes", "clients", "cluster", "collections", "links", "records", "snapshots", "types"]
+            .map(|name| format!("v1/{name}"));
+    let internal =
+        ["bulk", "entry", "keys", "link", "peer"].map(|name| format!("internal/v1/{name}"));
     let files = names.iter().chain(&internal).map(|name| format!("ratoon/{name}.proto"));
     let descriptors = protox::compile(files, ["../../proto"])?;
     let mut config = prost_build::Config::new();

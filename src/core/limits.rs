@@ -93,6 +93,43 @@ pub const LAYERS_PER_PLAN_MAX: usize = 10_000;
 /// Minimum interval between entries that an idle cluster commits only to let records expire.
 pub const TIME_STEP_MS_MIN: u64 = 3_000;
 
+// Change feeds and links.
+
+/// The newest events of collections that are kept for change feeds.
+pub const EVENTS_MAX: u64 = 100_000;
+pub const SLOTS_MAX: usize = 2_000;
+pub const SLOTS_OF_CLIENT_MAX: usize = SLOTS_MAX / 4;
+/// About 25 million changes of short keys.
+pub const SLOT_BYTES_DEFAULT: u64 = GIB as u64;
+pub const SLOT_IDLE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+/// Mirrors with a maximum lag. Every write checks all of them.
+pub const LAG_GUARDS_MAX: usize = 100;
+/// The lowest maximum lag: several heartbeats.
+pub const LAG_MS_MIN: u64 = 5 * LINK_HEARTBEAT_MS;
+/// With more changes between two moments, a diff scans the layer.
+pub const DIFF_CHANGES_MAX: usize = 40_000;
+pub const REMOTES_MAX: usize = 1_000;
+pub const REMOTE_BYTES_MAX: usize = 16 * KIB;
+pub const LINKS_MAX: usize = 1_000;
+pub const LINKS_OF_NAMESPACE_MAX: usize = LINKS_MAX / 4;
+/// Collections in a namespace that is copied or mirrored.
+pub const LINK_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
+/// Size of the stored state of a link.
+pub const LINK_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// Promotions of one scope.
+pub const EPOCHS_MAX: usize = 10_000;
+/// An idle source answers a mirror after this time.
+pub const LINK_HEARTBEAT_MS: u64 = 1_000;
+/// A mirror compares itself with its source this often.
+pub const LINK_VERIFY_MS: u64 = 24 * 3600 * 1000;
+/// Bytes per second.
+pub const LINK_RATE_MIN: u64 = KIB as u64;
+/// The pages of one answer to another cluster. One more record may exceed it.
+pub const PAGES_BYTES_MAX: usize = 2 * MIB;
+/// A page is one log entry of its receiver. One more record may exceed it.
+pub const PAGE_BYTES_MAX: usize = MIB;
+pub const PAGE_FIELDS_MAX: usize = 2 * BATCH_WRITES_MAX;
+
 pub const NAMESPACES_MAX: usize = 10_000;
 pub const COLLECTIONS_MAX: usize = 100_000;
 /// Client sessions; another one evicts the least recently used.

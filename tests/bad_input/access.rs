@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use prost::Message;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Client, Profile, ScanOptions};
-use ratoon_core::proto::v1::*;
+use ratoon_core::proto::internal::v1::PageRequest;
+use ratoon_core::proto::v1::{self, *};
 use ratoon_core::types::{Code, CollectionName as Collection};
 
 use super::callers::{Api, name, runtime};
@@ -55,6 +56,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     let text = namespace.to_owned();
     let (lease, ttl_ms, bytes_max) = (9_999, 1_000, 1);
     let key = || bytes::Bytes::from_static(b"k");
+    let scope = || format!("{namespace}/none");
     let mut all = BTreeMap::new();
     macro_rules! requests {
         ($($service:literal: { $($method:ident($needs:ident): $message:expr;)* })*) => {$($(
@@ -63,6 +65,33 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
         )*)*};
     }
     requests! {
+        "Changes": {
+            Watch(Read): WatchRequest { scope: scope(), ..Default::default() };
+            SetSlot(Read): SetSlotRequest { scope: scope(), name: "s".into(), ..Default::default() };
+            DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
+            ListSlots(Nothing): ListSlotsRequest::default();
+            Diff(Read): DiffRequest { from: of("none"), to: name("a", "records"), ..Default::default() };
+            Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
+            Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
+            DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
+        }
+        "Links": {
+            SetRemote(Admin): SetRemoteRequest::default();
+            ListRemotes(Admin): ListRemotesRequest::default();
+            StartLink(Own): StartLinkRequest { scope: text.clone(), source: "x".into(), ..Default::default() };
+            ChangeLink(Own): ChangeLinkRequest { scope: scope(), ..Default::default() };
+            ListLinks(Read): ListLinksRequest { scope: scope(), consistency: None };
+            Push(Admin): PushRequest::default();
+            PullCollection(Read): PullCollectionRequest { collection: of("none"), ..Default::default() };
+            PushCollection(Own): CollectionChunk {
+                collection: Some(v1::Collection { name: of("records"), ..Default::default() }),
+                ..Default::default()
+            };
+            ReadPages(Read): ReadPagesRequest {
+                request: PageRequest { scope: scope(), ..Default::default() }.encode_to_vec().into(),
+            };
+            WritePages(Own): WritePagesRequest { scope: scope(), ..Default::default() };
+        }
         "Clients": {
             CreateClient(Admin): CreateClientRequest::default();
             UpdateClient(Admin): UpdateClientRequest { name: "none".into(), ..Default::default() };
@@ -281,6 +310,8 @@ fn lists_show_only_what_a_client_may_read() {
     cluster.ok(&["lease", "open", "b/secret", "--ttl", "1h", "--bytes-max", "1GiB"]);
     cluster.ok(&["collection", "create", "b/gone-secret"]);
     cluster.ok(&["collection", "drop", "b/gone-secret"]);
+    cluster.ok(&["slot", "set", "b/secret", "secret"]);
+    cluster.ok(&["mirror", "fence", "b/secret"]);
     let path = cluster.launcher.directory.join("reader.toml");
     create_client(&cluster, "reader", &["a=read"]);
     let profiles = cluster.launcher.directory.join("profiles/profiles");
@@ -292,6 +323,8 @@ fn lists_show_only_what_a_client_may_read() {
         &["collection", "describe", "a/copy"],
         &["collection", "describe", "a/copy", "--space"],
         &["lease", "list"],
+        &["slot", "list"],
+        &["mirror", "list"],
         &["client", "list"],
     ] {
         let arguments = [command, &["--profile", "reader"]].concat();

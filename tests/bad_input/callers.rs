@@ -10,6 +10,7 @@ use ratoon_client::Profile;
 use ratoon_client::grpc::cluster_client::ClusterClient;
 use ratoon_client::grpc::collections_client::CollectionsClient;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
+use ratoon_client::grpc::links_client::LinksClient;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::grpc::snapshots_client::SnapshotsClient;
 use ratoon_client::status::failure_in_status;
@@ -77,6 +78,10 @@ impl Api {
 
     pub fn records(&self) -> RecordsClient<Channel> {
         RecordsClient::new(self.channel.clone())
+    }
+
+    pub fn links(&self) -> LinksClient<Channel> {
+        LinksClient::new(self.channel.clone())
     }
 
     pub fn collections(&self) -> CollectionsClient<Channel> {

@@ -43,6 +43,17 @@ impl Cluster {
         Ok(Cluster { client, nodes: vec![first], launcher, ports, settings, nodes_created: 1 })
     }
 
+    /// Starts a cluster of `nodes` voters.
+    pub async fn of(nodes: usize, program: &Path, directory: &Path) -> Result<Cluster> {
+        let mut cluster = Cluster::start(program, directory, &[]).await?;
+        while cluster.nodes.len() < nodes {
+            cluster.join().await?;
+            cluster.wait_for_voters().await?;
+        }
+        cluster.connect().await?;
+        Ok(cluster)
+    }
+
     /// Creates a node with a join token. It is neither started nor added to `nodes`.
     pub async fn joiner(&mut self, is_learner: bool) -> Result<Node> {
         self.nodes_created += 1;

@@ -9,12 +9,16 @@ pub mod files;
 mod launcher;
 pub mod measure;
 mod node;
+mod pair;
 mod ports;
 pub mod proxy;
 mod small_disk;
+mod tcp;
 
 pub use cluster::{Cluster, is_voter};
 pub use launcher::{Launcher, Outcome, PROFILE, own_program};
 pub use node::{Addresses, Exit, Node, POLL_INTERVAL, watchdog};
+pub use pair::Pair;
 pub use ports::Ports;
 pub use small_disk::SmallDisk;
+pub use tcp::TcpProxy;

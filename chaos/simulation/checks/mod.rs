@@ -52,7 +52,7 @@ pub struct Checks {
     applied: applied::Applied,
     digests: digests::Digests,
     snapshots: snapshots::Snapshots,
-    model: model::Model,
+    pub model: model::Model,
     pins: pins::Pins,
     /// Full disks that nodes know of.
     pub disk_space: disk_space::DiskSpace,
@@ -207,6 +207,12 @@ impl Checks {
             self.pending_violation =
                 Some(format!("node {node} was rejected as removed, but no entry removes it"));
         }
+    }
+
+    /// The committed entry with this index.
+    pub fn entry(&self, index: Index) -> Option<&Committed> {
+        let entries = self.committed.entries();
+        entries.get(index.checked_sub(entries.first()?.index)? as usize)
     }
 
     /// The model's state after all committed entries.

@@ -11,9 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::kv::View;
-use ratoon_core::types::{Command, Committed, Failure, Index, Payload, Reply};
+use ratoon_core::types::{CollectionCommand, Command, Committed, Failure, Index, Payload, Reply};
 
-use crate::cluster::EPOCH_MS;
+use crate::cluster::{EPOCH_MS, changes, collection};
 use crate::model::draw::Draw;
 use crate::model::reads;
 use crate::model::reference::{Answer, Reference, agree};
@@ -23,6 +23,8 @@ use crate::random::Random;
 const READS: usize = 30;
 
 pub struct Model {
+    /// The cluster is one of a pair, which has its own model of collections.
+    pub is_paired: bool,
     reference: Reference,
     /// The model's answer to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
@@ -33,6 +35,7 @@ pub struct Model {
 impl Default for Model {
     fn default() -> Self {
         Model {
+            is_paired: false,
             reference: Reference::new(EPOCH_MS),
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
@@ -73,6 +76,16 @@ impl Model {
                 return Ok(Some((entry.index, Err(Failure::from(error).code))));
             }
         };
+        let is_of_pair = |command: &Command| match command {
+            Command::Collection(CollectionCommand::Create { name, .. }) => *name != collection(),
+            Command::Write(_) => !changes(command, &collection()),
+            Command::OpenSession | Command::StepClock { .. } => false,
+            _ => request.session.is_none(),
+        };
+        if self.is_paired && is_of_pair(&request.command) {
+            self.reference.skip(time);
+            return Ok(None);
+        }
         let answer = self.reference.apply(time, &request);
         Ok(is_modelled(&request.command).then_some(answer))
     }
@@ -103,6 +116,9 @@ impl Model {
             self.acknowledged.keys().all(|index| *index <= last),
             "an acknowledged command is lost"
         );
+        if self.is_paired {
+            return Ok(());
+        }
         let mut figures = Default::default();
         reads::check_all(view, &self.reference, &mut figures)?;
         let mut random = Random::new(last);
@@ -114,7 +130,7 @@ impl Model {
     }
 }
 
-/// Nodes, tokens and pins are not modelled.
+/// Nodes, tokens and pins are not modelled. `pair::oracle` is the model of merges and links.
 fn is_modelled(command: &Command) -> bool {
     match command {
         Command::Namespace(_)
@@ -127,7 +143,10 @@ fn is_modelled(command: &Command) -> bool {
         | Command::OpenSession
         | Command::StepClock { .. }
         | Command::ComputeDigest => true,
-        Command::CreateToken { .. }
+        Command::Change(_)
+        | Command::Link(..)
+        | Command::SetRemote { .. }
+        | Command::CreateToken { .. }
         | Command::RevokeToken(_)
         | Command::RedeemToken { .. }
         | Command::RotateAuthority(_)

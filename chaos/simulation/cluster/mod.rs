@@ -129,11 +129,10 @@ pub struct World {
 
 impl World {
     /// Creates a cluster of one node, which boots immediately.
-    pub fn new(seed: u64, trace: Trace, logger: Logger) -> Self {
+    pub fn new(seed: u64, cluster: ClusterId, trace: Trace, logger: Logger) -> Self {
         let mut random = Random::new(seed);
         let settings = Settings::draw(&mut random);
         let checks = Checks::default();
-        let cluster = ClusterId([7; 16]);
         let clients = (0..settings.load.clients)
             .map(|_| Client::new(random.chance(settings.load.sessions)))
             .collect();

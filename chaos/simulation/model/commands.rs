@@ -363,6 +363,9 @@ impl Reference {
         }
         let before = self.index() - 1;
         let index = match moment {
+            Moment::SourceIndex(_) | Moment::Within(_) => {
+                unreachable!("one cluster has no mirrors")
+            }
             Moment::Now => self.index(),
             Moment::Index(index) => *index,
             Moment::Time(time) => self.index_at(*time, before)?,

@@ -348,6 +348,9 @@ impl Reference {
     ) -> Result<ReadView<'_>, Code> {
         let collection_id = self.find(name).ok_or(Code::CollectionNotFound)?;
         let index = match moment {
+            Moment::SourceIndex(_) | Moment::Within(_) => {
+                unreachable!("one cluster has no mirrors")
+            }
             Moment::Now => return Ok(self.now(collection_id)),
             Moment::Index(index) => *index,
             Moment::Time(time) => self.index_at(*time, last)?,

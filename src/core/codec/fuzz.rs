@@ -650,14 +650,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         ("cluster", encode(&cluster)),
         (
             "counters",
-            encode(&Counters {
-                namespaces: 1,
-                collections: 2,
-                next_layer: 13,
-                leases: 1,
-                audited: [1, 2],
-                busy_until_ms: vec![("a".into(), 3)],
-            }),
+            encode(&Counters { busy_until_ms: vec![("a".into(), 3)], ..Counters::default() }),
         ),
         ("node", encode(&Node { raft, bulk, api, version: 5, learner: true })),
         ("pin", encode(&Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 })),
@@ -709,6 +702,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
                 layer: 13,
                 ranges: true,
                 below: Vec::new(),
+                cut: None,
             }),
         ),
         ("descriptor", encode(&descriptor)),
@@ -732,6 +726,8 @@ fn layer_row() -> stored::Layer {
             ranges: true,
         }],
         closed_at: Some(40),
+        changes: ChangeLog::default(),
+        frozen: None,
         settings: Settings {
             history_ms: 100,
             value_bytes_max: 200,

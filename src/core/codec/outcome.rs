@@ -8,6 +8,7 @@ impl From<&Result<Reply, Failure>> for Outcome {
     fn from(result: &Result<Reply, Failure>) -> Self {
         match result {
             Ok(Reply::Done) => Outcome::Done,
+            Ok(Reply::Started) => Outcome::Started,
             Ok(Reply::Written { existed }) => Outcome::Written {
                 count: u32::try_from(existed.len()).expect("a batch has a bounded length"),
                 existed: pack(existed),
@@ -49,6 +50,7 @@ impl Outcome {
     pub fn into_result(self) -> Result<Result<Reply, Failure>, DecodeError> {
         Ok(Ok(match self {
             Outcome::Done => Reply::Done,
+            Outcome::Started => Reply::Started,
             Outcome::Written { count, existed } => {
                 Reply::Written { existed: unpack(count, &existed)? }
             }

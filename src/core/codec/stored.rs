@@ -9,6 +9,8 @@ use bincode::{BorrowDecode, Encode};
 use super::{DecodeError, local};
 use crate::types::{self, Digest, NodeId};
 
+pub use super::stored_changes::*;
+
 pub trait Row: Encode {
     /// Name of the row in errors.
     const WHAT: &'static str;
@@ -45,11 +47,11 @@ rows! {
     Applied = "applied row", 2;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 2;
-    Counters = "counters row", 7;
+    Counters = "counters row", 8;
     Namespace = "namespace row", 1;
-    CollectionEntry = "collection row", 3;
+    CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
-    Layer = "layer row", 4;
+    Layer = "layer row", 5;
     Retention = "retention row", 2;
     Tag = "tag row", 2;
     Lease = "lease row", 2;
@@ -64,6 +66,10 @@ rows! {
     Record<'_> = "record row", 2;
     Change = "change row", 1;
     RangeEnd = "range row", 1;
+    Cut = "cut row", 1;
+    CollectionEvent = "event row", 1;
+    Slot = "slot row", 1;
+    Encoded = "message row", 1;
 }
 
 /// How far the log has been applied.
@@ -157,7 +163,7 @@ impl RunningTime {
         RunningTime { ms: monotonic_ms, assumed_ahead_ms }
     }
 
-    fn assumed_ms(self) -> u64 {
+    pub fn assumed_ms(self) -> u64 {
         self.ms.saturating_add_signed(self.assumed_ahead_ms)
     }
 
@@ -210,7 +216,7 @@ pub struct Cluster {
 }
 
 /// Numbers that would otherwise have to be counted.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Counters {
     pub namespaces: u64,
     /// Without dropped ones.
@@ -222,6 +228,10 @@ pub struct Counters {
     pub audited: [u64; 2],
     /// For clients with expensive writes: the monotonic time until which they have used up their rate.
     pub busy_until_ms: Vec<(String, u64)>,
+    /// Stored events of collections, and the index of the last deleted one.
+    pub events: u64,
+    pub events_trimmed_to: u64,
+    pub lag_guards: Vec<LagGuard>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
@@ -247,6 +257,8 @@ pub struct CollectionEntry {
     pub ranges: bool,
     /// The layers below it, as in the layer's own row.
     pub below: Vec<LayerRef>,
+    /// What readers see, if the layer is frozen.
+    pub cut: Option<Commit>,
 }
 
 /// The properties of a collection from one index on; collection id and index are the key.
@@ -306,9 +318,16 @@ pub struct Layer {
     /// Progress of a materialization.
     pub copies: Copies,
     pub retentions: u64,
+    pub changes: ChangeLog,
+    pub frozen: Option<Frozen>,
 }
 
 impl Layer {
+    /// The counts without staged rows.
+    pub fn published_counts(&self) -> Counts {
+        self.frozen.and_then(|frozen| frozen.published_counts).unwrap_or(self.counts)
+    }
+
     /// Garbage collection is removing the whole layer: no new reader or retention reference may use
     /// it.
     pub fn is_being_removed(&self) -> bool {
@@ -414,6 +433,8 @@ pub struct LayerStored {
     pub retained: u64,
     /// Earliest expiry of its records, or a time in the past if another pass may delete more.
     pub next_expiry: Option<RunningTime>,
+    /// It has ever had a record with an expiry.
+    pub has_expiry: bool,
 }
 
 /// A pass of garbage collection over a layer.
@@ -617,6 +638,7 @@ pub enum Outcome {
         done: bool,
     },
     ClockConfirmed(u64),
+    Started,
 }
 
 /// One version of one record; layer, key and index are the key.
@@ -631,6 +653,15 @@ pub enum Record<'a> {
         content_type: &'a str,
         value: &'a [u8],
     },
+}
+
+impl Record<'_> {
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Record::Tombstone => 0,
+            Record::Value { value, .. } => value.len(),
+        }
+    }
 }
 
 /// A range tombstone; layer, start and index are the key.

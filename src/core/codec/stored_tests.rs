@@ -60,8 +60,11 @@ fn the_encoding_of_cluster_rows_is_stable() {
             leases: 6,
             audited: [7, 8],
             busy_until_ms: vec![("a".into(), 9)],
+            events: 1,
+            events_trimmed_to: 2,
+            lag_guards: Vec::new(),
         },
-        "0701020506070801016109",
+        "0801020506070801016109010200",
         &mut Vec::new(),
     );
     golden(
@@ -121,6 +124,7 @@ fn the_encoding_of_collection_rows_is_stable() {
         &CollectionEntry {
             collection_id: 12,
             layer: 13,
+            cut: None,
             ranges: true,
             below: vec![LayerRef {
                 layer: 5,
@@ -129,7 +133,7 @@ fn the_encoding_of_collection_rows_is_stable() {
                 ranges: false,
             }],
         },
-        "030c0d0101050b060000",
+        "040c0d0101050b06000000",
         &mut Vec::new(),
     );
     golden(
@@ -175,6 +179,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 first_write: 13,
                 superseded: 1,
                 retained: 2,
+                has_expiry: true,
                 next_expiry: Some(RunningTime { ms: 99, assumed_ahead_ms: 0 }),
             },
             gc_horizon: Commit { index: 12, time: CommitTime::new(3) },
@@ -198,10 +203,39 @@ fn the_encoding_of_layer_rows_is_stable() {
                 bytes: 8,
             },
             retentions: 9,
+            changes: ChangeLog { bytes: 1, trimmed_to: 2, first_cut: 3 },
+            frozen: Some(Frozen {
+                reason: FreezeReason::Rollback(4),
+                cut: Commit::default(),
+                published_counts: None,
+            }),
         },
-        "040c01050b060001012864c801730174010a000214030d01020163000c0303032a01290b016b1e0100040501000161010162070809",
+        "050c01050b060001012864c801730174010a000214030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030101040000000000",
         &mut Vec::new(),
     );
+}
+
+#[test]
+fn the_encoding_of_rows_for_feeds_is_stable() {
+    golden(&Cut { time: Some(CommitTime::new(7)) }, "0101070707", &mut Vec::new());
+    golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());
+    let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: 3 });
+    golden(
+        &CollectionEvent { before: None, after, is_empty: true },
+        "010001016e01630301",
+        &mut Vec::new(),
+    );
+    let slot = Slot {
+        scope: "n".into(),
+        collection_id: 1,
+        index: 2,
+        bytes_max: 3,
+        lost_to: 4,
+        client: "c".into(),
+        set_at: CommitTime::new(5),
+        lag_ms_max: 6,
+    };
+    golden(&slot, "01016e01020304016305050506", &mut Vec::new());
 }
 
 #[test]

@@ -3,12 +3,14 @@
 //! Clients send the same messages that the log contains. Names, lengths and numbers are checked
 //! here; whether a collection exists is checked when the command is applied.
 
-use super::common::{collection_from, dependants_from, invalid, moment_from, settings_from};
+use super::changes::{enumerated, set_remote, start_link};
+use super::common::{collection_from, invalid, moment_from, settings_from};
 use super::{DecodeError, v1};
 use crate::limits;
 use crate::types::{
-    CloneCollection, CollectionCommand, Command, CreateTag, Failure, Grants, Name,
-    NamespaceCommand, OpenLease, RegisteredClient, RetentionCommand, SettingsChange,
+    ChangeCommand, CloneCollection, CollectionCommand, Command, CreateTag, Failure, Grants,
+    LinkCommand, Name, NamespaceCommand, OpenLease, RegisteredClient, RetentionCommand,
+    SettingsChange,
 };
 
 /// A request that changes the replicated state. It can be retried safely if it has a session and a
@@ -65,7 +67,7 @@ commands! {
     };
     DropCollectionRequest => |request| CollectionCommand::Drop {
         name: collection_from(request.collection)?,
-        dependants: dependants_from(request.dependants)?,
+        dependants: enumerated("dependants", request.dependants)?,
     };
     UndropCollectionRequest => |request| CollectionCommand::Undrop {
         name: collection_from(request.collection)?,
@@ -104,6 +106,26 @@ commands! {
         ttl_ms: ttl_from(request.ttl_ms)?,
     };
     CloseLeaseRequest => |request| RetentionCommand::CloseLease(lease_from(request.lease)?);
+    DropSlotRequest => |request| ChangeCommand::DropSlot {
+        namespace: namespace_from(&request.namespace)?,
+        name: Name::parse("slot", &request.name)?,
+    };
+    MergeRequest => |request| ChangeCommand::Merge {
+        clone: collection_from(request.clone)?,
+        on_conflict: enumerated("on_conflict", request.on_conflict)?,
+        step_rows: request.step_rows,
+    };
+    ResetRequest => |request| ChangeCommand::Reset {
+        collection: collection_from(request.collection)?,
+        moment: moment_from(request.moment)?,
+        step_rows: request.step_rows,
+    };
+    SetRemoteRequest => |request| set_remote(request)?;
+    StartLinkRequest => |request| start_link(request)?;
+    ChangeLinkRequest => |request| Command::Link(
+        request.scope.parse()?,
+        LinkCommand::Change(enumerated("action", request.action)?),
+    );
 }
 
 pub fn namespace_from(text: &str) -> Result<Name, Failure> {

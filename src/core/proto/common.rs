@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{DecodeError, v1};
 use crate::limits;
 use crate::types::{
-    Code, CollectionName, Consistency, Dependants, Failure, Moment, Name, NodeId, SessionSequence,
+    Code, CollectionName, Consistency, Failure, Moment, Name, NodeId, SessionSequence,
     SettingsChange,
 };
 
@@ -62,6 +62,8 @@ pub fn moment_from(message: Option<v1::Moment>) -> Result<Moment, DecodeError> {
         v1::moment::Kind::Index(index) => Ok(Moment::Index(index)),
         v1::moment::Kind::UnixMs(time) => Ok(Moment::Time(time)),
         v1::moment::Kind::AgoMs(ms) => Ok(Moment::Ago(ms)),
+        v1::moment::Kind::SourceIndex(index) => Ok(Moment::SourceIndex(index)),
+        v1::moment::Kind::WithinMs(ms) => Ok(Moment::Within(ms)),
         v1::moment::Kind::Tag(tag) => Ok(Moment::Tag(Name::parse("tag", &tag)?)),
     }
 }
@@ -73,6 +75,8 @@ impl From<&Moment> for Option<v1::Moment> {
             Moment::Index(index) => v1::moment::Kind::Index(*index),
             Moment::Time(time) => v1::moment::Kind::UnixMs(*time),
             Moment::Ago(ms) => v1::moment::Kind::AgoMs(*ms),
+            Moment::SourceIndex(index) => v1::moment::Kind::SourceIndex(*index),
+            Moment::Within(ms) => v1::moment::Kind::WithinMs(*ms),
             Moment::Tag(tag) => v1::moment::Kind::Tag(tag.to_string()),
         };
         Some(v1::Moment { kind: Some(kind) })
@@ -86,10 +90,6 @@ pub fn session_from(message: Option<SessionSequence>) -> Result<Option<SessionSe
             .hint("take the session from OpenSession and number its commands from 1"));
     }
     Ok(message)
-}
-
-pub(super) fn dependants_from(number: i32) -> Result<Dependants, DecodeError> {
-    Dependants::try_from(number).map_err(|_| DecodeError::unknown("dependants", number))
 }
 
 /// A missing message changes nothing.

@@ -11,8 +11,8 @@ use super::{DecodeError, v1};
 use crate::codec::keys::{decode_keyring, encode_keyring};
 use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX};
 use crate::types::{
-    ClientCommand, CollectCommand, CollectionCommand, Command, Digest, Grants, NamespaceCommand,
-    NodeId, Principal, Request, RetentionCommand, SnapshotId, TokenId, Trim,
+    ClientCommand, CollectCommand, CollectionCommand, Command, Digest, Grants, LinkCommand,
+    NamespaceCommand, NodeId, Principal, Request, RetentionCommand, SnapshotId, TokenId, Trim,
 };
 
 impl From<&Request> for wire::Request {
@@ -53,6 +53,13 @@ impl From<&Command> for wire::request::Command {
             Command::Retention(command) => command.into(),
             Command::Client(command) => command.into(),
             Command::Collect(command) => command.into(),
+            Command::Change(command) => command.into(),
+            Command::Link(scope, command) => super::changes::link_message(scope, command),
+            Command::SetRemote { remote, replace, .. } => To::SetRemote(v1::SetRemoteRequest {
+                remote: Some(v1::Remote::clone(remote)),
+                replace: *replace,
+                session: None,
+            }),
             Command::DeleteRange(range) => To::DeleteRange(range.into()),
             Command::Write(batch) => To::Write(batch.into()),
             Command::OpenSession => To::OpenSession(v1::OpenSessionRequest {}),
@@ -226,6 +233,7 @@ impl From<&CollectCommand> for wire::request::Command {
             CollectCommand::Trim(Trim::Times { to_ms }) => {
                 Self::TrimTimes(wire::TrimTimes { to_ms })
             }
+            CollectCommand::Advance(step) => Self::AdvanceLayer(step),
             CollectCommand::Copy(step) => Self::CopyBelow(step),
             CollectCommand::EndCopy { layer, proved } => {
                 Self::EndCopy(wire::EndCopy { layer, proved })
@@ -237,6 +245,7 @@ impl From<&CollectCommand> for wire::request::Command {
 impl TryFrom<wire::request::Command> for Command {
     type Error = DecodeError;
 
+    #[allow(clippy::too_many_lines, reason = "a table with a row for each command")]
     fn try_from(message: wire::request::Command) -> Result<Self, DecodeError> {
         use wire::request::Command as From;
         match message {
@@ -261,6 +270,21 @@ impl TryFrom<wire::request::Command> for Command {
             From::CreateClient(request) => request.try_into(),
             From::UpdateClient(request) => request.try_into(),
             From::DropClient(request) => request.try_into(),
+            From::SetSlot(request) => request.try_into(),
+            From::DropSlot(request) => request.try_into(),
+            From::Merge(request) => request.try_into(),
+            From::Reset(request) => request.try_into(),
+            From::SetRemote(request) => request.try_into(),
+            From::StartLink(request) => request.try_into(),
+            From::ChangeLink(request) => request.try_into(),
+            From::ReceivePage(request) => request.try_into(),
+            From::ReportLinkFailure(request) => request.try_into(),
+            From::Fence(request) => request.try_into(),
+            From::Upload(it) => {
+                let command = it.end_step.map_or(LinkCommand::StartUpload, LinkCommand::EndUpload);
+                Ok(Command::Link(it.scope.parse()?, command))
+            }
+            From::AdvanceLayer(step) => Ok(CollectCommand::Advance(step).into()),
             From::Purge(purge) => Ok(CollectCommand::Purge(purge).into()),
             From::TrimChanges(wire::TrimChanges { layer, to }) => {
                 Ok(CollectCommand::Trim(Trim::Changes { layer, to }).into())

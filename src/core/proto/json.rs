@@ -39,3 +39,14 @@ impl v1::NodeRole {
         }
     }
 }
+
+pub(super) fn link_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&v1::LinkState::try_from(*state).unwrap_or_default().name())
+}
+
+impl v1::LinkState {
+    /// The name of the state in lower case.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("LINK_STATE_").to_lowercase()
+    }
+}

@@ -3,6 +3,7 @@
 //! A conversion from a message validates it. The API converts requests, and every node converts the
 //! entries of the log.
 
+mod changes;
 mod commands;
 mod common;
 mod entry;
@@ -18,6 +19,7 @@ mod reply;
 #[cfg(test)]
 mod tests;
 
+pub use changes::decode_bounded;
 pub use commands::{WriteRequest, client_from, namespace_from};
 pub use common::{
     collection_from, consistency_from, cursor_from, moment_from, session_from, settings_from,

@@ -10,6 +10,7 @@ impl From<&Reply> for wire::Reply {
     fn from(reply: &Reply) -> Self {
         let body = match reply {
             Reply::Done => wire::reply::Body::Done(wire::Done {}),
+            Reply::Started => wire::reply::Body::Started(wire::Done {}),
             Reply::Written { existed } => {
                 wire::reply::Body::Written(wire::Written { existed: existed.clone() })
             }
@@ -46,6 +47,7 @@ impl TryFrom<wire::Reply> for Reply {
         match message.body {
             None => Err(DecodeError::unknown("a reply", "of this kind")),
             Some(wire::reply::Body::Done(wire::Done {})) => Ok(Reply::Done),
+            Some(wire::reply::Body::Started(wire::Done {})) => Ok(Reply::Started),
             Some(wire::reply::Body::Written(written)) => {
                 if written.existed.len() > BATCH_WRITES_MAX {
                     return Err(DecodeError::malformed("reply", "answers too many writes"));

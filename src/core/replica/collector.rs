@@ -4,7 +4,7 @@
 use crate::kv::View;
 use crate::raft::{Answer, ClientRequest};
 use crate::state::{Planner, StateError, Step, StepSizes};
-use crate::types::{Code, CollectCommand, Failure, Reply, Role};
+use crate::types::{Code, CollectCommand, Command, Failure, Reply, Role};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;
@@ -20,6 +20,8 @@ pub struct Collector {
     planner: Planner,
     /// Whether the current step removes garbage.
     purges: bool,
+    /// Whether writers wait for the current step.
+    is_urgent: bool,
     /// Time of the last check.
     now_ms: u64,
     /// Number of completed passes since the start. Each pass covers one layer of a collection.
@@ -46,15 +48,17 @@ impl Collector {
         self.now_ms = now_ms;
         let step = self.planner.next(view, now_ms)?;
         self.purges = matches!(step, Some(Step::Collect(CollectCommand::Purge(_))));
+        self.is_urgent = matches!(step, Some(Step::Collect(CollectCommand::Advance(_))));
         Ok(step)
     }
 
     /// The request that proposes a step. Set `forwarded` in its `Input::Client`: a node that is no
     /// longer the leader must not forward the request.
     pub fn request(step: Step) -> ClientRequest {
-        match step {
-            // Copies take up disk space.
-            Step::Collect(CollectCommand::Copy(_)) => ClientRequest::ProposeData(step.encode()),
+        match &step {
+            Step::Collect(command) if Command::from(command.clone()).stores_data() => {
+                ClientRequest::ProposeData(step.encode())
+            }
             Step::Collect(_) | Step::Time => ClientRequest::Propose(step.encode()),
         }
     }
@@ -65,14 +69,14 @@ impl Collector {
         if let Some((Err(failure), _)) = outcome
             && failure.code == Code::DiskFull
         {
-            // Only copies are refused. Collecting garbage instead makes space for them.
+            // Only copies and merges are refused. Collecting garbage instead makes space for them.
             self.planner.pause_copies_until(self.now_ms + COPY_PAUSE_MS);
         }
         let Some((Ok(answer), took_ms)) = outcome else { return CHECK_MS };
         if self.purges && matches!(answer, Answer::Applied(_, Reply::Purged { done: true, .. })) {
             self.passes += 1;
         }
-        took_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS)
+        if self.is_urgent { STEP_PAUSE_MS_MIN } else { took_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) }
     }
 
     pub fn passes(&self) -> u64 {

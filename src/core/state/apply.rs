@@ -11,8 +11,9 @@ use bytes::Bytes;
 use crate::codec::stored::{self, Applied, CommitTime, OwnedRow};
 use crate::codec::{DecodeError, decode_entry, decode_request};
 use crate::types::{
-    Code, CollectCommand, CollectionCommand, Command, Committed, Failure, Index, Moment,
-    NamespaceCommand, Payload, RegisteredClient, Reply, Request, RetentionCommand,
+    ChangeCommand, Code, CollectCommand, CollectionCommand, CollectionName, Command, Committed,
+    Failure, Index, Moment, NamespaceCommand, Payload, RegisteredClient, Reply, Request,
+    RetentionCommand,
 };
 
 use super::commits::time_row;
@@ -108,6 +109,10 @@ impl Execution<'_> {
         let unix_ms = match moment {
             Moment::Time(time) if *time <= now_unix_ms => *time,
             Moment::Ago(ms) => now_unix_ms.saturating_sub(*ms),
+            Moment::Within(ms) => {
+                let passed = self.time().since(super::read::time(&self.transaction)?);
+                return Ok(Moment::Within(ms.saturating_sub(passed.ms)));
+            }
             other => return Ok(other.clone()),
         };
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
@@ -183,6 +188,10 @@ impl Execution<'_> {
             Command::Collect(CollectCommand::EndCopy { layer, proved }) => {
                 self.end_copy(*layer, *proved)
             }
+            Command::Collect(CollectCommand::Advance(step)) => self.advance_layer(step),
+            Command::Change(command) => self.change_command(command),
+            Command::Link(scope, command) => self.link_command(scope, command),
+            Command::SetRemote { name, remote, replace } => self.set_remote(name, remote, *replace),
             Command::DeleteRange(range) => self.delete_range(range),
             Command::Write(batch) => self.write(batch),
             Command::OpenSession => Ok(self.open_session()),
@@ -245,6 +254,21 @@ impl Execution<'_> {
             CollectionCommand::Truncate(name) => self.truncate_collection(name),
             CollectionCommand::Clone(clone) => self.clone_collection(clone),
             CollectionCommand::Materialize { name, wanted } => self.materialize(name, *wanted),
+        }
+    }
+
+    fn change_command(&mut self, command: &ChangeCommand) -> Result<Reply, RequestError> {
+        match command {
+            ChangeCommand::SetSlot(slot) => self.set_slot(slot),
+            ChangeCommand::DropSlot { namespace, name } => {
+                self.drop_slot(CollectionName { namespace: namespace.clone(), name: name.clone() })
+            }
+            ChangeCommand::Merge { clone, on_conflict, step_rows } => {
+                self.merge(clone, *on_conflict, *step_rows)
+            }
+            ChangeCommand::Reset { collection, moment, step_rows } => {
+                self.reset(collection, moment, *step_rows)
+            }
         }
     }
 

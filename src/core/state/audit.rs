@@ -4,8 +4,8 @@
 use crate::codec::stored::AuditEntry;
 use crate::limits::AUDIT_ENTRIES_MAX;
 use crate::types::{
-    ClientCommand, CollectionCommand, Command, Digest, NamespaceCommand, Reply, RetentionCommand,
-    TokenId, escape,
+    ChangeCommand, ClientCommand, CollectionCommand, Command, Digest, LinkAction, LinkCommand,
+    NamespaceCommand, Reply, RetentionCommand, Scope, TokenId, escape,
 };
 
 use super::apply::Execution;
@@ -22,6 +22,8 @@ impl Execution<'_> {
             Command::Namespace(_)
             | Command::Collection(_)
             | Command::Retention(_)
+            | Command::Change(_)
+            | Command::Link(..)
             | Command::DeleteRange(_) => AuditPart::Data,
             _ => AuditPart::Access,
         };
@@ -56,6 +58,12 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             }
         },
         Command::Collection(command) => describe_collection_command(command),
+        Command::Change(command) => describe_change_command(command)?,
+        Command::Link(scope, command) => describe_link_command(scope, command)?,
+        Command::SetRemote { name, remote, .. } => (
+            if remote.endpoints.is_empty() { "drop remote" } else { "set remote" },
+            name.to_string(),
+        ),
         Command::Retention(RetentionCommand::CreateTag(tag)) => {
             ("create tag", format!("{}@{}", tag.collection, tag.tag))
         }
@@ -66,23 +74,7 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             let (start, end) = (shortened(&range.start), shortened(&range.end));
             ("delete range", format!("{} from {start:?} to {end:?}", range.collection))
         }
-        Command::Client(command) => match command {
-            ClientCommand::Create { name, grants, .. } => {
-                ("create client", format!("{name} with {grants}"))
-            }
-            ClientCommand::Update { name, key, grants, disabled } => {
-                let grants = grants.as_ref().map(|grants| format!(" with {grants}"));
-                let key = key.map_or("", |_| " with a new key");
-                let disabled = match disabled {
-                    Some(true) => " disabled",
-                    Some(false) => " enabled",
-                    None => "",
-                };
-                let changes = format!("{}{key}{disabled}", grants.unwrap_or_default());
-                ("update client", format!("{name}{changes}"))
-            }
-            ClientCommand::Drop(name) => ("drop client", name.to_string()),
-        },
+        Command::Client(command) => describe_client_command(command),
         Command::CreateToken { secret_hash, .. } => {
             ("create token", TokenId::of(secret_hash).to_string())
         }
@@ -125,6 +117,58 @@ fn describe_collection_command(command: &CollectionCommand) -> (&'static str, St
         }
         CollectionCommand::Materialize { name, .. } => ("materialize collection", name.to_string()),
     }
+}
+
+fn describe_client_command(command: &ClientCommand) -> (&'static str, String) {
+    match command {
+        ClientCommand::Create { name, grants, .. } => {
+            ("create client", format!("{name} with {grants}"))
+        }
+        ClientCommand::Update { name, key, grants, disabled } => {
+            let grants = grants.as_ref().map(|grants| format!(" with {grants}"));
+            let key = key.map_or("", |_| " with a new key");
+            let disabled = match disabled {
+                Some(true) => " disabled",
+                Some(false) => " enabled",
+                None => "",
+            };
+            let changes = format!("{}{key}{disabled}", grants.unwrap_or_default());
+            ("update client", format!("{name}{changes}"))
+        }
+        ClientCommand::Drop(name) => ("drop client", name.to_string()),
+    }
+}
+
+fn describe_change_command(command: &ChangeCommand) -> Option<(&'static str, String)> {
+    Some(match command {
+        ChangeCommand::SetSlot(_) => return None,
+        ChangeCommand::DropSlot { namespace, name } => ("drop slot", format!("{namespace}/{name}")),
+        ChangeCommand::Merge { clone, .. } => ("merge clone", clone.to_string()),
+        ChangeCommand::Reset { collection, .. } => ("reset collection", collection.to_string()),
+    })
+}
+
+fn describe_link_command(scope: &Scope, command: &LinkCommand) -> Option<(&'static str, String)> {
+    let action = match command {
+        LinkCommand::Start(options) if options.remote.is_empty() => "receive push",
+        LinkCommand::Start(options) => {
+            let action = if options.mirror { "create mirror" } else { "fetch" };
+            return Some((action, format!("{}:{} to {scope}", options.remote, options.source)));
+        }
+        LinkCommand::Change(LinkAction::Promote) => "promote mirror",
+        LinkCommand::Change(LinkAction::ForcePromote) => "promote mirror by force",
+        LinkCommand::Change(LinkAction::CancelPromotion) => "cancel promotion",
+        LinkCommand::Change(LinkAction::Drop) => "drop link",
+        LinkCommand::Change(LinkAction::Fence) | LinkCommand::Fence { .. } => "fence",
+        LinkCommand::StartUpload => "receive push",
+        LinkCommand::EndUpload(_)
+        | LinkCommand::Change(_)
+        | LinkCommand::Receive { .. }
+        | LinkCommand::Fail { .. } => {
+            return None;
+        }
+    };
+    Some((action, scope.to_string()))
 }
 
 fn shortened(key: &[u8]) -> String {

@@ -7,9 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use crate::codec::stored::{Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace};
+use crate::codec::stored::{
+    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement,
+};
 use crate::kv::View;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, ShownTime};
+use crate::types::{
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, ShownTime,
+};
 
 use super::commits::time_of;
 use super::error::{RequestError, StateError};
@@ -26,6 +30,21 @@ pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEn
     rows::find(view, &Key::Collection(name.clone()))?.ok_or_else(|| {
         Failure::new(Code::CollectionNotFound, format!("there is no collection {name}")).into()
     })
+}
+
+/// Distinguishes a scope from earlier ones with its name: the id of a collection, or the index at which
+/// a namespace was created.
+pub fn scope_id(view: &dyn View, scope: &Scope) -> Result<u64, RequestError> {
+    Ok(match scope.collection() {
+        Some(name) => collection(view, &name)?.collection_id,
+        None => require_namespace(view, &scope.namespace)?.created_index,
+    })
+}
+
+/// The current name and layer of a collection; None if it was dropped.
+pub fn placement(view: &dyn View, id: CollectionId) -> Result<Option<Placement>, StateError> {
+    let newest = descriptor_at(view, id, Index::MAX)?.filter(|newest| !newest.dropped);
+    Ok(newest.map(|Descriptor { namespace, name, layer, .. }| Placement { namespace, name, layer }))
 }
 
 pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {

@@ -83,6 +83,7 @@ impl Execution<'_> {
                 // A later client with this name inherits nothing.
                 self.end_sessions_of(name);
                 self.end_leases_of(name)?;
+                self.remove_slots(|_, slot| slot.client == name.as_str())?;
                 self.revoke_tokens(Some(name))?;
                 self.transaction.delete(&Key::Client(name.clone()));
                 Arc::make_mut(&mut self.state.register).clients.remove(name);

@@ -56,6 +56,16 @@ pub fn last_commit(view: &dyn View, monotonic_ms: u64) -> Result<Option<Commit>,
     Ok(last_in_era(view, monotonic_ms)?.map(|(commit, _)| commit))
 }
 
+/// False if an index is known to have another commit time than this monotonic one, which is not 0.
+pub fn may_have_committed(
+    view: &dyn View,
+    index: Index,
+    monotonic_ms: u64,
+) -> Result<bool, StateError> {
+    let (before, by) = (last_commit(view, monotonic_ms - 1)?, last_commit(view, monotonic_ms)?);
+    Ok(before.is_none_or(|it| it.index < index) && by.is_none_or(|it| it.index >= index))
+}
+
 /// The last entry that is at least `age_ms` old; None if it is no longer known.
 pub fn last_of_age(
     view: &dyn View,

@@ -57,14 +57,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));
     put(
         Key::Counters,
-        stored::encode(&Counters {
-            namespaces: 1,
-            collections: 0,
-            next_layer: 1,
-            leases: 0,
-            audited: [0; 2],
-            busy_until_ms: Vec::new(),
-        }),
+        stored::encode(&Counters { namespaces: 1, next_layer: 1, ..Counters::default() }),
     );
     put(Key::Node(node.id), stored::encode(&stored::Node::from(node)));
     put(Key::Client(client.name.clone()), stored::encode(&stored::Client::from(client)));

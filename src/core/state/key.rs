@@ -17,7 +17,7 @@
 use bytes::Bytes;
 
 use crate::kv::{Family, VERSION_BYTES};
-use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId};
+use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope};
 
 use super::error::StateError;
 
@@ -38,6 +38,12 @@ pub const DROPPED: u8 = 0x14;
 pub const RETENTION: u8 = 0x15;
 pub const TAG: u8 = 0x16;
 pub const LEASE: u8 = 0x17;
+pub const CUT: u8 = 0x18;
+pub const EVENT: u8 = 0x19;
+pub const SLOT: u8 = 0x1a;
+pub const MERGE: u8 = 0x1b;
+pub const REMOTE: u8 = 0x1c;
+pub const LINK: u8 = 0x1d;
 pub const NODE: u8 = 0x20;
 pub const REMOVED_NODE: u8 = 0x21;
 pub const PIN: u8 = 0x22;
@@ -97,6 +103,21 @@ pub enum Key {
     },
     /// A lease, by the index of the entry that opened it.
     Lease(u64),
+    Cut {
+        layer: LayerId,
+        index: Index,
+    },
+    /// What happened to a collection as a whole.
+    Event {
+        index: Index,
+        collection_id: CollectionId,
+    },
+    /// A slot, by its namespace and its own name.
+    Slot(CollectionName),
+    /// The last merge into a layer that took several entries.
+    Merge(LayerId),
+    Remote(Name),
+    Link(Scope),
     Node(NodeId),
     RemovedNode(NodeId),
     /// A pin, by its receiver.
@@ -139,11 +160,14 @@ pub enum RetainedBy {
         name: Name,
     },
     Lease(u64),
+    /// A running merge into this layer.
+    Merge(LayerId),
 }
 
 const RETAINED_BY_LAYER: u8 = 1;
 const RETAINED_BY_TAG: u8 = 2;
 const RETAINED_BY_LEASE: u8 = 3;
+const RETAINED_BY_MERGE: u8 = 4;
 
 impl RetainedBy {
     fn encode(&self) -> Vec<u8> {
@@ -152,6 +176,7 @@ impl RetainedBy {
             RetainedBy::Tag { collection_id, name } => {
                 tagged(RETAINED_BY_TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
+            RetainedBy::Merge(layer) => tagged(RETAINED_BY_MERGE, &[&layer.to_be_bytes()]),
             RetainedBy::Lease(lease) => tagged(RETAINED_BY_LEASE, &[&lease.to_be_bytes()]),
         }
     }
@@ -164,6 +189,7 @@ impl RetainedBy {
                 let (collection_id, name) = tag_fields(rest)?;
                 Some(RetainedBy::Tag { collection_id, name })
             }
+            RETAINED_BY_MERGE => number(rest).map(RetainedBy::Merge),
             RETAINED_BY_LEASE => number(rest).map(RetainedBy::Lease),
             _ => None,
         }
@@ -204,6 +230,17 @@ impl Key {
                 tagged(TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
             Key::Lease(lease) => tagged(LEASE, &[&lease.to_be_bytes()]),
+            Key::Cut { layer, index } => tagged(CUT, &[&layer.to_be_bytes(), &index.to_be_bytes()]),
+            Key::Event { index, collection_id } => {
+                tagged(EVENT, &[&index.to_be_bytes(), &collection_id.to_be_bytes()])
+            }
+            Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
+            Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
+            Key::Remote(name) => tagged(REMOTE, &[name.as_str().as_bytes()]),
+            Key::Link(Scope { namespace, name }) => {
+                let name = name.as_ref().map_or("", Name::as_str);
+                tagged(LINK, &[namespace.as_str().as_bytes(), &[0], name.as_bytes()])
+            }
             Key::Node(node) => tagged(NODE, &[&node.0.to_be_bytes()]),
             Key::RemovedNode(node) => tagged(REMOVED_NODE, &[&node.0.to_be_bytes()]),
             Key::Pin(receiver) => tagged(PIN, &[&receiver.0.to_be_bytes()]),
@@ -362,6 +399,17 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         }
         TAG => tag_fields(rest).map(|(collection_id, name)| Key::Tag { collection_id, name }),
         LEASE => number(rest).map(Key::Lease),
+        CUT => two_numbers(rest).map(|(layer, index)| Key::Cut { layer, index }),
+        EVENT => {
+            two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
+        }
+        SLOT => collection_name(rest).map(Key::Slot),
+        MERGE => number(rest).map(Key::Merge),
+        REMOTE => name("remote", rest).map(Key::Remote),
+        LINK => Some(Key::Link(match rest.strip_suffix(&[0]) {
+            Some(namespace) => (&name("namespace", namespace)?).into(),
+            None => (&collection_name(rest)?).into(),
+        })),
         NODE => number(rest).map(NodeId).map(Key::Node),
         REMOVED_NODE => number(rest).map(NodeId).map(Key::RemovedNode),
         PIN => number(rest).map(NodeId).map(Key::Pin),

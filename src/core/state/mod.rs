@@ -10,7 +10,9 @@
 //! | apply an entry | `State::apply`, `apply.rs` |
 //! | write records | `write/` |
 //! | read records, or what is known about collections | `read/` |
-//! | create, clone, materialize, retain and drop collections | `collections/` |
+//! | create, clone, merge, materialize, retain and drop collections | `collections/` |
+//! | publish the writes of many entries at once | `cuts.rs` |
+//! | copy or mirror collections of another cluster | `links/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs` |
 //! | find the rows of all this | `key.rs`, `rows.rs`, `catalog.rs` |
@@ -22,16 +24,19 @@ mod clients;
 mod clock;
 mod collections;
 mod commits;
+mod cuts;
 mod digest;
 mod error;
 mod gc;
 mod genesis;
 mod key;
 mod keyring;
+pub mod links;
 mod membership;
 pub mod read;
 mod rows;
 mod sessions;
+mod slots;
 mod tokens;
 mod transaction;
 mod work;

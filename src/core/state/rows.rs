@@ -11,7 +11,7 @@ use crate::codec::stored::{
     RangeEnd, Retention, Tag, TimeRow,
 };
 use crate::kv::{Family, View};
-use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId};
+use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope};
 
 use super::error::StateError;
 use super::key::{self, Key, RetainedBy, after_prefix, full_name, tagged};
@@ -27,6 +27,18 @@ pub fn decode_record(bytes: &[u8]) -> Result<stored::Record<'_>, StateError> {
 pub fn find<T: OwnedRow>(view: &dyn View, key: &Key) -> Result<Option<T>, StateError> {
     let bytes = view.get(key.family(), &key.encode())?;
     bytes.map(|bytes| decode(key, &bytes)).transpose()
+}
+
+/// Reads a row that contains a protobuf message.
+pub fn message<M: prost::Message + Default>(
+    view: &dyn View,
+    key: &Key,
+) -> Result<Option<M>, StateError> {
+    find(view, key)?.map(decode_message).transpose()
+}
+
+pub fn decode_message<M: prost::Message + Default>(row: stored::Encoded) -> Result<M, StateError> {
+    M::decode(Bytes::from(row.0)).map_err(|error| StateError::corrupt(error.to_string()))
 }
 
 /// Reads a row that every state has.
@@ -97,6 +109,13 @@ impl<K, V: OwnedRow> Table<K, V> {
         self
     }
 
+    /// Inclusive. All keys of the table must have the same length.
+    pub fn up_to(mut self, key: &Key) -> Table<K, V> {
+        self.range.end = key.encode();
+        self.range.end.push(0);
+        self
+    }
+
     pub fn rows<'a>(
         &self,
         view: &'a dyn View,
@@ -112,7 +131,7 @@ impl<K, V: OwnedRow> Table<K, V> {
     pub fn last(&self, view: &dyn View) -> Result<Option<(K, V)>, StateError> {
         let KeyRange { family, start, end } = &self.range;
         let mut cursor = view.cursor(*family);
-        // No key equals `end`, which is shorter than any key of the table.
+        // No key equals `end`, which has another length than the keys of the table.
         cursor.seek_for_prev(end);
         match cursor.entry().filter(|(key, _)| *key >= start.as_slice()) {
             Some((key, value)) => decode_row(*family, self.key, key, value).map(Some),
@@ -200,6 +219,30 @@ pub fn leases() -> Table<u64, Lease> {
     Table::new(Family::Meta, vec![key::LEASE], fields!(Key::Lease(id) => id))
 }
 
+/// By index.
+pub fn cuts(layer: LayerId) -> Table<Index, stored::Cut> {
+    let prefix = tagged(key::CUT, &[&layer.to_be_bytes()]);
+    Table::new(Family::Meta, prefix, fields!(Key::Cut { index, .. } => index))
+}
+
+pub fn events() -> Table<(Index, CollectionId), stored::CollectionEvent> {
+    let take = fields!(Key::Event { index, collection_id } => (index, collection_id));
+    Table::new(Family::Meta, vec![key::EVENT], take)
+}
+
+pub fn slots() -> Table<CollectionName, stored::Slot> {
+    Table::new(Family::Meta, vec![key::SLOT], fields!(Key::Slot(name) => name))
+}
+
+pub fn remotes() -> Table<Name, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::REMOTE], fields!(Key::Remote(name) => name))
+}
+
+/// Of one namespace and its collections, or all.
+pub fn links(namespace: Option<&Name>) -> Table<Scope, stored::Encoded> {
+    Table::new(Family::Meta, in_namespace(key::LINK, namespace), fields!(Key::Link(scope) => scope))
+}
+
 pub fn nodes() -> Table<NodeId, stored::Node> {
     Table::new(Family::Meta, vec![key::NODE], fields!(Key::Node(id) => id))
 }
@@ -247,6 +290,13 @@ pub fn changes(layer: LayerId, to: Index) -> Table<Index, Change> {
         table.range.end = [layer, after].map(u64::to_be_bytes).concat();
     }
     table
+}
+
+/// By version and key, from these on.
+pub fn changes_from(layer: LayerId, index: Index, key: Bytes) -> Table<(Index, Bytes), Change> {
+    let take = fields!(Key::Change { index, key, .. } => (index, key));
+    let table = Table::new(Family::Changes, layer.to_be_bytes().to_vec(), take);
+    table.starting_at(&Key::Change { layer, index, key })
 }
 
 /// By monotonic time.

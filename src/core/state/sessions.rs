@@ -53,9 +53,14 @@ impl Execution<'_> {
         self.touch(position.session, &mut session);
         let executed = if position.sequence > session.sequence {
             let result = self.execute(&request.command)?;
-            session.sequence = position.sequence;
-            let command = fingerprint(bytes);
-            session.outcome = Some(Answer { index, command, outcome: (&result).into() });
+            // These refusals end by themselves, and the client repeats the same request until then.
+            let is_passing =
+                |it: &Failure| matches!(it.code, Code::CollectionBusy | Code::MirrorBehind);
+            if !result.as_ref().is_err_and(is_passing) {
+                session.sequence = position.sequence;
+                let command = fingerprint(bytes);
+                session.outcome = Some(Answer { index, command, outcome: (&result).into() });
+            }
             (index, result)
         } else if position.sequence == session.sequence {
             repeat(index, position, &session, bytes)?

@@ -74,6 +74,14 @@ impl Replica {
         store.latest()
     }
 
+    /// An independent replica with the same state.
+    pub fn fork(&self) -> Replica {
+        let store = MemoryState::from_checkpoint(&self.store.checkpoint().unwrap());
+        store.write(&self.batch).unwrap();
+        let (batch, planner) = Default::default();
+        Replica { store, batch, state: self.state.clone(), clock_ms: self.clock_ms, planner }
+    }
+
     pub fn rows(&self, family: Family) -> Rows {
         rows_of(&self.view(), family)
     }

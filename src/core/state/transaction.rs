@@ -27,6 +27,10 @@ impl<'a> Transaction<'a> {
         self.put_bytes(key.family(), key.encode(), stored::encode(row));
     }
 
+    pub fn put_message(&mut self, key: &Key, message: &impl prost::Message) {
+        self.put(key, &stored::Encoded(message.encode_to_vec()));
+    }
+
     pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         let previous = self.batch.put(family, key.clone(), value);
         self.undo.push((family, key, previous));

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{
-    CloneCollection, Code, CollectionCommand, Command, Failure, Name, NamespaceCommand, NodeId,
-    RetentionCommand,
+    ChangeCommand, CloneCollection, Code, CollectionCommand, Command, Failure, LinkAction,
+    LinkCommand, Name, NamespaceCommand, NodeId, RetentionCommand,
 };
-use crate::limits::GRANTS_MAX;
+use crate::limits::{GRANTS_MAX, SLOT_BYTES_DEFAULT};
 
 /// What a client may do with the collections of a namespace. Each right includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -240,9 +240,20 @@ impl RegisteredClient {
                 // The state checks who has opened the lease.
                 RetentionCommand::RenewLease { .. } | RetentionCommand::CloseLease(_) => Ok(()),
             },
+            Command::Change(command) => self.permit_change_command(command),
+            Command::Link(scope, command) => match command {
+                // A remote has rights in another cluster, which the owner of a namespace may lack.
+                LinkCommand::Start(options) if !options.remote.is_empty() => self.require_admin(),
+                LinkCommand::Change(
+                    LinkAction::Promote | LinkAction::ForcePromote | LinkAction::CancelPromotion,
+                )
+                | LinkCommand::Fail { .. } => self.require_admin(),
+                _ => self.require(&scope.namespace, Right::Own),
+            },
             Command::OpenSession => Ok(()),
             Command::ComputeDigest => self.require_operate(),
             Command::Collect(_)
+            | Command::SetRemote { .. }
             | Command::Client(_)
             | Command::CreateToken { .. }
             | Command::RevokeToken(_)
@@ -255,6 +266,23 @@ impl RegisteredClient {
             | Command::SetPin { .. }
             | Command::ReleasePin(_)
             | Command::StepClock { .. } => self.require_admin(),
+        }
+    }
+
+    fn permit_change_command(&self, command: &ChangeCommand) -> Result<(), Failure> {
+        match command {
+            ChangeCommand::SetSlot(slot) => {
+                let is_costly = slot.lag_ms_max > 0 || slot.bytes_max > SLOT_BYTES_DEFAULT;
+                self.require(
+                    &slot.scope.namespace,
+                    if is_costly { Right::Own } else { Right::Read },
+                )
+            }
+            ChangeCommand::DropSlot { namespace, .. } => self.require(namespace, Right::Read),
+            ChangeCommand::Merge { clone: name, .. }
+            | ChangeCommand::Reset { collection: name, .. } => {
+                self.require(&name.namespace, Right::Own)
+            }
         }
     }
 

@@ -83,7 +83,7 @@ pub enum RetentionCommand {
     CloseLease(u64),
 }
 
-/// A command of the leader: a step of garbage collection or of a materialization.
+/// A command of the leader: a step of garbage collection, of a materialization or of a merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CollectCommand {
     /// Deletes versions that are no longer readable.
@@ -92,6 +92,8 @@ pub enum CollectCommand {
     Trim(Trim),
     /// Copies records into the layer of a clone that is materialized.
     Copy(CopyBelow),
+    /// Continues a merge, or the rollback of staged rows.
+    Advance(crate::proto::internal::v1::AdvanceLayer),
     EndCopy {
         layer: u64,
         /// True: all copies equal their originals, so the clone stops reading through other layers.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{
-    Addresses, ClientCommand, CollectCommand, CollectionCommand, CollectionName, DeleteRange,
-    Dependants, Index, JoinKeys, Keyring, NamespaceCommand, NodeId, Principal, RetentionCommand,
-    SettingsChange, SnapshotId, TokenId,
+    Addresses, ChangeCommand, ClientCommand, CollectCommand, CollectionCommand, CollectionName,
+    DeleteRange, Dependants, Index, JoinKeys, Keyring, LinkCommand, Name, NamespaceCommand, NodeId,
+    Principal, RetentionCommand, Scope, SettingsChange, SnapshotId, TokenId,
 };
 
 pub use crate::proto::v1::SessionSequence;
@@ -35,6 +35,14 @@ pub enum Command {
     Retention(RetentionCommand),
     Client(ClientCommand),
     Collect(CollectCommand),
+    Change(ChangeCommand),
+    Link(Scope, LinkCommand),
+    /// Removes the remote if it has no endpoints.
+    SetRemote {
+        name: Name,
+        remote: Box<crate::proto::v1::Remote>,
+        replace: bool,
+    },
     /// Deletes a range of keys.
     DeleteRange(DeleteRange),
     /// Writes records atomically.
@@ -114,8 +122,14 @@ impl Command {
                     | CollectionCommand::Materialize { wanted: true, .. }
                     | CollectionCommand::Drop { dependants: Dependants::Materialize, .. }
             ),
+            Command::Collect(CollectCommand::Advance(step)) => !step.is_disk_full,
             Command::Collect(command) => matches!(command, CollectCommand::Copy(_)),
-            Command::DeleteRange(_)
+            Command::Change(command) => {
+                matches!(command, ChangeCommand::Merge { .. } | ChangeCommand::Reset { .. })
+            }
+            Command::Link(_, command) => matches!(command, LinkCommand::Receive { .. }),
+            Command::SetRemote { .. }
+            | Command::DeleteRange(_)
             | Command::Retention(_)
             | Command::Client(_)
             | Command::OpenSession
@@ -160,6 +174,12 @@ impl From<CollectionCommand> for Command {
 impl From<RetentionCommand> for Command {
     fn from(command: RetentionCommand) -> Command {
         Command::Retention(command)
+    }
+}
+
+impl From<ChangeCommand> for Command {
+    fn from(command: ChangeCommand) -> Command {
+        Command::Change(command)
     }
 }
 
@@ -316,6 +336,8 @@ pub enum Expiry {
 pub enum Reply {
     /// Success, without a value.
     Done,
+    /// Success; the leader has new work to do in the background.
+    Started,
     /// For each write, in order: whether its key existed before.
     Written {
         /// In the order of the batch's writes.
@@ -332,10 +354,10 @@ pub enum Reply {
         /// Commit time.
         created_unix_ms: u64,
     },
-    /// Collections that were cloned, dropped or restored.
+    /// Collections that were cloned, dropped or restored, or records that were merged.
     Collections {
         count: u64,
-        /// For clones, the index that they show; otherwise the index of the entry.
+        /// For clones and slots, the index that they refer to; otherwise the index of the entry.
         index: Index,
     },
     /// A tag or a lease.

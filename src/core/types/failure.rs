@@ -97,6 +97,24 @@ codes! {
     NotCaughtUp = "not_caught_up", Later;
     /// Another membership change is in progress.
     MembershipBusy = "membership_busy", Later;
+    /// No such slot.
+    SlotNotFound = "slot_not_found", Never;
+    /// No such remote.
+    RemoteNotFound = "remote_not_found", Never;
+    /// The scope is not linked to another cluster.
+    LinkNotFound = "link_not_found", Never;
+    /// The state of the link does not permit this.
+    LinkRefused = "link_refused", Never;
+    /// The history of the source does not continue the content of its mirror or copy.
+    Diverged = "diverged", Never;
+    /// The collection is a mirror, is fenced, or is being fetched.
+    ReadOnly = "read_only", Never;
+    /// A mirror is further behind than a read or its source permits.
+    MirrorBehind = "mirror_behind", Later;
+    /// A large merge or its rollback is writing to the collection.
+    CollectionBusy = "collection_busy", Later;
+    /// A clone and its source have changed the same record. Nothing was merged.
+    MergeConflict = "merge_conflict", Never;
     /// No such snapshot.
     SnapshotNotFound = "snapshot_not_found", Never;
     /// No such transfer.
@@ -188,6 +206,21 @@ impl Code {
             Code::MembershipRefused => "`ratoon node list` shows each node's role",
             Code::NotCaughtUp => "wait until `ratoon status` shows the node near the commit index",
             Code::MembershipBusy => "wait a moment and try again",
+            Code::SlotNotFound => "`ratoon slot list` shows the slots",
+            Code::RemoteNotFound => {
+                "`ratoon remote list` shows the remotes, `ratoon remote add` adds one"
+            }
+            Code::LinkNotFound => "`ratoon mirror list` shows mirrors and copies",
+            Code::LinkRefused => "`ratoon mirror list` shows its state",
+            Code::Diverged => "check the source; --overwrite replaces the content of the target",
+            Code::ReadOnly => {
+                "write to the cluster that accepts writes; `ratoon mirror list` shows the state here"
+            }
+            Code::MirrorBehind => "`ratoon mirror list` shows the lag",
+            Code::CollectionBusy => "try again in a moment",
+            Code::MergeConflict => {
+                "`ratoon diff CLONE` marks the conflicts; make these records equal, or merge with --ours or --theirs"
+            }
             Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
             Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
             Code::DiskFull => "free some disk on the node, then try again",

@@ -3,6 +3,7 @@
 //! Plain data with its validation. `proto/` and `codec/` encode it.
 
 mod access;
+mod changes;
 mod collection;
 mod command;
 mod escape;
@@ -21,6 +22,7 @@ mod token;
 mod fuzz;
 
 pub use access::{ClientCommand, Grants, Principal, RegisteredClient, Right};
+pub use changes::{ChangeCommand, LinkAction, LinkCommand, OnConflict, Scope, SetSlot};
 pub use collection::{
     CloneCollection, CollectCommand, CollectionCommand, CopyBelow, CreateTag, DeleteRange,
     Dependants, NamespaceCommand, OpenLease, Purge, RetentionCommand, SettingsChange, Trim,

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use super::{Code, Failure};
 
 pub const NAME_BYTES_MAX: usize = 63;
+const TEMPORARY_PREFIX: &str = "ratoon-tmp-";
 
 /// A validated name: `[a-z0-9][a-z0-9._-]{0,62}`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -40,6 +41,16 @@ impl Name {
             return Err(invalid("has a character that is not allowed"));
         }
         Ok(Name(text.to_owned()))
+    }
+
+    /// The name of a clone that a command needs while it runs.
+    pub fn temporary(number: u32) -> Name {
+        Name(format!("{TEMPORARY_PREFIX}{number:08x}"))
+    }
+
+    /// Such collections are not copied or mirrored with their namespace.
+    pub fn is_temporary(&self) -> bool {
+        self.0.starts_with(TEMPORARY_PREFIX)
     }
 
     /// The name as text.

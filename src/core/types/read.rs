@@ -23,6 +23,10 @@ pub enum Moment {
     Ago(u64),
     /// At the index that this tag of the collection names.
     Tag(Name),
+    /// The present content of a mirror, once it contains this log index of its source.
+    SourceIndex(Index),
+    /// The present content, provided that the source of a mirror had it at most this many milliseconds ago.
+    Within(u64),
 }
 
 /// How fresh a read must be.

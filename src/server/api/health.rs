@@ -8,10 +8,12 @@ use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::api::grpc::changes_server::ChangesServer;
 use crate::api::grpc::clients_server::ClientsServer;
 use crate::api::grpc::cluster_server::ClusterServer;
 use crate::api::grpc::collections_server::CollectionsServer;
 use crate::api::grpc::enrollment_server::EnrollmentServer;
+use crate::api::grpc::links_server::LinksServer;
 use crate::api::grpc::records_server::RecordsServer;
 use crate::api::grpc::snapshots_server::SnapshotsServer;
 use crate::node::Health;
@@ -19,8 +21,10 @@ use crate::node::Health;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The whole server (""), and each service by name.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 9] = [
     "",
+    <ChangesServer<()> as NamedService>::NAME,
+    <LinksServer<()> as NamedService>::NAME,
     <ClientsServer<()> as NamedService>::NAME,
     <CollectionsServer<()> as NamedService>::NAME,
     <RecordsServer<()> as NamedService>::NAME,

@@ -47,6 +47,17 @@ type Row = (&'static str, Access, Effect);
 use Access::{Administrator, Anyone, Client, Operator, RegisteredKey};
 use Effect::{Administration, Data, Nothing};
 
+const CHANGES: &[Row] = &[
+    ("Watch", Client, Nothing),
+    ("SetSlot", Client, Data),
+    ("DropSlot", Client, Administration),
+    ("ListSlots", Client, Nothing),
+    ("Diff", Client, Nothing),
+    ("Merge", Client, Administration),
+    ("Reset", Client, Administration),
+    ("DescribeMerge", Client, Nothing),
+];
+
 const CLIENTS: &[Row] = &[
     ("CreateClient", Administrator, Administration),
     ("UpdateClient", Administrator, Administration),
@@ -96,6 +107,19 @@ const COLLECTIONS: &[Row] = &[
     ("ListLeases", Client, Nothing),
 ];
 
+const LINKS: &[Row] = &[
+    ("SetRemote", Administrator, Administration),
+    ("ListRemotes", Administrator, Nothing),
+    ("StartLink", Client, Administration),
+    ("ChangeLink", Client, Administration),
+    ("ListLinks", Client, Nothing),
+    ("Push", Administrator, Administration),
+    ("PullCollection", Client, Nothing),
+    ("PushCollection", Client, Administration),
+    ("ReadPages", Client, Data),
+    ("WritePages", Client, Data),
+];
+
 const RECORDS: &[Row] = &[
     ("OpenSession", Client, Data),
     ("Put", Client, Data),
@@ -119,11 +143,13 @@ const SNAPSHOTS: &[Row] = &[
     ("LimitTransfers", Operator, Administration),
 ];
 
-const SERVICES: [(&str, &[Row]); 9] = [
+const SERVICES: [(&str, &[Row]); 11] = [
+    ("ratoon.v1.Changes", CHANGES),
     ("ratoon.v1.Clients", CLIENTS),
     ("ratoon.v1.Cluster", CLUSTER),
     ("ratoon.v1.Collections", COLLECTIONS),
     ("ratoon.v1.Enrollment", &[("Join", Anyone, Administration)]),
+    ("ratoon.v1.Links", LINKS),
     ("ratoon.v1.Records", RECORDS),
     ("ratoon.v1.Snapshots", SNAPSHOTS),
     ("grpc.health.v1.Health", &[("Check", Anyone, Nothing), ("Watch", Client, Nothing)]),
@@ -134,8 +160,9 @@ const SERVICES: [(&str, &[Row]); 9] = [
 /// A client without generated code needs reflection to renew its certificate.
 const REFLECTION: &[Row] = &[("ServerReflectionInfo", RegisteredKey, Nothing)];
 
-/// Methods that read or write as much as the whole state.
-const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
+/// Methods that read or write as much as the whole state, or whose requests may arrive slowly.
+const LONG: [&str; 6] =
+    ["PushCollection", "WritePages", "Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
 
 /// All methods by path, `/package.Service/Method`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
@@ -150,7 +177,7 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 access: *access,
                 effect: *effect,
                 limit_ms,
-                streams_requests: rows == REFLECTION,
+                streams_requests: rows == REFLECTION || *name == "PushCollection",
                 is_standard: service.starts_with("grpc."),
             };
             methods.insert(format!("/{service}/{name}"), method);

@@ -65,7 +65,7 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<Server, ApiError> {
     let cluster = handle.cluster();
-    let routes = services::routes(&handle, &logger)?;
+    let routes = services::routes(&handle, &logger, shutdown.clone())?;
     let aged = handle.clone();
     let data_age = Box::new(move || aged.data_age_ms());
     let probed = handle.clone();

@@ -3,7 +3,7 @@
 //! The syntax alone determines the kind of a moment: digits are a log index, a leading `-` is a
 //! duration before now, text with a `T` or a `:` is a time, and everything else is a tag.
 
-use ratoon_core::types::{CollectionName, Failure, Moment, Name};
+use ratoon_core::types::{CollectionName, Failure, Moment, Name, Scope};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -34,6 +34,25 @@ pub enum Named {
     Collection(CollectionName),
     /// `prod/`.
     Namespace(Name),
+}
+
+/// A collection or a namespace, which needs no slash here.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scoped {
+    /// A profile or a remote, depending on the argument.
+    pub prefix: Option<String>,
+    pub scope: Scope,
+    pub moment: Moment,
+}
+
+impl From<Location> for Scoped {
+    fn from(Location { profile, what, moment }: Location) -> Scoped {
+        let scope = match &what {
+            Named::Collection(name) => name.into(),
+            Named::Namespace(name) => name.into(),
+        };
+        Scoped { prefix: profile, scope, moment }
+    }
 }
 
 // clap calls the functions below to parse arguments, and prints their errors.
@@ -81,6 +100,25 @@ pub fn location_with_moment(text: &str) -> Result<Location, String> {
     Ok(Location { profile, what, moment })
 }
 
+/// `[PREFIX:]NS[/NAME]`.
+pub fn scope(text: &str) -> Result<Scoped, String> {
+    let scoped = scope_with_moment(text)?;
+    refuse_moment(text, &scoped.moment)?;
+    Ok(scoped)
+}
+
+/// `[PREFIX:]NS[/NAME][@MOMENT]`.
+pub fn scope_with_moment(text: &str) -> Result<Scoped, String> {
+    let (name, moment) = text.split_at(text.find('@').unwrap_or(text.len()));
+    let slash = if name.contains('/') { "" } else { "/" };
+    location_with_moment(&format!("{name}{slash}{moment}")).map(Scoped::from)
+}
+
+/// `[@]MOMENT`.
+pub fn bare_moment(text: &str) -> Result<Moment, String> {
+    moment(text.strip_prefix('@').unwrap_or(text))
+}
+
 fn refuse_moment(text: &str, moment: &Moment) -> Result<(), String> {
     match (moment, text.split_once('@')) {
         (Moment::Now, _) | (_, None) => Ok(()),
@@ -106,6 +144,12 @@ fn moment(text: &str) -> Result<Moment, String> {
             Ok(ago) => Ok(Moment::Ago(parse::milliseconds(ago))),
             Err(_) => wrong("is not a duration"),
         };
+    }
+    if let Some(age) = text.strip_prefix("within=") {
+        return parse::duration(age).map(|age| Moment::Within(parse::milliseconds(age)));
+    }
+    if let Some(index) = text.strip_prefix("source=") {
+        return index.parse().map(Moment::SourceIndex).or_else(|_| wrong("has no log index"));
     }
     if is_index(text) {
         return match text.parse() {

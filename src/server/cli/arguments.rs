@@ -5,9 +5,9 @@ use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
 use super::{
-    audit, ca, chaos, client, clock, clone, collection, completions, delete, export, get, history,
-    import, init, join, lease, namespace, node, patch, profile, put, scan, snapshot, start, status,
-    tag, token, transfer,
+    audit, ca, chaos, client, clock, clone, collection, completions, delete, diff, export, fetch,
+    get, history, import, init, join, lease, mirror, namespace, node, patch, profile, put, scan,
+    snapshot, start, status, tag, token, transfer, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -23,7 +23,8 @@ Examples:
 
 A collection is written NAMESPACE/NAME, for example prod/users. With eu:prod/users, the command uses
 the cluster of the profile `eu`. Reads also take a moment: prod/users@4711 (log index),
-@2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG.
+@2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG. In commands that involve two clusters, the
+prefix of the other one is the name of a remote.
 
 Exit codes:
   0    success
@@ -78,6 +79,18 @@ pub enum Verb {
     History(history::Arguments),
     /// Clone a collection or a whole namespace, as it is now or was at an earlier moment.
     Clone(clone::Arguments),
+    /// Show the records that differ between two collections or moments.
+    Diff(diff::Arguments),
+    /// Write the changes of a clone to its source.
+    Merge(diff::MergeArguments),
+    /// Follow the changes of a collection or namespace.
+    Watch(watch::Arguments),
+    /// Copy a collection or namespace from another cluster, or update such a copy.
+    #[command(after_help = fetch::FETCH_EXAMPLES)]
+    Fetch(fetch::Arguments),
+    /// Copy a collection or namespace to another cluster, or update such a copy.
+    #[command(after_help = fetch::PUSH_EXAMPLES)]
+    Push(fetch::Arguments),
     /// Import a directory tree or JSON lines into a collection.
     Import(import::Arguments),
     /// Export a collection to a directory tree or a file.
@@ -113,6 +126,15 @@ pub enum Verb {
     /// Leases, which keep moments of collections readable for a limited time.
     #[command(subcommand)]
     Lease(lease::Verb),
+    /// Slots, which keep the place of a watch or a mirror.
+    #[command(subcommand)]
+    Slot(watch::SlotVerb),
+    /// Other clusters, for fetch, push and mirrors.
+    #[command(subcommand)]
+    Remote(fetch::RemoteVerb),
+    /// Mirrors, which follow another cluster and can take over from it.
+    #[command(subcommand)]
+    Mirror(mirror::Verb),
     /// Snapshots stored on the nodes.
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
@@ -133,6 +155,10 @@ impl Verb {
             Verb::Get(_) | Verb::Scan(_) | Verb::History(_) | Verb::Export(_) | Verb::Audit(_) => {
                 true
             }
+            Verb::Watch(_) | Verb::Diff(_) => true,
+            Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
+            Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
+            Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
             Verb::Tag(verb) => matches!(verb, tag::Verb::List { .. }),
             Verb::Lease(verb) => matches!(verb, lease::Verb::List),
             Verb::Namespace(verb) => matches!(verb, namespace::Verb::List),
@@ -152,6 +178,9 @@ impl Verb {
             | Verb::Put(_)
             | Verb::Patch(_)
             | Verb::Delete(_)
+            | Verb::Merge(_)
+            | Verb::Fetch(_)
+            | Verb::Push(_)
             | Verb::Clone(_)
             | Verb::Export(_)
             | Verb::Ca(_)
@@ -161,13 +190,19 @@ impl Verb {
             | Verb::Get(_)
             | Verb::Scan(_)
             | Verb::History(_)
+            | Verb::Watch(_)
+            | Verb::Diff(_)
             | Verb::Digest
             | Verb::Audit(_)
             | Verb::Completions(_) => false,
             Verb::Import(arguments) => !arguments.dry_run,
-            Verb::Namespace(_) | Verb::Collection(_) | Verb::Tag(_) | Verb::Lease(_) => {
-                !self.reads()
-            }
+            Verb::Namespace(_)
+            | Verb::Collection(_)
+            | Verb::Tag(_)
+            | Verb::Lease(_)
+            | Verb::Slot(_)
+            | Verb::Remote(_)
+            | Verb::Mirror(_) => !self.reads(),
             // `token create` prints the only copy of its token.
             Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
             Verb::Node(verb) => !matches!(verb, node::Verb::List),

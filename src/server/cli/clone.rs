@@ -7,7 +7,7 @@ use super::address::{self, Location, Named};
 use super::context::Context;
 use super::failure::CliError;
 use super::settings_flags::SettingsFlags;
-use super::text;
+use super::{fetch, text};
 use ratoon_core::types::{CloneCollection, SettingsChange};
 
 const EXAMPLES: &str = "\
@@ -19,7 +19,8 @@ Examples:
   ratoon clone prod/users lab/users
   ratoon clone prod/users@-10m lab/users          as it was ten minutes ago
   ratoon clone prod/users@before-import lab/users as it was at a tag
-  ratoon clone prod/ lab/                         all into a new namespace";
+  ratoon clone prod/ lab/                         all into a new namespace
+  ratoon clone central:prod/users lab/users       from a remote: `ratoon fetch`";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -36,10 +37,22 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let Arguments { source, target, settings } = arguments;
+    let settings = settings.change();
+    if fetch::is_remote(context, &source.profile, &target.profile).await? {
+        if settings != SettingsChange::default() {
+            let hint = "change it afterwards with `ratoon collection set`";
+            return Err(CliError::usage("a clone from a remote takes no settings", hint));
+        }
+        let (source, target) = (source.into(), target.into());
+        return fetch::run_fetch(
+            context,
+            fetch::Arguments { source, target, overwrite: None, rate: None },
+        )
+        .await;
+    }
     context.same_cluster(source.profile.as_deref(), target.profile.as_deref())?;
     let client = context.client_of(source.profile.as_deref())?;
     let moment = source.moment;
-    let settings = settings.change();
     match (source.what, target.what) {
         (Named::Collection(source), Named::Collection(target)) => {
             let clone = CloneCollection { source, moment, target, settings };

@@ -163,6 +163,10 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::CollectionNotFound
         | Code::RecordNotFound
         | Code::TagNotFound
+        | Code::SlotNotFound
+        | Code::RemoteNotFound
+        | Code::LinkNotFound
+        | Code::MergeConflict
         | Code::ClientNotFound
         | Code::NodeNotFound
         | Code::SnapshotNotFound
@@ -182,6 +186,9 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::BelowGcHorizon
         | Code::DepthExceeded
         | Code::HasDependants
+        | Code::LinkRefused
+        | Code::Diverged
+        | Code::ReadOnly
         | Code::LeaseExpired
         | Code::LimitReached
         | Code::SessionExpired
@@ -198,6 +205,8 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::Corrupt => EXIT_REFUSED,
         Code::NotCaughtUp
         | Code::MembershipBusy
+        | Code::CollectionBusy
+        | Code::MirrorBehind
         | Code::DiskFull
         | Code::Unavailable
         | Code::NoMajority

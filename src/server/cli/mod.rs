@@ -17,6 +17,7 @@ mod completions;
 mod context;
 mod delete;
 mod describe;
+mod diff;
 mod digest;
 mod end;
 mod export;
@@ -24,6 +25,7 @@ mod failure;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod fake_node;
+mod fetch;
 mod format;
 #[cfg(test)]
 mod fuzz;
@@ -36,6 +38,7 @@ mod join;
 mod lease;
 mod logging;
 mod materialize;
+mod mirror;
 mod namespace;
 mod node;
 mod node_flags;
@@ -59,6 +62,7 @@ mod tag;
 mod text;
 mod token;
 mod transfer;
+mod watch;
 
 use std::ffi::{OsStr, OsString};
 
@@ -196,8 +200,8 @@ fn usage_report(error: &clap::Error) -> CliError {
 fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
-            "--stale only works with get, scan, history, export, `collection describe`, and the \
-             lists of namespaces, collections, tags and leases",
+            "--stale only works with get, scan, history, export, watch, diff, `collection \
+             describe`, and the lists of namespaces, collections, tags, leases, slots and mirrors",
             "run the command without it",
         ));
     }
@@ -213,7 +217,7 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
-    if !matches!(verb, Verb::Start(_) | Verb::Import(_) | Verb::Export(_)) {
+    if !matches!(verb, Verb::Start(_) | Verb::Import(_) | Verb::Export(_) | Verb::Diff(_)) {
         // The first process of a container ignores signals that it does not handle.
         drop(first_signal()?);
     }
@@ -232,6 +236,14 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Clone(arguments) => clone::run(context, arguments).await,
         Verb::Import(arguments) => import::run(context, arguments).await,
         Verb::Export(arguments) => export::run(context, arguments).await,
+        Verb::Watch(arguments) => watch::run(context, arguments).await,
+        Verb::Diff(arguments) => diff::run(context, arguments).await,
+        Verb::Merge(arguments) => diff::merge(context, arguments).await,
+        Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).await,
+        Verb::Push(arguments) => fetch::run_push(context, arguments).await,
+        Verb::Mirror(verb) => mirror::run(context, verb).await,
+        Verb::Remote(verb) => fetch::run_remote(context, verb).await,
+        Verb::Slot(verb) => watch::run_slot(context, verb).await,
         Verb::Digest => digest::run(context).await,
         Verb::Token(verb) => token::run(context, verb).await,
         Verb::Node(verb) => node::run(context, verb).await,

@@ -25,6 +25,11 @@ pub fn namespace(text: &str) -> Result<Name, String> {
     Name::parse("namespace", text).map_err(|failure| failure.message)
 }
 
+/// The name of a slot or a remote.
+pub fn name(text: &str) -> Result<Name, String> {
+    Name::parse("the", text).map_err(|failure| failure.message)
+}
+
 pub fn node_id(text: &str) -> Result<NodeId, String> {
     match text.parse() {
         Ok(0) | Err(_) => {

@@ -31,10 +31,7 @@ struct Fields {
 
 pub fn encode(record: &Record, with_value: bool) -> Value {
     let mut document = json!({"version": record.version, "content_type": record.content_type});
-    match std::str::from_utf8(&record.key) {
-        Ok(key) if is_typeable(key) => document["key"] = key.into(),
-        _ => document["key_hex"] = HEXLOWER.encode(&record.key).into(),
-    }
+    set_key(&mut document, "key", &record.key);
     if with_value {
         match std::str::from_utf8(&record.value) {
             Ok(value) => document["value"] = value.into(),
@@ -46,6 +43,14 @@ pub fn encode(record: &Record, with_value: bool) -> Value {
         document["expires_unix_ms"] = time.into();
     }
     document
+}
+
+/// Sets `field`, or `field_hex` if the key is not plain text.
+pub fn set_key(document: &mut Value, field: &str, key: &[u8]) {
+    match std::str::from_utf8(key) {
+        Ok(key) if is_typeable(key) => document[field] = key.into(),
+        _ => document[format!("{field}_hex")] = HEXLOWER.encode(key).into(),
+    }
 }
 
 /// Whether the text, as an argument, names the same key. A shell drops NUL and trailing newlines, and

@@ -135,7 +135,7 @@ async fn a_replacement_writes_exactly_the_changes_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_over_the_limits_needs_a_flag() {
+async fn a_replacement_over_the_limits_needs_a_flag_if_it_cannot_clone() {
     let stage = Stage::new().await;
     let lines = |from: u32| -> String {
         (from..from + 6000).map(|at| format!("{{\"id\":{at}}}\n")).collect()

@@ -61,8 +61,10 @@ impl Collected {
 pub(super) async fn collect(shared: Arc<Shared>, clock: Clock) {
     let mut collector = replica::Collector::default();
     let mut pause_ms = collector.pause_ms(None);
+    let mut started = shared.started.subscribe();
     loop {
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let _or_due =
+            tokio::time::timeout(Duration::from_millis(pause_ms), started.changed()).await;
         let (returned, step) = plan_step(&shared, clock, collector).await;
         collector = returned;
         let outcome = match step {

@@ -15,12 +15,12 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::Readiness;
-use ratoon_core::state::read;
+use ratoon_core::state::{links, read};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    ClusterId, Code, Command, Consistency, Failure, Index, MembershipChange, Moment, NodeId,
-    RegisteredClient, Reply, Request,
+    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, MembershipChange, Moment,
+    NodeId, RegisteredClient, Reply, Request,
 };
 
 /// How long a stale read waits for the index it requires.
@@ -41,25 +41,24 @@ pub struct StateView {
     /// Times of day (Unix ms) at which the state equals this view: from its last entry until now. If
     /// the view may be stale, only the time of its last entry.
     quiet: RangeInclusive<u64>,
-    now_unix_ms: u64,
+    /// The present time by the clocks of the cluster.
+    pub now: CommitTime,
 }
 
 impl StateView {
-    /// The present time by the clock of the cluster.
-    pub fn now_unix_ms(&self) -> u64 {
-        self.now_unix_ms
-    }
-
     /// Resolves a time after the last entry to the index of this view. The state alone cannot do
     /// this, because it only knows the times of its entries.
     pub fn resolve(&self, moment: Moment) -> Moment {
         match moment {
             Moment::Time(time) if self.quiet.contains(&time) => Moment::Index(self.index),
-            Moment::Ago(ms) => match self.now_unix_ms.saturating_sub(ms) {
+            Moment::Ago(ms) => match self.now.unix_ms.saturating_sub(ms) {
                 // A stale view shows the newest state that it has.
                 time if time >= *self.quiet.start() => Moment::Index(self.index),
                 time => Moment::Time(time),
             },
+            Moment::Within(ms) => Moment::Within(
+                ms.saturating_sub(self.now.unix_ms.saturating_sub(*self.quiet.start())),
+            ),
             other => other,
         }
     }
@@ -112,12 +111,12 @@ impl Handle {
         let view = db.view();
         let index = read::applied(&*view)?;
         let last_unix_ms = read::time(&*view)?.unix_ms;
-        let now_unix_ms = self.shared.commit_clock.now(self.shared.clock.now()).unix_ms;
+        let now = self.shared.commit_clock.now(self.shared.clock.now());
         let quiet_until = match consistency {
-            Consistency::Linearizable => now_unix_ms,
+            Consistency::Linearizable => now.unix_ms,
             Consistency::Stale { .. } => last_unix_ms,
         };
-        Ok(StateView { view, index, quiet: last_unix_ms..=quiet_until, now_unix_ms })
+        Ok(StateView { view, index, quiet: last_unix_ms..=quiet_until, now })
     }
 
     async fn await_read_index(&self) -> Result<(), Failure> {
@@ -277,6 +276,7 @@ impl Handle {
     /// Sets this node's bulk rate limit in bytes per second; 0 removes it.
     pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
         self.shared.snapshots.limit(bytes_per_second)?;
+        self.shared.links.rate.store(bytes_per_second, std::sync::atomic::Ordering::Relaxed);
         Ok(bytes_per_second)
     }
 
@@ -304,7 +304,14 @@ impl Handle {
     /// All metrics in Prometheus text format.
     pub fn metrics(&self) -> String {
         let leader_known = self.shared.published.borrow().raft_status.leader.is_some();
+        // A node without a state has no links and slots.
+        let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
+        let links = state.as_ref().and_then(|it| links::list_links(&*it.view, it.now).ok());
         metrics::render(&metrics::Sources {
+            links: links.into_iter().flatten().map(|(_, link)| link).collect(),
+            slots: state
+                .and_then(|it| read::list_slots(&*it.view, |_| true).ok())
+                .unwrap_or_default(),
             status: status::local(&self.shared),
             leader_known,
             ready: self.health().not_ready.is_none(),

@@ -29,6 +29,8 @@ pub(super) struct Sources {
     pub log_syncs: u64,
     /// Rows deleted by garbage collection.
     pub collected: CollectedFigures,
+    pub links: Vec<v1::Link>,
+    pub slots: Vec<v1::Slot>,
 }
 
 /// A metric: full name, description, value. The suffix determines the type: `_total` is a counter,
@@ -37,8 +39,13 @@ type Metric = (&'static str, &'static str, u64);
 
 pub(super) fn render(sources: &Sources) -> String {
     let mut registry = Registry::with_prefix(PREFIX);
-    let all =
-        [consensus(sources), sizes(sources), collected(&sources.collected), pull(&sources.status)];
+    let all = [
+        consensus(sources),
+        sizes(sources),
+        collected(&sources.collected),
+        links(sources),
+        pull(&sources.status),
+    ];
     for metric in all.into_iter().flatten() {
         register(&mut registry, metric);
     }
@@ -137,6 +144,48 @@ fn collected(figures: &CollectedFigures) -> Vec<Metric> {
     ]
 }
 
+/// Sums and maxima, because the metrics need no authentication and must not name collections.
+fn links(Sources { links, slots, .. }: &Sources) -> Vec<Metric> {
+    use v1::LinkState::{Degraded, Disconnected, Diverged, Fenced, Following, Promoted};
+    let count = |is: fn(&v1::Link) -> bool| links.iter().filter(|link| is(link)).count() as u64;
+    let received = || links.iter().flat_map(|link| link.received);
+    let lag_ms = links.iter().flat_map(|link| link.lag_ms).max().unwrap_or(0);
+    let failing = count(|it| matches!(it.state(), Degraded | Disconnected | Diverged));
+    let unfenced = count(|it| it.state() == Promoted && it.fencing);
+    vec![
+        ("ratoon_mirrors", "Mirrors in this cluster.", count(|it| it.is_mirror)),
+        (
+            "ratoon_mirrors_following",
+            "Mirrors that are up to date.",
+            count(|it| it.state() == Following),
+        ),
+        ("ratoon_mirror_lag_seconds", "Largest lag of a mirror.", lag_ms / 1000),
+        ("ratoon_links_failing", "Mirrors and fetches that cannot receive.", failing),
+        (
+            "ratoon_links_fenced",
+            "Fenced sources in this cluster.",
+            count(|it| it.state() == Fenced),
+        ),
+        ("ratoon_links_unfenced", "Promoted mirrors whose source may accept writes.", unfenced),
+        (
+            "ratoon_link_wire_bytes",
+            "Bytes received by the links.",
+            received().map(|it| it.wire_bytes).sum(),
+        ),
+        (
+            "ratoon_link_repaired_ranges",
+            "Ranges that differed from their source.",
+            received().map(|it| it.repaired_ranges).sum(),
+        ),
+        ("ratoon_slots", "Slots of watches and of other clusters.", slots.len() as u64),
+        (
+            "ratoon_slots_lost",
+            "Slots whose changes were deleted.",
+            slots.iter().filter(|it| it.lost).count() as u64,
+        ),
+    ]
+}
+
 /// Metrics of the pull in progress; all 0 when there is none.
 fn pull(status: &v1::NodeStatus) -> Vec<Metric> {
     let under_way = status.transfers.iter().find(|transfer| transfer.finished_unix_ms == 0);
@@ -190,6 +239,8 @@ mod tests {
             block_cache_bytes: 0,
             memtable_bytes: 0,
             log_syncs: 4,
+            links: Vec::new(),
+            slots: Vec::new(),
             collected: CollectedFigures { rows: 6, bytes: 7, passes: 8, superseded: 9 },
         };
         let text = render(&sources);
@@ -197,6 +248,7 @@ mod tests {
             consensus(&sources),
             sizes(&sources),
             collected(&sources.collected),
+            links(&sources),
             pull(&sources.status),
         ];
         for (name, _, value) in all.into_iter().flatten() {

@@ -31,6 +31,11 @@ impl PendingRequests {
         (request_id, receiver)
     }
 
+    /// Requests since the start.
+    pub fn count(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+
     /// Completes a request.
     pub fn finish(&self, request_id: RequestId, outcome: Outcome) {
         if let Some(sender) = self.lock().remove(&request_id)

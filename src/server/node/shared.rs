@@ -30,6 +30,9 @@ pub(super) struct Shared {
     pub digests: Arc<Digests>,
     pub commit_clock: Arc<CommitClock>,
     pub collected: Arc<Collected>,
+    pub links: super::links::Links,
+    /// Changes when an entry has given the leader new work in the background.
+    pub started: watch::Sender<()>,
     pub pending: PendingRequests,
     pub inbox: Inbox,
     pub peers: Peers,

@@ -28,7 +28,7 @@ use crate::net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
 use crate::storage::{self, DataDir, RaftLog, StateDb};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::kv::{KvError, StoreFault};
-use ratoon_core::raft::{self, Boot, Core, Halt, HardState, LogStart, LogStore};
+use ratoon_core::raft::{self, Boot, Core, Halt, HardState, Input, LogStart, LogStore};
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, Live,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
@@ -37,7 +37,7 @@ use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
 use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
 use ratoon_core::types::{
-    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Role, ShownDuration,
+    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Reply, Role, ShownDuration,
 };
 
 /// Queued inbound frames and calls.
@@ -274,6 +274,8 @@ impl Node {
             keyring,
             api_certificate: Mutex::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
+            links: super::links::Links::new(options.snapshots.bytes_per_second),
+            started: watch::Sender::new(()),
             collected: Arc::new(Collected::default()),
             pending: PendingRequests::default(),
             published: watch::Sender::new(published),
@@ -429,6 +431,7 @@ impl Node {
         until_stopped(Box::pin(addresses::seek(shared.clone())));
         until_stopped(Box::pin(administrators::register(shared.clone())));
         until_stopped(Box::pin(collector::collect(shared.clone(), clock)));
+        until_stopped(Box::pin(super::links::supervise(shared.clone())));
         until_stopped(Box::pin(collector::flush_deletions(shared.clone())));
     }
 }
@@ -454,6 +457,11 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
         }
     }
     shared.collected.note_applied(&output.report);
+    if let Input::Applied { replies, .. } = &output.report
+        && replies.iter().any(|applied| matches!(applied.reply, Ok(Reply::Started)))
+    {
+        shared.started.send_replace(());
+    }
     shared.commit_clock.note(&output.report, shared.clock.now());
     shared.inbox.report(output.report);
     let Some(replaced) = output.replaced else { return };

@@ -18,6 +18,7 @@ use super::updated_settings;
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, name_in};
 use crate::state::commits::{index_at, oldest_commit};
+use crate::state::cuts::require_thawed;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::RetainedBy;
 use crate::state::read::read_view::{ReadView, moment_collected, read_view_at, resolve};
@@ -61,7 +62,7 @@ impl Execution<'_> {
             let name = CollectionName { namespace: target.clone(), name: source.name.name.clone() };
             self.make_clone(source, &name, &SettingsChange::default())?;
         }
-        let index = sources.first().map_or(self.index(), |source| source.read_view.index);
+        let index = if sources.is_empty() { self.index() } else { index };
         Ok(Reply::Collections { count: sources.len() as u64, index })
     }
 
@@ -84,8 +85,8 @@ impl Execution<'_> {
                     Err(failure.hint("clone the namespace as of that time or later").into())
                 }
             },
-            Moment::Tag(_) => {
-                let message = "a tag names a moment of one collection, not of a namespace";
+            Moment::Tag(_) | Moment::SourceIndex(_) | Moment::Within(_) => {
+                let message = "this is a moment of one collection, not of a namespace";
                 let failure = Failure::new(Code::InvalidArgument, message);
                 Err(failure.hint("specify an index or a time instead").into())
             }
@@ -159,7 +160,7 @@ impl Execution<'_> {
     /// A collection as of this entry.
     pub fn current_read_view(&self, id: CollectionId) -> Result<ReadView, StateError> {
         let layer = self.descriptor(id)?.layer;
-        Ok(ReadView::of_layer(layer, &self.layer(layer)?, self.index(), self.time()))
+        Ok(ReadView::published(layer, &self.layer(layer)?, self.index(), self.time()))
     }
 
     fn source(
@@ -169,10 +170,10 @@ impl Execution<'_> {
         read_view: ReadView,
     ) -> Result<Source, StateError> {
         // The counts of earlier moments are not stored.
-        let counts = match read_view.layers.first() {
-            Some(own) if read_view.index == self.index() => Some(self.layer(own.layer)?.counts),
-            _ => None,
-        };
+        let own = read_view.layers.first().map(|own| self.layer(own.layer)).transpose()?;
+        let counts = own
+            .filter(|own| read_view.index == own.frozen.map_or(self.index(), |it| it.cut.index))
+            .map(|own| own.published_counts());
         Ok(Source { collection_id, name, read_view, counts })
     }
 
@@ -215,7 +216,7 @@ impl Execution<'_> {
             collection_id: source.collection_id,
             at: Commit { index: read_view.index, time: read_view.time },
         };
-        self.put_collection(target, id, &layer, Some(origin));
+        self.put_collection(target, id, &layer, Some(origin))?;
         Ok(id)
     }
 
@@ -248,6 +249,7 @@ impl Execution<'_> {
                 // A clone may be in a namespace in which the client has fewer rights.
                 client.require(&name.namespace, Right::Own)?;
             }
+            require_thawed(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;
             count += 1;
         }

@@ -87,6 +87,7 @@ impl Execution<'_> {
             bytes += original.bytes();
             let next = &mut layer.stored.next_expiry;
             *next = earliest(*next, original.expires);
+            layer.stored.has_expiry |= original.expires.is_some();
             let row = version_row(&versions_of(step.layer, &original.key), original.version);
             let copy = Row::Value {
                 expires: original.expires,

@@ -9,26 +9,31 @@
 
 mod clones;
 mod materialize;
+mod merge;
 mod retention;
 
 use crate::codec::stored::{
-    AtIndex, Change, CollectionEntry, Commit, Copies, Counts, Descriptor, Layer, LayerStored,
-    Namespace, Origin, RangeEnd, Settings,
+    AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
+    Descriptor, Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings,
 };
 use crate::limits::{
-    COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGES_PER_LAYER_MAX, VALUE_BYTES_MAX,
+    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGES_PER_LAYER_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::types::{
     Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
 };
 
 use super::apply::Execution;
-use super::catalog::{self, name_in};
+use super::catalog;
+use super::cuts::require_thawed;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::write::change_bytes;
 
 pub use materialize::next_step;
+pub use merge::describe_merge;
 
 impl Execution<'_> {
     pub fn create_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {
@@ -52,6 +57,8 @@ impl Execution<'_> {
             let message = format!("namespace {name} has collections");
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
+        self.unlink_namespace(name)?;
+        self.remove_slots(|namespace, _| namespace == name)?;
         self.transaction.delete(&Key::Namespace(name.clone()));
         decrement("namespaces", &mut self.state.counters.namespaces)?;
         Ok(Reply::Done)
@@ -67,7 +74,7 @@ impl Execution<'_> {
         self.require_capacity(1)?;
         let id = self.new_id()?;
         let layer = self.new_layer(id, settings);
-        self.put_collection(name, id, &layer, None);
+        self.put_collection(name, id, &layer, None)?;
         Ok(Reply::CollectionCreated { collection_id: id, created_unix_ms: self.time().unix_ms })
     }
 
@@ -78,6 +85,11 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
         let mut row = self.layer(layer)?;
+        // The length of the history is the only setting that a mirror does not take from its source.
+        if *change != (SettingsChange { history_ms: change.history_ms, ..Default::default() }) {
+            require_thawed(name, &row)?;
+        }
+        self.put_event(collection_id, catalog::placement(&self.transaction, collection_id)?)?;
         row.settings = updated_settings(row.settings, change);
         self.transaction.put(&Key::Layer(layer), &row);
         let Some(history_ms) = change.history_ms else { return Ok(Reply::Done) };
@@ -100,19 +112,30 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let entry = self.collection(from)?;
         self.require_free(to)?;
+        require_thawed(from, &self.layer(entry.layer)?)?;
+        self.move_link(from, Some(to))?;
+        self.transaction.delete(&Key::Collection(from.clone()));
+        self.put_name(to, &entry)?;
+        Ok(Reply::Done)
+    }
+
+    /// Gives a collection another name, after its old one was deleted.
+    pub fn put_name(
+        &mut self,
+        to: &CollectionName,
+        entry: &CollectionEntry,
+    ) -> Result<(), StateError> {
         let descriptor = Descriptor {
             namespace: to.namespace.to_string(),
             name: to.name.to_string(),
             ..self.descriptor(entry.collection_id)?
         };
-        self.transaction.delete(&Key::Collection(from.clone()));
-        self.transaction.put(&Key::Collection(to.clone()), &entry);
-        self.put_descriptor(entry.collection_id, &descriptor);
-        Ok(Reply::Done)
+        self.transaction.put(&Key::Collection(to.clone()), entry);
+        self.put_descriptor(entry.collection_id, &descriptor)
     }
 
     /// Drops one collection, even if it has clones. Garbage collection removes its records later.
-    fn drop_one(
+    pub fn drop_one(
         &mut self,
         name: &CollectionName,
         entry: CollectionEntry,
@@ -121,10 +144,11 @@ impl Execution<'_> {
         let descriptor = self.descriptor(collection_id)?;
         let index = self.index();
         self.transaction.delete(&Key::Collection(name.clone()));
-        self.put_descriptor(collection_id, &Descriptor { dropped: true, ..descriptor });
+        self.put_descriptor(collection_id, &Descriptor { dropped: true, ..descriptor })?;
         let dropped = Key::Dropped { name: name.clone(), collection_id };
         self.transaction.put(&dropped, &AtIndex { index });
         self.close_layer(layer)?;
+        self.move_link(name, None)?;
         decrement("collections", &mut self.state.counters.collections)
     }
 
@@ -154,7 +178,7 @@ impl Execution<'_> {
         self.transaction.put(&Key::Layer(descriptor.layer), &row);
         self.transaction.delete(&Key::Dropped { name: name.clone(), collection_id: id });
         self.put_entry(name, descriptor.layer, &row);
-        self.put_descriptor(id, &Descriptor { dropped: false, ..descriptor });
+        self.put_descriptor(id, &Descriptor { dropped: false, ..descriptor })?;
         self.state.counters.collections += 1;
         Ok(Reply::Collections { count: 1, index: self.index() })
     }
@@ -163,18 +187,19 @@ impl Execution<'_> {
     pub fn truncate_collection(&mut self, name: &CollectionName) -> Result<Reply, RequestError> {
         let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
         let descriptor = self.descriptor(collection_id)?;
+        self.require_writable(name, &self.layer(layer)?)?;
         let id = self.new_id()?;
         let new = self.new_layer(collection_id, self.layer(layer)?.settings);
         self.close_layer(layer)?;
         self.transaction.put(&Key::Layer(id), &new);
         self.put_entry(name, id, &new);
-        self.put_descriptor(collection_id, &Descriptor { layer: id, ..descriptor });
+        self.put_descriptor(collection_id, &Descriptor { layer: id, ..descriptor })?;
         Ok(Reply::Done)
     }
 
     /// Ends all writes to a layer. Once the layer's GC horizon has reached this entry's index, only
     /// retention references keep the content of the layer.
-    fn close_layer(&mut self, id: LayerId) -> Result<(), StateError> {
+    pub fn close_layer(&mut self, id: LayerId) -> Result<(), StateError> {
         let mut layer = self.layer(id)?;
         layer.closed_at = Some(self.index());
         let stored = &mut layer.stored;
@@ -186,6 +211,7 @@ impl Execution<'_> {
     pub fn delete_range(&mut self, range: &DeleteRange) -> Result<Reply, RequestError> {
         let layer = self.collection(&range.collection)?.layer;
         let mut row = self.layer(layer)?;
+        self.require_writable(&range.collection, &row)?;
         if row.stored.ranges >= RANGES_PER_LAYER_MAX {
             return Err(limit_reached("deleted ranges in one collection", RANGES_PER_LAYER_MAX)
                 .hint(
@@ -201,6 +227,7 @@ impl Execution<'_> {
         self.transaction.put(&key, &RangeEnd { key: end.clone() });
         let key = Key::Change { layer, index, key: range.start.clone() };
         self.transaction.put(&key, &Change::DeleteRange { end });
+        row.changes.bytes += change_bytes(&range.start);
         let stored = &mut row.stored;
         stored.ranges += 1;
         if stored.first_write == 0 {
@@ -215,16 +242,16 @@ impl Execution<'_> {
     }
 
     /// Fails if the collection exists, or its namespace does not.
-    fn require_free(&self, name: &CollectionName) -> Result<(), RequestError> {
+    pub fn require_free(&self, name: &CollectionName) -> Result<(), RequestError> {
         catalog::require_namespace(&self.transaction, &name.namespace)?;
         if self.find::<CollectionEntry>(&Key::Collection(name.clone()))?.is_some() {
             let message = format!("collection {name} exists already");
             return Err(Failure::new(Code::AlreadyExists, message).into());
         }
-        Ok(())
+        self.require_unreserved(name)
     }
 
-    fn require_capacity(&self, more: u64) -> Result<(), Failure> {
+    pub fn require_capacity(&self, more: u64) -> Result<(), Failure> {
         match self.state.counters.collections + more > COLLECTIONS_MAX as u64 {
             true => Err(limit_reached("collections", COLLECTIONS_MAX as u64)),
             false => Ok(()),
@@ -232,7 +259,7 @@ impl Execution<'_> {
     }
 
     /// A collection and its first layer have the same id.
-    fn new_id(&mut self) -> Result<u64, StateError> {
+    pub fn new_id(&mut self) -> Result<u64, StateError> {
         let id = self.state.counters.next_layer;
         let next = id.checked_add(1);
         self.state.counters.next_layer =
@@ -241,13 +268,13 @@ impl Execution<'_> {
     }
 
     /// Creates a collection and its first layer.
-    fn put_collection(
+    pub fn put_collection(
         &mut self,
         name: &CollectionName,
         id: CollectionId,
         layer: &Layer,
         origin: Option<Origin>,
-    ) {
+    ) -> Result<(), StateError> {
         self.transaction.put(&Key::Layer(id), layer);
         self.put_entry(name, id, layer);
         let descriptor = Descriptor {
@@ -258,15 +285,17 @@ impl Execution<'_> {
             dropped: false,
             origin,
         };
-        self.put_descriptor(id, &descriptor);
+        self.put_descriptor(id, &descriptor)?;
         self.state.counters.collections += 1;
+        Ok(())
     }
 
     /// Writes a layer's row, and the copy of some of its fields in the row of the live collection.
     pub fn put_layer(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
         self.transaction.put(&Key::Layer(id), layer);
-        if layer.closed_at.is_none() {
-            let name = name_in(&self.descriptor(layer.collection_id)?)?;
+        if layer.closed_at.is_none()
+            && let Some(name) = catalog::current_name(&self.transaction, layer.collection_id)?
+        {
             self.put_entry(&name, id, layer);
         }
         Ok(())
@@ -278,13 +307,47 @@ impl Execution<'_> {
             layer: id,
             ranges: layer.stored.ranges > 0,
             below: layer.below.clone(),
+            cut: layer.frozen.map(|frozen| frozen.cut),
         };
         self.transaction.put(&Key::Collection(name.clone()), &entry);
     }
 
-    fn put_descriptor(&mut self, collection_id: CollectionId, descriptor: &Descriptor) {
-        let index = self.index();
+    fn put_descriptor(
+        &mut self,
+        collection_id: CollectionId,
+        descriptor: &Descriptor,
+    ) -> Result<(), StateError> {
+        let (index, before) = (self.index(), catalog::placement(&self.transaction, collection_id)?);
         self.transaction.put(&Key::Descriptor { collection_id, index }, descriptor);
+        self.put_event(collection_id, before)
+    }
+
+    /// Records for change feeds that this entry has changed a collection as a whole.
+    pub fn put_event(
+        &mut self,
+        collection_id: CollectionId,
+        before: Option<Placement>,
+    ) -> Result<(), StateError> {
+        let key = Key::Event { index: self.index(), collection_id };
+        let counters = &mut self.state.counters;
+        if rows::find::<CollectionEvent>(&self.transaction, &key)?.is_none() {
+            counters.events += 1;
+        }
+        let oldest = Key::Event { index: counters.events_trimmed_to, collection_id: 0 };
+        if counters.events > EVENTS_MAX
+            && let Some(((index, collection_id), _)) =
+                rows::events().starting_at(&oldest).first(&self.transaction)?
+        {
+            self.transaction.delete(&Key::Event { index, collection_id });
+            (counters.events, counters.events_trimmed_to) = (EVENTS_MAX, index);
+        }
+        let after = catalog::placement(&self.transaction, collection_id)?;
+        let layer = after.as_ref().map(|after| self.layer(after.layer)).transpose()?;
+        let is_empty = layer.is_some_and(|layer| {
+            layer.below.is_empty() && layer.stored.first_write == 0 && layer.changes.trimmed_to == 0
+        });
+        self.transaction.put(&key, &CollectionEvent { before, after, is_empty });
+        Ok(())
     }
 
     fn commit(&self) -> Commit {
@@ -303,7 +366,7 @@ impl Execution<'_> {
         catalog::newest_descriptor(&self.transaction, id)
     }
 
-    fn new_layer(&self, collection_id: CollectionId, settings: Settings) -> Layer {
+    pub fn new_layer(&self, collection_id: CollectionId, settings: Settings) -> Layer {
         Layer {
             collection_id,
             below: Vec::new(),
@@ -316,11 +379,13 @@ impl Execution<'_> {
             pass: None,
             copies: Copies::default(),
             retentions: 0,
+            changes: ChangeLog::default(),
+            frozen: None,
         }
     }
 }
 
-fn default_settings() -> Settings {
+pub fn default_settings() -> Settings {
     Settings {
         history_ms: HISTORY_MS_DEFAULT,
         value_bytes_max: VALUE_BYTES_MAX as u64,
@@ -329,7 +394,7 @@ fn default_settings() -> Settings {
     }
 }
 
-fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings {
+pub fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings {
     Settings {
         history_ms: change.history_ms.unwrap_or(settings.history_ms),
         value_bytes_max: change.value_bytes_max.unwrap_or(settings.value_bytes_max),
@@ -338,7 +403,7 @@ fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings {
     }
 }
 
-fn limit_reached(what: &str, limit: u64) -> Failure {
+pub fn limit_reached(what: &str, limit: u64) -> Failure {
     Failure::new(Code::LimitReached, format!("the cluster has reached its limit of {limit} {what}"))
 }
 

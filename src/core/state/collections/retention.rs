@@ -16,10 +16,10 @@ use crate::types::{
 use super::decrement;
 use crate::state::apply::Execution;
 use crate::state::catalog::below_gc_horizon;
-use crate::state::commits::time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
-use crate::state::read::read_view::{ReadView, resolve, tag_row};
+use crate::state::read::diff::merge_base_tag;
+use crate::state::read::read_view::{ReadView, readable_at, resolve, tag_row};
 use crate::state::rows;
 
 impl Execution<'_> {
@@ -31,16 +31,18 @@ impl Execution<'_> {
         owner: RetainedBy,
         name: &CollectionName,
     ) -> Result<CommitTime, RequestError> {
-        let mut row = self.layer(layer)?;
+        let row = self.layer(layer)?;
         let known = rows::retentions_at(layer, index).first(&self.transaction)?;
         let time = match known {
             Some((_, known)) => known.time,
             None if index == self.index() => self.time(),
-            None if index >= row.gc_horizon.index => time_of(&self.transaction, index)?,
-            None => {
-                let moment = format_args!("index {index}");
-                return Err(below_gc_horizon(name, moment, row.gc_horizon).into());
-            }
+            None => match readable_at(&self.transaction, layer, &row, index)? {
+                Some(read_view) => read_view.time,
+                None => {
+                    let moment = format_args!("index {index}");
+                    return Err(below_gc_horizon(name, moment, row.gc_horizon).into());
+                }
+            },
         };
         if row.retentions >= RETENTIONS_PER_LAYER_MAX {
             let message = format!(
@@ -53,10 +55,22 @@ impl Execution<'_> {
                 )
                 .into());
         }
+        self.retain_readable(layer, Commit { index, time }, owner)?;
+        Ok(time)
+    }
+
+    /// Adds a retention reference at a commit that the caller knows to be readable.
+    pub fn retain_readable(
+        &mut self,
+        layer: LayerId,
+        Commit { index, time }: Commit,
+        owner: RetainedBy,
+    ) -> Result<(), StateError> {
+        let mut row = self.layer(layer)?;
         row.retentions += 1;
         self.transaction.put(&Key::Layer(layer), &row);
         self.transaction.put(&Key::Retention { layer, index, owner }, &Retention { time });
-        Ok(time)
+        Ok(())
     }
 
     /// Removes a retention reference. Versions that the layer kept because of references count as
@@ -84,6 +98,7 @@ impl Execution<'_> {
 
     pub fn create_tag(&mut self, tag: &CreateTag) -> Result<Reply, RequestError> {
         let CreateTag { collection, tag, moment } = tag;
+        refuse_merge_base(tag)?;
         let (collection_id, read_view) = self.own_moment(collection, moment)?;
         let key = Key::Tag { collection_id, name: tag.clone() };
         if let Some(Tag { at, .. }) = self.find(&key)? {
@@ -107,6 +122,7 @@ impl Execution<'_> {
         tag: &Name,
     ) -> Result<Reply, RequestError> {
         let collection_id = self.collection(collection)?.collection_id;
+        refuse_merge_base(tag)?;
         let row = tag_row(&self.transaction, collection, collection_id, tag)?;
         self.transaction.delete(&Key::Tag { collection_id, name: tag.clone() });
         let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
@@ -216,7 +232,7 @@ impl Execution<'_> {
     }
 
     /// Resolves a moment, which must not be before the collection's creation. `Now` is this entry.
-    fn own_moment(
+    pub fn own_moment(
         &self,
         collection: &CollectionName,
         moment: &Moment,
@@ -248,6 +264,14 @@ impl Execution<'_> {
         let time = self.retain(own.layer, own.max_version, owner, name)?;
         Ok(Tag { at: Commit { index: own.max_version, time }, layer: own.layer })
     }
+}
+
+fn refuse_merge_base(tag: &Name) -> Result<(), Failure> {
+    if *tag != merge_base_tag() {
+        return Ok(());
+    }
+    Err(Failure::new(Code::InvalidArgument, format!("only merges change the tag {tag}"))
+        .hint("the next merge needs it; it is removed with its clone"))
 }
 
 fn no_lease(id: u64) -> Failure {

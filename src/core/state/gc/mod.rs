@@ -10,20 +10,22 @@ pub(super) mod rules;
 
 use std::collections::BTreeMap;
 
-use crate::codec::stored::{Commit, CommitTime, Copies, Layer, Pass, RunningTime};
+use crate::codec::stored::{Commit, CommitTime, Copies, Frozen, Layer, Pass, RunningTime};
 use crate::kv::{Family, View};
-use crate::limits::HORIZONS_MOVED_MAX;
+use crate::limits::{GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
 use crate::types::{Code, Failure, Index, LayerId, Purge, Reply, Trim};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, name_in};
 use super::commits::{last_commit, last_of_age};
+use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy, version_row, versions_of};
 use super::read::lookup::Lookup;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
+use super::slots::Slots;
 use super::write::earliest;
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
@@ -60,12 +62,13 @@ impl Execution<'_> {
             false => self.decide(&keys, purge.layer, &layer, &deletions)?,
         };
         let mut removed = Removed::default();
+        let oldest = (purge.layer, oldest_readable(&self.transaction, purge.layer, &layer)?.time);
         for (key, decisions) in keys.iter().zip(&decisions) {
-            self.collect_key(purge.layer, key, decisions, &mut layer, &mut pass, &mut removed)?;
+            self.collect_key(oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
         }
         let has_ended = purge.to.is_empty()
             && !(pass.everything
-                && rows::changes(purge.layer, Index::MAX).first(&self.transaction)?.is_some());
+                && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());
         if !has_ended {
             pass.next_above = next_above(purge, keys.last(), pass.next_above);
             pass.next_key = purge.to.to_vec();
@@ -87,7 +90,7 @@ impl Execution<'_> {
         deletions: &[RangeDeletion],
     ) -> Result<Vec<Vec<GcDecision>>, StateError> {
         let rules = GcRules {
-            horizon: layer.gc_horizon,
+            horizon: oldest_readable(&self.transaction, id, layer)?,
             retained: retained_commits(&self.transaction, id)?,
             closed_at: layer.closed_at,
             copies_to: layer.copies_to(),
@@ -139,7 +142,7 @@ impl Execution<'_> {
     /// Deletes the obsolete versions of a key, and counts the others.
     fn collect_key(
         &mut self,
-        id: LayerId,
+        (id, oldest): (LayerId, CommitTime),
         key: &KeyVersions,
         decisions: &[GcDecision],
         layer: &mut Layer,
@@ -165,6 +168,9 @@ impl Execution<'_> {
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;
                     subtract(&mut stored.bytes, version.bytes)?;
+                    if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
+                        counts.inexact |= version.expires.is_some();
+                    }
                     // An expired value counts as a record until it is deleted. A pass that deletes
                     // a whole layer does not update the counts: it may read the newest version of a
                     // key twice.
@@ -182,14 +188,14 @@ impl Execution<'_> {
             // A kept value that expired below the horizon is retained, or hides a value in a layer
             // below: it cannot be deleted merely because time passes.
             if let Some(deadline) = version.expires
-                && !deadline.has_passed(layer.gc_horizon.time)
+                && !deadline.has_passed(oldest)
             {
                 pass.next_expiry = earliest(pass.next_expiry, Some(deadline));
             }
         }
         if removed.rows > removed_before
             && !key.is_complete()
-            && self.is_newest_invisible(versions_prefix, layer.gc_horizon.time)?
+            && self.is_newest_invisible(versions_prefix, oldest)?
         {
             // A pass that reads all remaining versions of the key in one step may be able to delete
             // the newest one, too. So another pass is due at once.
@@ -222,7 +228,8 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         if layer.below.is_empty() {
             // No lower index can have been retained since the pass began.
-            let passed = layer.gc_horizon.index.min(pass.lowest_retained);
+            let passed =
+                oldest_readable(&self.transaction, id, &layer)?.index.min(pass.lowest_retained);
             for deletion in deletions.iter().filter(|deletion| deletion.index <= passed) {
                 self.remove_range_deletion(id, deletion);
                 subtract(&mut layer.stored.ranges, 1)?;
@@ -258,6 +265,10 @@ impl Execution<'_> {
             }
         }
         self.transaction.delete(&Key::Layer(id));
+        if layer.changes.first_cut > 0 {
+            self.transaction.delete(&Key::Cut { layer: id, index: layer.changes.first_cut });
+            self.transaction.delete(&Key::Merge(id));
+        }
 
         // The newest descriptor of a dropped collection records the drop, and stays until its last
         // layer is removed.
@@ -291,22 +302,34 @@ impl Execution<'_> {
         let Some(mut layer) = self.find::<Layer>(&Key::Layer(id))? else {
             return Ok(removed.reply(true));
         };
+        let slots = Slots::load(&self.transaction)?;
         let to = match is_dead(&self.transaction, id, &layer)? {
             true => to,
             false => {
                 // The GC horizon does not move during a pass.
                 if layer.pass.is_none() {
                     self.advance_horizon(&mut layer)?;
-                    self.transaction.put(&Key::Layer(id), &layer);
                 }
-                to.min(layer.gc_horizon.index)
+                let horizon = layer.gc_horizon.index;
+                to.min(slots.trim_limit(&self.transaction, (id, &layer), horizon, self.time())?)
             }
         };
         let rows: Result<Vec<_>, _> = rows::changes(id, to).range.rows(&self.transaction).collect();
-        for (key, row) in rows? {
+        let rows = rows?;
+        if let Some((last, _)) = rows.last()
+            && let Key::Change { index, .. } = Key::decode(Family::Changes, last)?
+        {
+            let published = published_at(&self.transaction, id, &layer, index)?;
+            layer.changes.trimmed_to = published.unwrap_or(index);
+            self.mark_lost_slots(&slots, &layer)?;
+        }
+        for (key, row) in rows {
             removed.add((key.len() + row.len()) as u64);
+            layer.changes.bytes = layer.changes.bytes.saturating_sub(key.len() as u64);
             self.transaction.single_delete(Family::Changes, key);
         }
+        self.trim_cuts(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
+        self.transaction.put(&Key::Layer(id), &layer);
         Ok(removed.reply(true))
     }
 
@@ -369,6 +392,16 @@ impl Removed {
     fn reply(self, done: bool) -> Reply {
         Reply::Purged { rows: self.rows, bytes: self.bytes, done }
     }
+}
+
+/// The lowest index up to which trimming the changes of a layer would delete a change or a cut.
+fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
+    let change = rows::changes(id, Index::MAX).first(view)?.map(|(index, _)| index);
+    let cut = match layer.changes.first_cut {
+        0 => None,
+        first => next_cut(view, id, first)?,
+    };
+    Ok(change.into_iter().chain(cut).min())
 }
 
 /// The keys of a step, in order. For the first key, earlier steps processed the versions above
@@ -439,7 +472,7 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
     if layer.is_being_removed() {
         return Ok(true);
     }
-    if !layer.is_out_of_history() {
+    if !layer.is_out_of_history() || layer.frozen.is_some() {
         return Ok(false);
     }
     let do_tags_count = do_tags_count(view, id, layer)?;

@@ -15,7 +15,9 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 
 use crate::codec::encode_request;
-use crate::codec::stored::{Applied, Commit, CommitTime, Layer, LayerRef, Pass, RunningTime};
+use crate::codec::stored::{
+    Applied, Commit, CommitTime, FreezeReason, Layer, LayerRef, Pass, RunningTime,
+};
 use crate::kv::View;
 use crate::limits::{
     GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX, PASS_INTERVAL_MS_MIN,
@@ -24,9 +26,11 @@ use crate::limits::{
 use crate::types::{CollectCommand, Command, Index, LayerId, Purge, Request, Trim};
 
 use super::rules::{VersionRow, versions};
-use super::{is_dead, position, retained_commits};
+use super::{first_to_trim, is_dead, position, retained_commits};
+use crate::proto::internal::v1::AdvanceLayer;
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
+use crate::state::cuts::cut_at;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::lookup::Lookup;
@@ -34,6 +38,10 @@ use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows::{self, KeyRange};
+use crate::state::slots::Slots;
+
+/// Writers wait for a merge or rollback, so it gets this many steps in a row.
+const ADVANCES_PER_TURN: u32 = 50;
 
 /// A step for the leader to propose.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,6 +89,8 @@ pub struct Planner {
     /// The layer that was inspected last in this round.
     last_layer: Option<LayerId>,
     round: Round,
+    /// The layer of the last step of a merge or rollback, and how many more it gets out of turn.
+    advancing: Option<(LayerId, u32)>,
     superseded: u64,
     /// The applied index when the last step was returned, until that step is applied.
     returned_at: Option<Index>,
@@ -88,6 +98,8 @@ pub struct Planner {
     ahead_ms: u64,
     /// Materializations copy nothing before this time.
     copies_from_ms: u64,
+    /// The last step of a merge or rollback was refused, because a disk is full.
+    is_disk_full: bool,
 }
 
 /// What the planner has found in the layers of a round so far.
@@ -137,7 +149,19 @@ impl Planner {
         let now = applied.time.after(now_ms.saturating_sub(applied.time.monotonic_ms));
         let (commits, expiries) = (BTreeMap::new(), BTreeMap::new());
         let (sizes, copies) = (self.sizes, clock_ms >= self.copies_from_ms);
-        let step = self.plan(Inspector { view, now, applied, sizes, copies, commits, expiries })?;
+        let slots = Slots::load(view)?;
+        let step = self.plan(Inspector {
+            is_disk_full: self.is_disk_full,
+            slots,
+            view,
+            now,
+            applied,
+            sizes,
+            copies,
+            commits,
+            expiries,
+        })?;
+        self.is_disk_full &= step.is_some();
         if step.is_some() {
             self.returned_at = Some(applied.index);
         }
@@ -147,6 +171,13 @@ impl Planner {
     fn plan(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
         if inspector.has_ended_lease()? {
             return Ok(Some(Step::Time));
+        }
+        if let Some((id, left @ 1..)) = self.advancing.take()
+            && let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))?
+            && let Some(step) = inspector.advance(id, &layer)
+        {
+            self.advancing = Some((id, left - 1));
+            return Ok(Some(step));
         }
         let mut layers_left = LAYERS_PER_PLAN_MAX;
         loop {
@@ -171,9 +202,11 @@ impl Planner {
         }
     }
 
-    /// No materialization copies records before this time, by the clock passed to `next`.
+    /// No materialization copies records before this time, by the clock passed to `next`. Running
+    /// merges are abandoned.
     pub fn pause_copies_until(&mut self, clock_ms: u64) {
         self.copies_from_ms = clock_ms;
+        self.is_disk_full = true;
     }
 
     /// Superseded versions in all layers as of the last round; an estimate.
@@ -198,8 +231,14 @@ impl Planner {
             let horizon = inspector.horizon(&layer)?;
             let round = &mut self.round;
             round.horizon_ms = round.horizon_ms.min(horizon.time.monotonic_ms);
-            round.has_expired |= layer.closed_at.is_none() && inspector.has_expired(&layer)?;
+            round.has_expired |= layer.closed_at.is_none()
+                && layer.frozen.is_none()
+                && inspector.has_expired(&layer)?;
             round.superseded += layer.stored.superseded;
+            if let Some(step) = inspector.advance(id, &layer) {
+                self.advancing = Some((id, ADVANCES_PER_TURN));
+                return Ok(Inspection::Due(step));
+            }
             if let Some(step) = inspector.step(id, &layer, horizon)? {
                 return Ok(Inspection::Due(step));
             }
@@ -212,9 +251,11 @@ struct Inspector<'a> {
     view: &'a dyn View,
     now: CommitTime,
     applied: Applied,
+    slots: Slots,
     sizes: StepSizes,
     /// Whether materializations may copy.
     copies: bool,
+    is_disk_full: bool,
     /// Cached results of `last_of_age`: most layers have a history of the same length.
     commits: BTreeMap<u64, Option<Commit>>,
     /// The earliest expiry of layers that clones read.
@@ -262,6 +303,17 @@ impl Inspector<'_> {
         Ok(false)
     }
 
+    fn advance(&self, id: LayerId, layer: &Layer) -> Option<Step> {
+        let is_due =
+            matches!(layer.frozen?.reason, FreezeReason::Merge | FreezeReason::Rollback(_));
+        let step = AdvanceLayer {
+            layer: id,
+            rows: self.sizes.rows as u32,
+            is_disk_full: self.is_disk_full,
+        };
+        is_due.then_some(Step::Collect(CollectCommand::Advance(step)))
+    }
+
     /// The step that is due in one layer.
     fn step(
         &mut self,
@@ -270,7 +322,7 @@ impl Inspector<'_> {
         horizon: Commit,
     ) -> Result<Option<Step>, StateError> {
         let step = match &layer.pass {
-            Some(pass) if pass.everything => self.step_of_dead(id, pass)?,
+            Some(pass) if pass.everything => self.step_of_dead(id, layer, pass)?,
             Some(pass) => self.purge(id, &layer.below, &pass.next_key, pass.next_above)?,
             // Copy before another pass, which would remove the copies.
             None if layer.is_copying() && self.copies => {
@@ -281,7 +333,7 @@ impl Inspector<'_> {
                 self.purge(id, &layer.below, &[], 0)?
             }
             None if self.are_changes_due(id, layer, horizon)? => {
-                self.trim_changes(id, horizon.index)?
+                self.trim_changes(id, self.trim_limit(id, layer, horizon)?)?
             }
             None => return Ok(None),
         };
@@ -289,11 +341,16 @@ impl Inspector<'_> {
     }
 
     /// Deletes the records of a dead layer, then its changes, then the layer.
-    fn step_of_dead(&self, id: LayerId, pass: &Pass) -> Result<CollectCommand, StateError> {
+    fn step_of_dead(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        pass: &Pass,
+    ) -> Result<CollectCommand, StateError> {
         let start = position(id, &pass.next_key, pass.next_above);
         let left = KeyRange { start, ..rows::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
-        match !has_records && self.first_change(id)?.is_some() {
+        match !has_records && first_to_trim(self.view, id, layer)?.is_some() {
             true => self.trim_changes(id, Index::MAX),
             false => self.purge(id, &[], &pass.next_key, pass.next_above),
         }
@@ -320,6 +377,7 @@ impl Inspector<'_> {
             // Copies of a cancelled or failed materialization.
             return Ok(true);
         }
+        let horizon = cut_at(self.view, id, layer, horizon.index)?.unwrap_or(horizon);
         let stored = &layer.stored;
         // Nothing was written below the horizon, so nothing is superseded there.
         if elapsed_ms < interval_ms(layer) || stored.first_write >= horizon.index {
@@ -400,14 +458,15 @@ impl Inspector<'_> {
         layer: &Layer,
         horizon: Commit,
     ) -> Result<bool, StateError> {
-        let Some(first) = self.first_change(id)? else { return Ok(false) };
+        let Some(first) = first_to_trim(self.view, id, layer)? else { return Ok(false) };
         let kept_ms = layer.settings.history_ms.saturating_add(interval_ms(layer));
         let due = self.last_of_age(kept_ms)?;
-        Ok(due.is_some_and(|due| first <= due.index.min(horizon.index)))
+        Ok(due.is_some_and(|due| first <= due.index)
+            && first <= self.trim_limit(id, layer, horizon)?)
     }
 
-    fn first_change(&self, id: LayerId) -> Result<Option<Index>, StateError> {
-        Ok(rows::changes(id, Index::MAX).first(self.view)?.map(|(index, _)| index))
+    fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {
+        self.slots.trim_limit(self.view, (id, layer), horizon.index, self.now)
     }
 
     /// Deletes the oldest changes of a layer, up to an index.

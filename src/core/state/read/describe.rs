@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::stored::{Counts, Layer, Origin, OwnedRow};
+use crate::codec::stored::{Counts, Layer, Origin, OwnedRow, Settings};
 use crate::kv::View;
 use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX};
 use crate::proto::v1;
@@ -128,7 +128,7 @@ fn dropped(
     if layer.is_out_of_history() {
         return Ok(None);
     }
-    let Counts { records, bytes, inexact } = layer.counts;
+    let Counts { records, bytes, inexact } = layer.published_counts();
     Ok(Some(v1::DroppedCollection {
         name: Some(name.into()),
         collection_id,
@@ -188,7 +188,7 @@ fn collection(
     let descriptor = catalog::newest_descriptor(view, collection_id)?;
     let layer = catalog::layer(view, descriptor.layer)?;
     let gc_horizon = catalog::gc_horizon(view, collection_id)?;
-    let Counts { records, bytes, inexact } = layer.counts;
+    let Counts { records, bytes, inexact } = layer.published_counts();
     let copies = Some(&layer.copies).filter(|_| layer.is_copying());
     Ok(v1::Collection {
         name: Some(name.into()),
@@ -201,12 +201,7 @@ fn collection(
         depth: layer.below.len() as u32,
         copied_records: copies.map(|copies| copies.records),
         copied_bytes: copies.map(|copies| copies.bytes),
-        settings: Some(SettingsChange {
-            history_ms: Some(layer.settings.history_ms),
-            value_bytes_max: Some(layer.settings.value_bytes_max),
-            schema_label: Some(layer.settings.schema_label),
-            content_type: Some(layer.settings.content_type),
-        }),
+        settings: Some(layer.settings.into()),
         origin: descriptor.origin.map(|from| origin(view, from)).transpose()?,
         gc_horizon_index: gc_horizon.index,
         gc_horizon_unix_ms: gc_horizon.time.unix_ms,
@@ -218,4 +213,15 @@ fn origin(view: &dyn View, origin: Origin) -> Result<v1::Origin, StateError> {
     let Origin { collection_id, at } = origin;
     let name = current_name(view, collection_id)?.as_ref().map(Into::into);
     Ok(v1::Origin { name, collection_id, index: at.index, unix_ms: at.time.unix_ms })
+}
+
+impl From<Settings> for SettingsChange {
+    fn from(settings: Settings) -> Self {
+        SettingsChange {
+            history_ms: Some(settings.history_ms),
+            value_bytes_max: Some(settings.value_bytes_max),
+            schema_label: Some(settings.schema_label),
+            content_type: Some(settings.content_type),
+        }
+    }
 }

@@ -26,6 +26,7 @@ use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use crate::state::catalog;
 use crate::state::commits::{oldest_timed_index, time_of};
+use crate::state::cuts::oldest_readable;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, split_version, version_row, versions_of};
 use crate::state::rows;
@@ -310,7 +311,8 @@ impl HistoryReader<'_> {
         copies_to: Index,
         range_deletions: &[Index],
     ) -> Result<Index, StateError> {
-        let horizon = catalog::layer(self.view, layer.layer)?.gc_horizon.index;
+        let row = catalog::layer(self.view, layer.layer)?;
+        let horizon = oldest_readable(self.view, layer.layer, &row)?.index;
         let horizon = horizon.min(layer.max_version);
         let shown_at_horizon = self.newest_version(layer, horizon)?.unwrap_or(0);
         let deleted_before_horizon =

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use bytes::Bytes;
+
 use crate::codec::stored::{LayerRef, Record as Row, RunningTime};
 use crate::kv::{Cursor, View};
-use crate::types::{Index, LayerId};
+use crate::types::{CommitTime, Index, LayerId, Record};
 
+use super::merge_iterator::VisibleRecord;
 use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
 use crate::state::error::StateError;
@@ -24,6 +27,35 @@ pub struct Found<T> {
     pub depth: usize,
     /// What `take` returned.
     pub taken: T,
+}
+
+/// A record without its key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Value {
+    pub version: Index,
+    pub expires: Option<RunningTime>,
+    pub content_type: String,
+    pub bytes: Bytes,
+}
+
+impl Value {
+    pub fn size(&self) -> usize {
+        self.bytes.len() + self.content_type.len()
+    }
+
+    pub fn into_record(self, key: Bytes, now: CommitTime) -> Record {
+        let Value { version, expires, content_type, bytes: value } = self;
+        let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now));
+        Record { key, value, version, content_type, expires_unix_ms }
+    }
+}
+
+impl From<&VisibleRecord<'_>> for Value {
+    fn from(record: &VisibleRecord<'_>) -> Value {
+        let VisibleRecord { version, expires, content_type, value, .. } = *record;
+        let (content_type, bytes) = (content_type.to_owned(), Bytes::copy_from_slice(value));
+        Value { version, expires, content_type, bytes }
+    }
 }
 
 /// Looks up any number of keys in one view.
@@ -72,6 +104,33 @@ impl<'a> Lookup<'a> {
             return Ok(Some(Found { version, expires, is_expired, depth, taken }));
         }
         Ok(None)
+    }
+
+    /// The value of a key, unless it has expired.
+    pub fn value(&mut self, read_view: &ReadView, key: &[u8]) -> Result<Option<Value>, StateError> {
+        let take = |kind: &str, value: &[u8]| (kind.to_owned(), Bytes::copy_from_slice(value));
+        let found = self.find(read_view, key, take)?.filter(|found| !found.is_expired);
+        Ok(found.map(|Found { version, expires, taken: (content_type, bytes), .. }| Value {
+            version,
+            expires,
+            content_type,
+            bytes,
+        }))
+    }
+
+    /// The newest version of a key in the first layer, which may be a tombstone, and its size.
+    pub fn own_version(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+    ) -> Result<Option<(Index, u64)>, StateError> {
+        let own = read_view.layers[0];
+        let versions = versions_of(own.layer, key);
+        self.records.seek(&version_row(&versions, own.max_version));
+        match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
+            Some((row, value)) => Ok(Some((split_version(row)?.1, value.len() as u64))),
+            None => Ok(self.records.status().map(|()| None)?),
+        }
     }
 
     fn deletions_in(&mut self, layer: &LayerRef) -> Result<&RangeDeletionMap, StateError> {

@@ -37,7 +37,7 @@ pub struct ScanBudget {
 impl ScanBudget {
     pub const UNLIMITED: ScanBudget = ScanBudget { rows: usize::MAX, bytes: u64::MAX };
 
-    fn add(&mut self, row: &[u8], value: &[u8]) {
+    pub fn add(&mut self, row: &[u8], value: &[u8]) {
         self.rows += 1;
         self.bytes += (row.len() + value.len()) as u64;
     }
@@ -143,6 +143,11 @@ impl<'a> MergeIterator<'a> {
             budget,
             first_key: None,
         })
+    }
+
+    /// What it cost to create the iterator, which `spent` does not include.
+    pub fn setup_bytes(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.deletions.cost_bytes).sum()
     }
 
     /// The next visible record.

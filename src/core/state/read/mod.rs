@@ -3,6 +3,8 @@
 //! A view shows the state at one applied index.
 
 mod describe;
+pub(super) mod diff;
+pub(super) mod feed;
 mod history;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
@@ -35,11 +37,16 @@ use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use read_view::{ReadView, resolve};
 
+pub use super::collections::describe_merge;
+pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use describe::{
     collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
 };
+pub use diff::{DiffOptions, diff, merge_target};
+pub use feed::{start_watch, watch};
 pub use history::history;
+pub use merge_iterator::ScanBudget;
 pub use scan::scan;
 pub use space::space;
 

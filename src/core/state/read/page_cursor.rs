@@ -8,7 +8,6 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::types::{Code, CollectionId, Failure};
 
 const FORMAT: u8 = 1;
-const HEADER_BYTES: usize = 17;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageCursor {
@@ -20,6 +19,9 @@ pub struct PageCursor {
 }
 
 impl PageCursor {
+    /// Encoded size without the key.
+    pub const HEADER_BYTES: usize = 17;
+
     pub fn encode(&self) -> Bytes {
         let PageCursor { collection_id, position, key } = self;
         [&[FORMAT][..], &collection_id.to_be_bytes(), &position.to_be_bytes(), key].concat().into()
@@ -28,7 +30,7 @@ impl PageCursor {
     /// Fails if the cursor belongs to another collection.
     pub fn decode(bytes: &Bytes, collection_id: CollectionId) -> Result<PageCursor, Failure> {
         let mut key = bytes.clone();
-        if key.len() < HEADER_BYTES || key.get_u8() != FORMAT {
+        if key.len() < Self::HEADER_BYTES || key.get_u8() != FORMAT {
             return Err(invalid("is malformed"));
         }
         let (id, position) = (key.get_u64(), key.get_u64());

@@ -16,6 +16,9 @@ use crate::types::{Index, LayerId};
 use crate::state::error::StateError;
 use crate::state::rows;
 
+/// Reading a row takes about as long as reading this many more bytes.
+pub const ROW_COST_BYTES: usize = 256;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeDeletion {
     pub start: Bytes,
@@ -45,6 +48,8 @@ pub struct RangeDeletionMap {
     /// A segment begins at its key and ends before the next key. The value is the index of the
     /// newest range deletion that covers the segment.
     segments: BTreeMap<Bytes, Option<Index>>,
+    /// What it cost to read the deletions, as the bytes of records that take as long.
+    pub cost_bytes: u64,
 }
 
 impl RangeDeletionMap {
@@ -61,7 +66,13 @@ impl RangeDeletionMap {
     fn new(all: impl IntoIterator<Item = RangeDeletion>, max_version: Index) -> RangeDeletionMap {
         let mut begins: BTreeMap<Bytes, Vec<Index>> = BTreeMap::new();
         let mut ends: BTreeMap<Bytes, Vec<Index>> = BTreeMap::new();
-        for range in all.into_iter().filter(|range| range.index <= max_version) {
+        let mut cost_bytes = 0;
+        let count = |range: &RangeDeletion| {
+            cost_bytes += (ROW_COST_BYTES
+                + range.start.len()
+                + range.end.as_ref().map_or(0, Bytes::len)) as u64;
+        };
+        for range in all.into_iter().inspect(count).filter(|range| range.index <= max_version) {
             if let Some(end) = range.end {
                 ends.entry(end).or_default().push(range.index);
             }
@@ -77,7 +88,7 @@ impl RangeDeletionMap {
             open.extend(begins.get(&bound).into_iter().flatten().copied());
             segments.insert(bound, open.last().copied());
         }
-        RangeDeletionMap { segments }
+        RangeDeletionMap { segments, cost_bytes }
     }
 
     /// The index of the newest range deletion that covers `key`.

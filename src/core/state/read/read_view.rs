@@ -8,7 +8,7 @@
 //! index that a retention reference keeps is readable.
 
 use crate::codec::stored::{
-    Applied, CollectionEntry, CommitTime, Layer, LayerRef, RunningTime, Tag,
+    Applied, CollectionEntry, Commit, CommitTime, Layer, LayerRef, RunningTime, Tag,
 };
 use crate::kv::View;
 use crate::types::{
@@ -19,7 +19,7 @@ use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descri
 use crate::state::commits::{index_at, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::rows;
+use crate::state::{cuts, links, rows};
 
 /// At time 0 nothing has expired: a read sees records until garbage collection removes them.
 pub const BEFORE_EXPIRY: CommitTime = CommitTime { monotonic_ms: 0, assumed_ms: 0, unix_ms: 0 };
@@ -38,6 +38,12 @@ impl ReadView {
     pub fn of_layer(id: LayerId, layer: &Layer, index: Index, time: CommitTime) -> ReadView {
         let own = own_layer(id, layer.stored.ranges > 0, index);
         ReadView { index, time, layers: [&[own][..], &layer.below].concat() }
+    }
+
+    /// What readers of a layer see at the applied index.
+    pub fn published(id: LayerId, layer: &Layer, index: Index, time: CommitTime) -> ReadView {
+        let Commit { index, time } = layer.frozen.map_or(Commit { index, time }, |it| it.cut);
+        ReadView::of_layer(id, layer, index, time)
     }
 
     /// Only the layers below a layer.
@@ -65,12 +71,24 @@ pub fn resolve(
     name: &CollectionName,
     moment: &Moment,
 ) -> Result<(CollectionId, ReadView), RequestError> {
-    let CollectionEntry { collection_id, layer, ranges, below } = catalog::collection(view, name)?;
+    let CollectionEntry { collection_id, layer, ranges, below, cut } =
+        catalog::collection(view, name)?;
+    if let (Moment::Time(unix_ms), Some(_)) = (moment, cut)
+        && let Some(index) =
+            cuts::cut_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
+    {
+        return resolve(view, name, &Moment::Index(index));
+    }
     let index = match moment {
         Moment::Now => {
             let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
+            let Commit { index, time } = cut.unwrap_or(Commit { index, time });
             let layers = [&[own_layer(layer, ranges, index)][..], &below].concat();
             return Ok((collection_id, ReadView { index, time, layers }));
+        }
+        Moment::SourceIndex(_) | Moment::Within(_) => {
+            links::require_fresh(view, name, moment)?;
+            return resolve(view, name, &Moment::Now);
         }
         Moment::Index(index) => *index,
         Moment::Ago(ms) => {
@@ -110,13 +128,7 @@ pub fn read_view_at(
     id: CollectionId,
     index: Index,
 ) -> Result<ReadView, RequestError> {
-    let applied = rows::required::<Applied>(view, &Key::Applied)?.index;
-    if index > applied {
-        let message = format!("the read is at index {index}, this node has applied {applied}");
-        return Err(Failure::new(Code::Unavailable, message)
-            .hint("try again, or use another node")
-            .into());
-    }
+    require_applied(view, index)?;
     let collected = || moment_collected(view, name, id, &format!("index {index}"));
     let (mut source, mut shift) = (id, RunningTime::default());
     loop {
@@ -129,8 +141,10 @@ pub fn read_view_at(
                 // The next older layer was removed.
                 return Err(collected()?.into());
             }
-            let time = readable_time(view, name, descriptor.layer, &layer, index)?;
-            let read_view = ReadView::of_layer(descriptor.layer, &layer, index, time);
+            let read_view =
+                readable_at(view, descriptor.layer, &layer, index)?.ok_or_else(|| {
+                    below_gc_horizon(name, format_args!("index {index}"), layer.gc_horizon)
+                })?;
             return Ok(read_view.shifted(shift));
         }
         let (created_at, first) = match oldest_descriptor(view, source)? {
@@ -170,25 +184,39 @@ pub fn moment_collected(
     Ok(below_gc_horizon(name, moment, catalog::gc_horizon(view, id)?))
 }
 
-/// The commit time of an index, if the layer can still be read at it.
-fn readable_time(
+/// Fails if this replica has not reached an index.
+pub fn require_applied(view: &dyn View, index: Index) -> Result<Applied, RequestError> {
+    let applied: Applied = rows::required(view, &Key::Applied)?;
+    if index > applied.index {
+        let message =
+            format!("the read is at index {index}, this node has applied {}", applied.index);
+        return Err(Failure::new(Code::Unavailable, message)
+            .hint("try again, or use another node")
+            .into());
+    }
+    Ok(applied)
+}
+
+/// What readers of a layer saw at an index, if that can still be read.
+pub fn readable_at(
     view: &dyn View,
-    name: &CollectionName,
     id: LayerId,
     layer: &Layer,
     index: Index,
-) -> Result<CommitTime, RequestError> {
-    let refused = || below_gc_horizon(name, format_args!("index {index}"), layer.gc_horizon);
+) -> Result<Option<ReadView>, StateError> {
     if layer.is_being_removed() {
-        return Err(refused().into());
+        return Ok(None);
     }
-    if index >= layer.gc_horizon.index {
-        return Ok(time_of(view, index)?);
-    }
-    match rows::retentions_at(id, index).first(view)? {
-        Some((_, retention)) => Ok(retention.time),
-        None => Err(refused().into()),
-    }
+    let cut = cuts::cut_at(view, id, layer, index)?;
+    let index = cut.map_or(index, |cut| cut.index);
+    let time = match cut {
+        _ if index < cuts::oldest_readable(view, id, layer)?.index => {
+            rows::retentions_at(id, index).first(view)?.map(|(_, retention)| retention.time)
+        }
+        Some(cut) => Some(cut.time),
+        None => Some(time_of(view, index)?),
+    };
+    Ok(time.map(|time| ReadView::of_layer(id, layer, index, time)))
 }
 
 pub fn tag_row(

@@ -1,6 +1,7 @@
 //! Tests of the state machine on an in-memory store.
 #![allow(clippy::unwrap_used)]
 
+mod changes;
 mod clients;
 mod clock;
 mod clone_life;
@@ -14,6 +15,7 @@ mod gc;
 mod gc_model;
 mod history;
 mod keyring;
+mod links;
 mod materialize;
 mod membership;
 mod planner;

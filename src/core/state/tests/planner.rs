@@ -2,7 +2,7 @@
 
 use crate::kv::Family;
 use crate::state::testing::*;
-use crate::state::{Planner, Step, read, rows};
+use crate::state::{Planner, Step, key, read, rows};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()
@@ -257,7 +257,11 @@ fn a_dropped_collection_is_removed_completely_after_its_history() {
     for family in [Family::Records, Family::Changes, Family::Ranges] {
         assert!(replica.rows(family).is_empty(), "{family:?}");
     }
-    assert!(replica.rows(Family::Meta).keys().eq(meta.keys()));
+    // Watches still learn that the collection was created and dropped.
+    let (events, others): (Vec<_>, Vec<_>) =
+        replica.rows(Family::Meta).into_keys().partition(|it| it[0] == key::EVENT);
+    assert_eq!(events.len(), 2);
+    assert!(others.iter().eq(meta.keys()));
     assert_refused(replica.run(undrop("c", None)), Code::CollectionNotFound);
 }
 

@@ -24,15 +24,19 @@ use crate::types::{
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, version_row, versions_of};
-use super::read::lookup::{Found, Lookup};
+use super::read::lookup::{Found, Lookup, Value};
+use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
 use patch::merge_patch;
 use validate::{at, too_large};
 
-pub use validate::{validate_key, validate_writes};
+pub use validate::{validate_content_type, validate_key, validate_value, validate_writes};
 
 /// Content type of a record that a patch creates, unless the collection has a default.
 const JSON: &str = "application/json";
+
+/// What keys are to have; None: no value.
+pub type Values = BTreeMap<Bytes, Option<Value>>;
 
 /// A collection that a batch writes to.
 struct Target {
@@ -98,7 +102,7 @@ impl Execution<'_> {
         for (write, checked) in batch.writes.iter().zip(checked) {
             let target =
                 targets.get_mut(&write.collection).expect("every write's target was looked up");
-            self.store(write, checked, target)?;
+            self.store(target.layer, &mut target.row, &write.key, checked)?;
         }
         for target in targets.into_values() {
             self.transaction.put(&Key::Layer(target.layer), &target.row);
@@ -117,6 +121,7 @@ impl Execution<'_> {
             }
             let CollectionEntry { layer, .. } = self.collection(collection)?;
             let row = self.layer(layer)?;
+            self.require_writable(collection, &row)?;
             let read_view = ReadView::of_layer(layer, &row, self.index(), self.time());
             targets.insert(collection, Target { layer, row, read_view });
         }
@@ -190,14 +195,60 @@ impl Execution<'_> {
         }
     }
 
+    /// Writes the values that differ from the newest ones of a layer, and counts them. If the layer is
+    /// frozen, they are staged. Fails if the entry has then read more than `read_bytes_max`.
+    pub fn write_values(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        values: &Values,
+        read_bytes_max: u64,
+    ) -> Result<ScanBudget, RequestError> {
+        let newest = ReadView::of_layer(id, layer, self.index(), self.time());
+        let (mut lookup, mut checked) = (Lookup::new(&self.transaction), Vec::new());
+        let mut written = ScanBudget::default();
+        for (key, new) in values {
+            let is_equal = Cell::new(false);
+            let old = lookup.find(&newest, key, |content_type, value| {
+                let is_new = |new: &Value| new.bytes == value && new.content_type == content_type;
+                is_equal.set(new.as_ref().is_some_and(is_new));
+                self.work_bytes.update(|bytes| bytes + value.len());
+                OldValue { bytes: value.len(), document: None }
+            })?;
+            if self.work_bytes.get() as u64 > read_bytes_max {
+                let message = format!("the replaced records exceed {read_bytes_max} bytes");
+                return Err(too_large(message).into());
+            }
+            let effect = match (&old, new.clone()) {
+                (None, None) => continue,
+                (Some(old), Some(new)) if is_equal.get() && old.expires == new.expires => continue,
+                (Some(_), None) => Effect::Delete,
+                (_, Some(Value { expires, content_type, bytes, .. })) => {
+                    Effect::Put { expires, content_type, value: bytes }
+                }
+            };
+            written.add(key, new.as_ref().map_or(&[], |new| &new.bytes));
+            checked.push((key, CheckedWrite { old, effect }));
+        }
+        drop(lookup);
+        if let Some(frozen) = layer.frozen.as_mut().filter(|_| written.rows > 0) {
+            frozen.published_counts.get_or_insert(layer.counts);
+        }
+        for (key, checked) in checked {
+            self.store(id, layer, key, checked)?;
+        }
+        Ok(written)
+    }
+
     fn store(
         &mut self,
-        write: &Write,
+        layer: LayerId,
+        row: &mut Layer,
+        key: &Bytes,
         checked: CheckedWrite,
-        target: &mut Target,
     ) -> Result<(), StateError> {
         let index = self.index();
-        let key_bytes = write.key.len() as u64;
+        let key_bytes = key.len() as u64;
         let removed = checked.old.as_ref().map(|old| key_bytes + old.taken.bytes as u64);
         let (record, change, added) = match &checked.effect {
             Effect::Nothing => return Ok(()),
@@ -207,10 +258,8 @@ impl Execution<'_> {
                 (record, Change::Put, Some(key_bytes + value.len() as u64))
             }
         };
-        let row = &mut target.row;
-        row.counts = updated_counts(row.counts, removed, added).ok_or_else(|| {
-            StateError::corrupt(format!("the counts of {} are wrong", write.collection))
-        })?;
+        row.counts = updated_counts(row.counts, removed, added)
+            .ok_or_else(|| StateError::corrupt(format!("the counts of layer {layer} are wrong")))?;
         let stored = &mut row.stored;
         stored.versions += 1;
         stored.bytes += added.unwrap_or(key_bytes);
@@ -221,11 +270,15 @@ impl Execution<'_> {
             + u64::from(added.is_none());
         if let Record::Value { expires, .. } = record {
             stored.next_expiry = earliest(stored.next_expiry, expires);
+            stored.has_expiry |= expires.is_some();
         }
-        let row = version_row(&versions_of(target.layer, &write.key), index);
-        self.transaction.put_bytes(Family::Records, row, stored::encode(&record));
-        let key = Key::Change { layer: target.layer, index, key: write.key.clone() };
-        self.transaction.put(&key, &change);
+        let version = version_row(&versions_of(layer, key), index);
+        self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
+        // Nobody reads the changes of a collection from before it had a name.
+        if index > row.changes.trimmed_to {
+            row.changes.bytes += change_bytes(key);
+            self.transaction.put(&Key::Change { layer, index, key: key.clone() }, &change);
+        }
         Ok(())
     }
 }
@@ -282,10 +335,19 @@ fn check_condition(write: &Write, version: Option<Index>) -> Result<(), Failure>
     Err(Failure::new(Code::ConditionFailed, format!("{} {problem}", shown(write))))
 }
 
-/// A write's key for a message: shortened, and escaped as the command line accepts it.
+/// The size of a row of the family `changes`, as slots count it.
+pub fn change_bytes(key: &[u8]) -> u64 {
+    (size_of::<(LayerId, Index)>() + key.len()) as u64
+}
+
 fn shown(write: &Write) -> String {
+    format!("{} of {}", shown_key(&write.key), write.collection)
+}
+
+/// A key for a message: shortened, and escaped as the command line accepts it.
+pub fn shown_key(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 32;
-    let cut = &write.key[..write.key.len().min(SHOWN_BYTES_MAX)];
-    let more = if cut.len() < write.key.len() { "..." } else { "" };
-    format!("key \"{}\"{more} of {}", escape(cut), write.collection)
+    let cut = &key[..key.len().min(SHOWN_BYTES_MAX)];
+    let more = if cut.len() < key.len() { "..." } else { "" };
+    format!("key \"{}\"{more}", escape(cut))
 }

@@ -82,7 +82,7 @@ pub fn validate_key(key: &[u8]) -> Result<(), Failure> {
     }
 }
 
-fn validate_value(what: &str, value: &[u8]) -> Result<(), Failure> {
+pub fn validate_value(what: &str, value: &[u8]) -> Result<(), Failure> {
     let bytes = value.len();
     if bytes > VALUE_BYTES_MAX {
         let message = format!("the {what} has {bytes} bytes, the limit is {VALUE_BYTES_MAX}");
@@ -91,7 +91,7 @@ fn validate_value(what: &str, value: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn validate_content_type(content_type: &str) -> Result<(), Failure> {
+pub fn validate_content_type(content_type: &str) -> Result<(), Failure> {
     let bytes = content_type.len();
     if bytes > CONTENT_TYPE_BYTES_MAX {
         let message =

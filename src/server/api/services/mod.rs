@@ -1,12 +1,14 @@
 //! The services of the API, one per file. A method validates its request, calls the node's
 //! `Handle`, and converts the result.
 
+mod changes;
 mod clients;
 mod cluster;
 mod collections;
 mod enrollment;
 #[cfg(test)]
 mod fuzz;
+mod links;
 mod reads;
 mod records;
 mod snapshots;
@@ -17,66 +19,66 @@ use ratoon_core::proto::{DecodeError, WriteRequest, session_from};
 use ratoon_core::state::validate_writes;
 use ratoon_core::types::{self, Code, Command, Failure, Index, Reply};
 use slog::Logger;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use self::changes::ChangesService;
 use self::clients::ClientsService;
 use self::cluster::ClusterService;
 use self::collections::CollectionsService;
 use self::enrollment::EnrollmentService;
+use self::links::LinksService;
 use self::reads::Reads;
 use self::records::RecordsService;
 use self::snapshots::SnapshotsService;
 use super::ApiError;
 use super::middleware::Caller;
+use crate::api::grpc::changes_server::ChangesServer;
 use crate::api::grpc::clients_server::ClientsServer;
 use crate::api::grpc::cluster_server::ClusterServer;
 use crate::api::grpc::collections_server::CollectionsServer;
 use crate::api::grpc::enrollment_server::EnrollmentServer;
+use crate::api::grpc::links_server::LinksServer;
 use crate::api::grpc::records_server::RecordsServer;
 use crate::api::grpc::snapshots_server::SnapshotsServer;
 use crate::node::Handle;
 
 /// All public services of a node.
-pub(super) fn routes(handle: &Handle, logger: &Logger) -> Result<Routes, ApiError> {
-    let reads = Reads::new(handle.clone(), logger.clone());
+pub(super) fn routes(
+    handle: &Handle,
+    logger: &Logger,
+    shutdown: CancellationToken,
+) -> Result<Routes, ApiError> {
+    let reads = Reads::new(handle.clone(), logger.clone(), shutdown);
+    let changes = ChangesService { handle: handle.clone(), reads: reads.clone() };
+    let links = LinksService { handle: handle.clone(), reads: reads.clone() };
     let collections = CollectionsService { handle: handle.clone(), reads: reads.clone() };
     let clients = ClientsService { handle: handle.clone(), reads: reads.clone() };
     let cluster = ClusterService { handle: handle.clone(), reads: reads.clone() };
     let records = RecordsService { handle: handle.clone(), reads };
     let snapshots = SnapshotsService { handle: handle.clone() };
     let enrollment = EnrollmentService { handle: handle.clone() };
-    Ok(Routes::new(
-        CollectionsServer::new(collections)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    )
-    .add_service(
-        RecordsServer::new(records)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    )
-    .add_service(
-        ClientsServer::new(clients)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    )
-    .add_service(
-        ClusterServer::new(cluster)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    )
-    .add_service(
-        SnapshotsServer::new(snapshots)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    )
-    .add_service(
-        // Open to anonymous clients: limited to the size that a valid request can have.
-        EnrollmentServer::new(enrollment)
-            .max_decoding_message_size(ENROLLMENT_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-    ))
+    macro_rules! sized {
+        ($server:expr) => {
+            $server
+                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        };
+    }
+    Ok(Routes::new(sized!(CollectionsServer::new(collections)))
+        .add_service(sized!(RecordsServer::new(records)))
+        .add_service(sized!(ChangesServer::new(changes)))
+        .add_service(sized!(LinksServer::new(links)))
+        .add_service(sized!(ClientsServer::new(clients)))
+        .add_service(sized!(ClusterServer::new(cluster)))
+        .add_service(sized!(SnapshotsServer::new(snapshots)))
+        .add_service(
+            // Open to anonymous clients: limited to the size that a valid request can have.
+            EnrollmentServer::new(enrollment)
+                .max_decoding_message_size(ENROLLMENT_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
+        ))
 }
 
 /// The client that sent a request, as the middleware has found it.

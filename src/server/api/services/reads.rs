@@ -1,20 +1,83 @@
 //! Reads of the state, on the blocking pool, limited by the memory for their results.
 
-use slog::{Logger, error};
+use std::time::Duration;
 
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use slog::{Logger, error};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use super::{client_of, refuse};
 use crate::api::middleware::Caller;
 use crate::node::{Handle, StateView};
+use ratoon_core::proto::{consistency_from, v1};
 use ratoon_core::types::{Code, Consistency, Failure, Index, RegisteredClient};
+
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(2);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Waits for new entries until a heartbeat is due. The pauses grow, so that an idle watch costs little
+/// while other collections are written.
+pub(super) struct Poll {
+    due: Instant,
+    pause: Duration,
+}
+
+impl Poll {
+    pub(super) fn new(heartbeat: Duration) -> Poll {
+        Poll { due: Instant::now() + heartbeat, pause: POLL_PAUSE_MIN }
+    }
+
+    /// Waits for an entry after `index`. False: the heartbeat is due.
+    pub(super) async fn wait(&mut self, reads: &Reads, index: Index) -> bool {
+        sleep(self.pause).await;
+        self.pause = POLL_PAUSE_MAX.min(self.pause * 2);
+        let applied = reads.handle.wait_for(Consistency::Stale { min_index: index + 1 });
+        matches!(timeout_at(self.due, applied).await, Ok(Ok(()))) && Instant::now() < self.due
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct Reads {
     handle: Handle,
     logger: Logger,
+    shutdown: CancellationToken,
 }
 
 impl Reads {
-    pub(super) fn new(handle: Handle, logger: Logger) -> Self {
-        Reads { handle, logger }
+    pub(super) fn new(handle: Handle, logger: Logger, shutdown: CancellationToken) -> Self {
+        Reads { handle, logger, shutdown }
+    }
+
+    /// Ends a stream with an error when the node shuts down, so that its client continues elsewhere.
+    pub(super) fn until_shutdown<T: Send + 'static>(
+        &self,
+        stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        let state = (stream.boxed(), self.shutdown.clone());
+        Box::pin(stream::try_unfold(state, |(mut stream, shutdown)| async move {
+            let next = shutdown.run_until_cancelled(stream.next()).await;
+            let next = next.ok_or_else(|| {
+                refuse(Failure::new(Code::ShuttingDown, "the node is shutting down"))
+            })?;
+            Ok(next.transpose()?.map(|item| (item, (stream, shutdown))))
+        }))
+    }
+
+    /// Answers a request by one read.
+    pub(super) async fn answer<M: Send + 'static, T: Send + 'static>(
+        &self,
+        request: Request<M>,
+        consistency: Option<v1::Consistency>,
+        reading: fn(M, &StateView, &RegisteredClient) -> Result<T, Failure>,
+    ) -> Result<Response<T>, Status> {
+        let (client, consistency) =
+            (client_of(&request)?, consistency_from(consistency).map_err(refuse)?);
+        let read = self.read(client, consistency, move |state, client| {
+            reading(request.into_inner(), state, client)
+        });
+        Ok(Response::new(read.await.map_err(refuse)?.0))
     }
 
     /// Runs `reading` for a client, on a view with this consistency; returns the result and the index

@@ -32,12 +32,13 @@ use ratoon_core::limits::EXPORT_PAGES_AHEAD;
 use ratoon_core::types::{CollectionName, Moment, ScanOptions, ScanPage, ScanShow};
 
 const EXAMPLES: &str = "\
-tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
-       '..', empty components or NUL, too long, or below another key), nothing is written: exit
-       code 3.
-lines  One value per line, unchanged: the inverse of importing JSON lines.
-jsonl  One record per line with key, value and content type; supports any bytes. `import --format
-       jsonl` reads it.
+Formats:
+  tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
+         '..', empty components or NUL, too long, or below another key), nothing is written: exit
+         code 3.
+  lines  One value per line, unchanged: the inverse of importing JSON lines.
+  jsonl  One record per line with key, value and content type; supports any bytes. `import --format
+         jsonl` reads it.
 
 PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. In a pipe, only
 `set -o pipefail` reports the failure. A directory that is not empty requires --force; its other

@@ -34,6 +34,7 @@ use self::lines::KeyPath;
 use self::write::{Checked, Clock, Counts, Importer};
 use super::address::{self, Address};
 use super::context::Context;
+use super::diff::temporary_clone;
 use super::end::interrupted;
 use super::failure::CliError;
 use super::format::Format;
@@ -43,7 +44,7 @@ use super::text::Listing;
 use super::{parse, text};
 use ratoon_client::Client;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, CollectionName, Failure};
+use ratoon_core::types::{Code, CollectionName, Failure, Name, OnConflict, Retry};
 
 const EXAMPLES: &str = "\
 Directories: one record per file. The key is the relative path, the value is the content. With
@@ -104,8 +105,8 @@ pub struct Arguments {
     /// that the collection has.
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::share)]
     max_removed: Option<Share>,
-    /// Let --replace write in several steps if the changes exceed the limits of an atomic one
-    /// (10,000 records, 8 MiB).
+    /// Let --replace write directly, in several steps, if the changes exceed one batch (10,000 records,
+    /// 8 MiB). Otherwise it merges a temporary clone, which needs the right `own`.
     #[arg(long, requires = "replace")]
     non_atomic: bool,
     /// In directories, import what symbolic links lead to instead of skipping them.
@@ -159,7 +160,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         now_unix_ms = created.map_or(0, |created| created.now_unix_ms);
     }
     let started = Instant::now();
-    let importer = Importer {
+    let mut importer = Importer {
         client: context.patient(&client),
         collection: collection.clone(),
         // An inexact count may be 0 although the collection has records.
@@ -172,7 +173,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     };
     let plan = checked.plan.clone();
     let (counts, unread) = match arguments.dry_run || arguments.replace {
-        true => replace(context, &importer, checked, &prefix, &arguments).await?,
+        true => replace(context, &mut importer, checked, &prefix, &arguments).await?,
         false => write(context, &importer, checked).await?,
     };
     drop(importer);
@@ -219,13 +220,13 @@ async fn write(
 /// Compares everything first. Then writes all changes at once, or only counts them.
 async fn replace(
     context: &Context,
-    importer: &Importer,
+    importer: &mut Importer,
     checked: Checked,
     prefix: &[u8],
     arguments: &Arguments,
 ) -> Result<(Counts, Listing), CliError> {
     let (mut counts, mut changes, found) = importer.compare(checked.clone()).await?;
-    let Importer { client, collection, .. } = importer;
+    let Importer { client, collection, .. } = &*importer;
     let replaced = Replaced { client, collection, prefix, keys: &found.keys };
     if arguments.replace && found.keys.is_empty() && found.unread.count == 0 {
         // It has become empty since it was checked.
@@ -254,9 +255,7 @@ async fn replace(
     // An empty collection has no content that readers could see a mixture of.
     let mut needs_steps = arguments.replace && batch.is_none() && importer.compare;
     if arguments.dry_run {
-        if needs_steps && !arguments.non_atomic {
-            context.output.note("the changes exceed one atomic step, and need --non-atomic");
-        }
+        counts.is_atomic |= needs_steps && !arguments.non_atomic;
         return Ok((counts, found.unread));
     }
     if let Some(batch) = batch {
@@ -265,22 +264,56 @@ async fn replace(
         }
         needs_steps = arguments.replace;
     }
-    if needs_steps && !arguments.non_atomic {
-        let (written, removed) = (counts.written_records(), counts.removed_records);
-        return Err(CliError::refused(
-            "too_many_changes",
-            format!(
-                "{written} records to write and {removed} to remove exceed the limits of an atomic \
-                 step (10,000 records, 8 MiB, 64 MiB of old values); nothing was written"
-            ),
-            "--non-atomic writes them in several steps, between which readers see a mixture",
-        ));
+    let removed = removes.then_some(prefix);
+    match needs_steps && !arguments.non_atomic {
+        true => write_by_merge(context, importer, checked, removed, &arguments.target).await,
+        false => write_in_steps(importer, checked, removed).await,
     }
+}
+
+/// Writes to a temporary clone, and merges it.
+async fn write_by_merge(
+    context: &Context,
+    importer: &mut Importer,
+    checked: Checked,
+    removed: Option<&[u8]>,
+    target: &Address,
+) -> Result<(Counts, Listing), CliError> {
+    importer.collection.name = Name::temporary(rand::random());
+    let Importer { client, collection: clone, .. } = &*importer;
+    temporary_clone(client, target, clone).await.map_err(|failure| {
+        let message =
+            format!("the changes exceed one batch, and need a clone: {}", failure.message);
+        let hint = "--non-atomic writes them in several steps, between which readers see a mixture";
+        match failure.retry {
+            Retry::Never => CliError::refused("too_many_changes", message, hint),
+            _ => failure.into(),
+        }
+    })?;
+    let merging = async {
+        let (counts, unread) = write_in_steps(importer, checked, removed).await?;
+        client.merge(clone, OnConflict::Theirs).await?;
+        Ok((Counts { is_atomic: true, ..counts }, unread))
+    };
+    let result = merging.await;
+    if let Err(failure) = client.drop_collection(clone).await {
+        context.output.note(&format!("the temporary clone {clone} remains: {}", failure.message));
+    }
+    result
+}
+
+/// `removed`: the prefix of the records that are removed unless the input has them.
+async fn write_in_steps(
+    importer: &Importer,
+    checked: Checked,
+    removed: Option<&[u8]>,
+) -> Result<(Counts, Listing), CliError> {
     let (mut counts, ended) = importer.write(checked).await;
     // The input may have changed since the comparison. Then its new content decides.
     let found = ended?;
-    if removes && found.unread.count == 0 {
-        let replaced = Replaced { keys: &found.keys, ..replaced };
+    if let Some(prefix) = removed.filter(|_| found.unread.count == 0) {
+        let Importer { client, collection, .. } = importer;
+        let replaced = Replaced { client, collection, prefix, keys: &found.keys };
         counts.removed_records = importer.unless_interrupted(replaced.delete_in_steps()).await?;
     }
     Ok((counts, found.unread))

@@ -1,0 +1,231 @@
+//! The clients and the operator of each cluster of a pair.
+
+use bytes::Bytes;
+use ratoon_core::proto::v1::{self, LinkState};
+use ratoon_core::state::read;
+use ratoon_core::types::{
+    ChangeCommand, CloneCollection, CollectionCommand, CollectionName, Command, CreateTag,
+    DeleteRange, Dependants, Expiry, LinkAction, LinkCommand, Moment, Name, NamespaceCommand,
+    OnConflict, RetentionCommand, SetSlot, SettingsChange, Write,
+};
+
+use super::{NAMESPACE, Pair};
+
+pub fn collection(name: &str) -> CollectionName {
+    CollectionName::parse(NAMESPACE, name).expect("the names are valid")
+}
+
+pub fn name(text: &str) -> Name {
+    collection(text).name
+}
+
+impl Pair {
+    pub(super) fn act(&mut self, at: usize) {
+        let is_operating = self.random.chance(if self.is_calm { 100 } else { self.plan.operating });
+        // Only a few clients write to a cluster that is not meant to accept writes.
+        let writes = self.plan.writes / if self.oracle.is_primary(at) { 1 } else { 30 };
+        let command = match self.set_up(at) {
+            Some(command) => Some(command),
+            None if is_operating => self.operate(at),
+            None if self.is_calm || !self.random.chance(writes) => None,
+            None if self.random.chance(self.plan.restructuring) => Some(self.restructure(at)),
+            None => Some(self.write(at)),
+        };
+        command.into_iter().for_each(|command| self.sites[at].propose(command));
+    }
+
+    fn settings(&self) -> SettingsChange {
+        SettingsChange { history_ms: Some(self.plan.history_ms), ..SettingsChange::default() }
+    }
+
+    fn set_up(&mut self, at: usize) -> Option<Command> {
+        let (has_remote, has_namespace) = self.oracle.is_set_up(at);
+        if !self.random.chance(200) {
+            return None;
+        }
+        if !has_remote {
+            let remote = v1::Remote {
+                name: "other".into(),
+                endpoints: "other:1".into(),
+                ..Default::default()
+            };
+            return Some(Command::SetRemote {
+                name: name("other"),
+                remote: remote.into(),
+                replace: false,
+            });
+        }
+        if !has_namespace {
+            return Some(NamespaceCommand::Create(name(NAMESPACE)).into());
+        }
+        if let Some(lost) = self.oracle.names(at).into_iter().find(|it| it.contains("lost")) {
+            return Some(
+                CollectionCommand::Drop { name: collection(lost), dependants: Dependants::Detach }
+                    .into(),
+            );
+        }
+        let is_missing = self.oracle.is_primary(at) && !self.oracle.names(at).contains(&"a");
+        is_missing.then(|| {
+            CollectionCommand::Create { name: collection("a"), settings: self.settings() }.into()
+        })
+    }
+
+    fn key(&mut self) -> Bytes {
+        format!("{:02}", self.random.below(self.plan.keys)).into()
+    }
+
+    fn existing(&mut self, at: usize) -> CollectionName {
+        collection(self.random.pick::<&str>(&[self.oracle.names(at), vec!["a"]].concat()))
+    }
+
+    fn moment(&mut self, at: usize) -> Moment {
+        match self.random.below(4) {
+            0 => Moment::Tag(name("tag")),
+            1 => Moment::Now,
+            _ => Moment::Index(
+                self.sites[at].index().saturating_sub(self.random.magnitude(1, 80)).max(1),
+            ),
+        }
+    }
+
+    fn write(&mut self, at: usize) -> Command {
+        let (target, step_rows) = (self.existing(at), self.random.magnitude(1, 30) as u32);
+        match self.random.below(30) {
+            0 => {
+                let (start, end) = (self.key(), self.key());
+                let end = if end > start { end } else { Bytes::new() };
+                return Command::DeleteRange(DeleteRange { collection: target, start, end });
+            }
+            1 => {
+                return ChangeCommand::Reset {
+                    collection: target,
+                    moment: self.moment(at),
+                    step_rows,
+                }
+                .into();
+            }
+            2..=5 => {
+                let on_conflict =
+                    *self.random.pick(&[OnConflict::Refuse, OnConflict::Ours, OnConflict::Theirs]);
+                return ChangeCommand::Merge { clone: target, on_conflict, step_rows }.into();
+            }
+            _ => {}
+        }
+        let mut writes: Vec<Write> = Vec::new();
+        for number in 0..self.random.magnitude(1, 8) {
+            let (target, key, value) =
+                (self.existing(at), self.key(), format!("{at}.{}.{number}", self.tick));
+            writes.retain(|other| (&other.collection, &other.key) != (&target, &key));
+            writes.push(match self.random.below(8) {
+                _ if self.random.chance(self.plan.expiring) => Write::put(&target, key, value)
+                    .expires(Expiry::AfterMs(self.random.magnitude(100, 30_000))),
+                0 | 1 => Write::delete(&target, key),
+                2 => Write::put(&target, key, "same"),
+                _ => Write::put(&target, key, value),
+            });
+        }
+        Command::Write(writes.into())
+    }
+
+    fn restructure(&mut self, at: usize) -> Command {
+        let (old, new) =
+            (self.existing(at), collection(self.random.pick::<&str>(&["a", "b", "c"])));
+        let away = CollectionName { namespace: name("default"), name: name("away") };
+        let (moment, settings, tag) = (self.moment(at), self.settings(), name("tag"));
+        let command = match self.random.below(18) {
+            0 => CollectionCommand::Create { name: new, settings },
+            1 => CollectionCommand::Drop { name: new, dependants: Dependants::Detach },
+            2 => CollectionCommand::Undrop { name: new, collection_id: None },
+            3 => CollectionCommand::Rename { from: old, to: new },
+            4 => CollectionCommand::Rename { from: new, to: away },
+            5 => CollectionCommand::Rename { from: away, to: new },
+            6 => CollectionCommand::Truncate(old),
+            7 => CollectionCommand::Materialize { name: old, wanted: true },
+            8 => {
+                let settings =
+                    SettingsChange { schema_label: Some(self.tick.to_string()), ..settings };
+                CollectionCommand::Configure { name: old, settings }
+            }
+            9 => {
+                return RetentionCommand::CreateTag(CreateTag { collection: old, tag, moment })
+                    .into();
+            }
+            10 => return RetentionCommand::DropTag { collection: old, tag }.into(),
+            _ => CollectionCommand::Clone(CloneCollection {
+                source: old,
+                moment,
+                target: new,
+                settings,
+            }),
+        };
+        command.into()
+    }
+
+    fn operate(&mut self, at: usize) -> Option<Command> {
+        let (link, other) = (self.oracle.link(at).clone(), self.oracle.link(1 - at).clone());
+        let (scope, is_primary) = (self.plan.scope.clone(), self.oracle.is_primary(at));
+        // Of two clusters that both accept writes, or both refuse them, the first one wins in the end.
+        let is_tied = self.is_calm
+            && is_primary == self.oracle.is_primary(1 - at)
+            && !link.fencing
+            && !other.fencing;
+        let action = match (link.state(), self.random.below(10)) {
+            _ if is_tied && at == 0 && !is_primary => LinkAction::Drop,
+            _ if is_tied && at == 1 && is_primary => return Some(self.start(at, true)),
+            (LinkState::Diverged, _) if link.source_index == 0 && self.random.chance(500) => {
+                LinkAction::Drop
+            }
+            (LinkState::Diverged | LinkState::Failed, _) => return Some(self.start(at, true)),
+            (LinkState::Fenced, draw) if draw == 0 || self.oracle.is_primary(1 - at) => {
+                return Some(self.start(at, false));
+            }
+            (LinkState::Unspecified | LinkState::Copied, draw) if !is_primary => {
+                return Some(self.start(at, draw < 3));
+            }
+            (LinkState::Promoted, _) if link.failure.is_some() => LinkAction::CancelPromotion,
+            _ if self.is_calm => return None,
+            (_, 0) if is_primary && !other.slot.is_empty() => {
+                let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.slot), 0) };
+                return Some(ChangeCommand::SetSlot(slot).into());
+            }
+            (_, 1) if is_primary && other.fencing => LinkAction::Fence,
+            (_, 0..=2) if link.is_mirror => LinkAction::Promote,
+            (_, 3 | 4) if link.is_mirror => LinkAction::ForcePromote,
+            (_, 5) if link.is_mirror => LinkAction::Verify,
+            (_, 6) if !is_primary && self.random.chance(100) => LinkAction::Drop,
+            _ => return Some(self.restructure(at)),
+        };
+        Some(Command::Link(scope, LinkCommand::Change(action)))
+    }
+
+    fn start(&mut self, at: usize, overwrites: bool) -> Command {
+        let (scope, view) = (self.plan.scope.clone(), self.sites[at].newest());
+        let id = match scope.collection() {
+            Some(name) => read::describe(&*view, &name).ok().map(|it| it.collection_id),
+            None => read::list_namespaces(&*view)
+                .into_iter()
+                .flatten()
+                .find(|it| it.name == NAMESPACE)
+                .map(|it| it.created_index),
+        };
+        let is_earlier = !self.is_calm
+            && !self.plan.is_mirror
+            && scope.name.is_some()
+            && self.random.chance(200);
+        let options = v1::StartLinkRequest {
+            scope: scope.to_string(),
+            remote: "other".into(),
+            source: scope.to_string(),
+            mirror: self.plan.is_mirror,
+            moment: if is_earlier {
+                (&Moment::Index(self.sites[1 - at].index())).into()
+            } else {
+                None
+            },
+            overwrite: id.filter(|_| overwrites).unwrap_or(0),
+            lag_ms_max: if self.plan.is_mirror && self.random.chance(150) { 5_000 } else { 0 },
+            ..Default::default()
+        };
+        Command::Link(scope, LinkCommand::Start(options.into()))
+    }
+}

@@ -1,0 +1,491 @@
+//! Remembers what a reader saw after every entry of both clusters, and checks each entry against that.
+//!
+//! It trusts plain writes and scans, which the model checks. It computes merges, diffs and the roles of
+//! the clusters by itself, from whole maps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
+use ratoon_core::kv::View;
+use ratoon_core::proto::v1::{self, LinkState};
+use ratoon_core::state::links;
+use ratoon_core::state::read::{self, DiffOptions};
+use ratoon_core::types::{
+    ChangeCommand, Code, CollectionCommand, CollectionName, Command, Failure, Index, LinkAction,
+    LinkCommand, Moment, OnConflict, Record, Reply, ScanOptions, Scope,
+};
+
+use super::actors::{collection, name};
+use super::site::Entry;
+use super::{NAMESPACE, Plan};
+use crate::figures::Figures;
+use crate::random::Random;
+
+/// Values by key, each with whether it expires.
+pub type Records = BTreeMap<Bytes, (Bytes, bool)>;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Shown {
+    pub id: u64,
+    pub records: Records,
+    label: Option<String>,
+    /// Readers see an earlier index, and its time.
+    is_frozen: bool,
+}
+
+/// The collections of a namespace by name.
+pub type Content = BTreeMap<String, Shown>;
+
+pub fn entry_of(record: Record) -> (Bytes, (Bytes, bool)) {
+    (record.key, (record.value, record.expires_unix_ms.is_some()))
+}
+
+/// Whether two contents are equal, apart from records that may have expired in one of them.
+pub fn is_similar(one: &Records, other: &Records) -> bool {
+    let fits = |one: &Records, other: &Records| {
+        one.iter().all(|(key, value)| other.get(key).map_or(value.1, |other| other == value))
+    };
+    fits(one, other) && fits(other, one)
+}
+
+fn scan(
+    view: &dyn View,
+    name: &CollectionName,
+    moment: Moment,
+) -> Result<(Records, Index), Failure> {
+    let page = read::scan(view, name, &ScanOptions { moment, ..ScanOptions::default() })?;
+    Ok((page.records.into_iter().map(entry_of).collect(), page.index))
+}
+
+/// What a running merge must end with.
+struct Merge {
+    /// By key; a key whose records expire has no expectation.
+    expected: BTreeMap<Bytes, Option<(Bytes, bool)>>,
+    has_conflict: bool,
+    may_conflict: bool,
+    /// The clone and its next base.
+    base: Option<(u64, Records)>,
+}
+
+#[derive(Default)]
+struct Cluster {
+    /// By index.
+    past: Vec<Rc<Content>>,
+    link: v1::Link,
+    is_primary: bool,
+    is_read_only: bool,
+    /// Since it was last promoted.
+    was_fenced: bool,
+    /// It has published content since it last accepted writes.
+    has_published: bool,
+    /// The last own index that a promoted mirror has.
+    promoted_at: Option<Index>,
+    set_up: (bool, bool),
+    /// By the id of a clone.
+    bases: BTreeMap<u64, Records>,
+    /// By the name of the target.
+    merges: BTreeMap<String, Merge>,
+}
+
+pub struct Oracle {
+    plan: Plan,
+    clusters: [Cluster; 2],
+}
+
+impl Oracle {
+    pub fn new(plan: Plan) -> Oracle {
+        let cluster = |is_primary| Cluster {
+            past: vec![Rc::default(), Rc::default()],
+            is_primary,
+            ..Cluster::default()
+        };
+        Oracle { plan, clusters: [cluster(true), cluster(false)] }
+    }
+
+    pub fn link(&self, at: usize) -> &v1::Link {
+        &self.clusters[at].link
+    }
+
+    pub fn is_primary(&self, at: usize) -> bool {
+        self.clusters[at].is_primary
+    }
+
+    /// Whether the remote and the namespace exist.
+    pub fn is_set_up(&self, at: usize) -> (bool, bool) {
+        self.clusters[at].set_up
+    }
+
+    pub fn is_merging(&self) -> bool {
+        self.clusters.iter().any(|cluster| !cluster.merges.is_empty())
+    }
+
+    pub fn names(&self, at: usize) -> Vec<&str> {
+        self.now(at).keys().map(String::as_str).collect()
+    }
+
+    pub fn at(&self, at: usize, index: Index) -> &Content {
+        &self.clusters[at].past[index as usize]
+    }
+
+    fn now(&self, at: usize) -> &Rc<Content> {
+        self.clusters[at].past.last().expect("a cluster begins with an entry")
+    }
+
+    fn is_linked(&self, name: &str) -> bool {
+        self.plan.scope.name.as_ref().is_none_or(|linked| linked.as_str() == name)
+    }
+
+    fn content(&self, view: &dyn View, namespace: &str) -> Result<Content> {
+        let (mut content, applied) = (Content::new(), read::applied(view)?);
+        let listed = read::list_collections(view, Some(&name(namespace)), &Bytes::new(), |_| true);
+        for listed in listed.unwrap_or_default().collections {
+            let name = ratoon_core::proto::collection_from(listed.name)?;
+            let (records, index) = scan(view, &name, Moment::Now)?;
+            let is_counted =
+                listed.inexact || self.plan.expiring > 0 || listed.records == records.len() as u64;
+            ensure!(
+                is_counted,
+                "{name} counts {} records, but has {}",
+                listed.records,
+                records.len()
+            );
+            let label = listed.settings.and_then(|settings| settings.schema_label);
+            content.insert(
+                name.name.to_string(),
+                Shown { id: listed.collection_id, records, label, is_frozen: index < applied },
+            );
+        }
+        Ok(content)
+    }
+
+    /// Whether the linked collections are equal. With `is_exact`, the same records must have expired.
+    fn is_copy(&self, copy: &Content, source: &Content, is_exact: bool) -> bool {
+        copy.keys().chain(source.keys()).filter(|name| self.is_linked(name)).all(|name| {
+            let Some((copy, source)) = copy.get(name).zip(source.get(name)) else { return false };
+            match is_exact && !source.is_frozen {
+                true => copy.records == source.records && copy.label == source.label,
+                false => is_similar(&copy.records, &source.records),
+            }
+        })
+    }
+
+    pub fn check(
+        &mut self,
+        at: usize,
+        entry: &Entry,
+        view: &dyn View,
+        figures: &mut Figures,
+    ) -> Result<()> {
+        let (before, now) = (self.now(at).clone(), self.content(view, NAMESPACE)?);
+        let now = if now == *before { before.clone() } else { Rc::new(now) };
+        let link = links::next_request(view, &self.plan.scope, read::time(view)?).map(|it| it.0);
+        let cluster = &mut self.clusters[at];
+        cluster.past.push(now.clone());
+        let old_link = std::mem::replace(&mut cluster.link, link.unwrap_or_default());
+        let done = entry.command.as_ref().filter(|_| entry.reply.is_ok());
+        match done {
+            Some(Command::SetRemote { .. }) => cluster.set_up.0 = true,
+            Some(Command::Namespace(_)) => cluster.set_up.1 = true,
+            Some(Command::Collection(CollectionCommand::Clone(clone))) => {
+                let clone = &now[clone.target.name.as_str()];
+                cluster.bases.insert(clone.id, clone.records.clone());
+            }
+            _ => {}
+        }
+        let was_read_only = cluster.is_read_only;
+        let has_published = match done {
+            Some(Command::Link(_, command)) => {
+                self.check_link(at, command, &old_link, view, figures)?
+            }
+            _ => false,
+        };
+        let merged = self.check_merges(at, entry, &before, view, figures)?;
+        let is_trusted = matches!(
+            done,
+            Some(Command::Write(_) | Command::DeleteRange(_) | Command::Collection(_))
+        );
+        for name in before.keys().chain(now.keys()) {
+            let [old, new] = [&before, &now].map(|content| content.get(name).map(|it| &it.records));
+            let is_read_only =
+                self.is_linked(name) && was_read_only && self.clusters[at].is_read_only;
+            let is_permitted = match old.zip(new) {
+                _ if has_published && self.is_linked(name) => true,
+                _ if is_read_only => old == new,
+                _ if is_trusted && !self.clusters[at].merges.contains_key(name) => true,
+                Some((old, new)) => merged.contains(name) || is_similar(old, new),
+                None => name.contains("lost"),
+            };
+            ensure!(
+                is_permitted,
+                "readers of {name} see a change that is not published: {old:?} -> {new:?}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns whether the command has published content.
+    fn check_link(
+        &mut self,
+        at: usize,
+        command: &LinkCommand,
+        old: &v1::Link,
+        view: &dyn View,
+        figures: &mut Figures,
+    ) -> Result<bool> {
+        let (link, is_page) =
+            (self.link(at).clone(), matches!(command, LinkCommand::Receive { .. }));
+        let becomes = |state| link.state() == state && old.state() != state;
+        let has_published =
+            is_page && (link.source_index != old.source_index || becomes(LinkState::Copied));
+        if has_published {
+            let (copy, source) = (self.now(at), self.at(1 - at, link.source_index));
+            let is_exact = link.is_mirror && (self.plan.has_one_clock || self.plan.expiring == 0);
+            ensure!(
+                self.is_copy(copy, source, is_exact),
+                "the copy differs from its source at {}: {copy:?}, {source:?}",
+                link.source_index
+            );
+            self.clusters[at].has_published = true;
+            figures.publications += 1;
+        }
+        let has_repaired = link.received.is_some_and(|received| received.repaired_ranges > 0);
+        ensure!(
+            !has_repaired || (self.plan.expiring > 0 && !self.plan.has_one_clock),
+            "the copy differs from its source by a range sum"
+        );
+        if becomes(LinkState::Promoted) {
+            ensure!(
+                self.clusters[at].has_published,
+                "a promotion gives up all writes since the last one"
+            );
+            // An operator may have removed the fence.
+            let is_planned = is_page && self.link(1 - at).state() == LinkState::Fenced;
+            ensure!(
+                !is_page || self.clusters[1 - at].was_fenced,
+                "a promotion leaves two writable clusters"
+            );
+            ensure!(
+                !is_planned || self.is_copy(self.now(at), self.now(1 - at), false),
+                "a promotion loses writes"
+            );
+            *(if is_page {
+                &mut figures.planned_promotions
+            } else {
+                &mut figures.forced_promotions
+            }) += 1;
+            let other = &mut self.clusters[1 - at];
+            other.promoted_at = (other.is_primary || other.link.state() == LinkState::Fenced)
+                .then_some(link.source_index);
+        } else if is_page
+            && link.epoch > old.epoch
+            && let Some(cut) = self.clusters[at].promoted_at.take()
+        {
+            self.check_lost(at, cut, view)?;
+            figures.failbacks += 1;
+        }
+        let cluster = &mut self.clusters[at];
+        (cluster.is_primary, cluster.is_read_only) = match command {
+            LinkCommand::Start(options) => {
+                cluster.promoted_at.take_if(|_| options.overwrite > 0 || !cluster.is_read_only);
+                (false, true)
+            }
+            LinkCommand::Fence { .. } | LinkCommand::Change(LinkAction::Fence) => {
+                (cluster.has_published, cluster.was_fenced) = (false, true);
+                (false, true)
+            }
+            LinkCommand::Change(LinkAction::Drop) => (at == 0, false),
+            _ if becomes(LinkState::Promoted) => {
+                cluster.was_fenced = false;
+                (true, false)
+            }
+            _ if becomes(LinkState::Copied) || becomes(LinkState::Failed) => (false, false),
+            _ => (cluster.is_primary, cluster.is_read_only),
+        };
+        Ok(has_published)
+    }
+
+    /// At the beginning of a failback, a clone must keep what the promoted mirror lacks.
+    fn check_lost(&self, at: usize, cut: Index, view: &dyn View) -> Result<()> {
+        let kept = match self.link(at).lost.parse::<Scope>() {
+            Ok(Scope { name: Some(name), .. }) => {
+                [("a".to_owned(), self.now(at)[name.as_str()].clone())].into()
+            }
+            Ok(Scope { namespace, .. }) => self.content(view, namespace.as_str())?,
+            Err(_) => self.at(at, cut).clone(),
+        };
+        ensure!(
+            self.is_copy(&kept, self.now(at), false),
+            "a failback does not keep the lost writes"
+        );
+        Ok(())
+    }
+
+    /// The target of a merge or reset, and its expected result.
+    fn plan_merge(
+        &self,
+        at: usize,
+        command: &ChangeCommand,
+        before: &Content,
+        view: &dyn View,
+    ) -> Option<(String, Merge)> {
+        let (target, theirs, base, on_conflict) = match command {
+            ChangeCommand::Merge { clone, on_conflict, .. } => {
+                let target = read::merge_target(view, clone).ok()?;
+                let clone = &before[clone.name.as_str()];
+                (target, clone.records.clone(), Some(clone.id), *on_conflict)
+            }
+            ChangeCommand::Reset { collection, moment, .. } => (
+                collection.clone(),
+                scan(view, collection, moment.clone()).ok()?.0,
+                None,
+                OnConflict::Theirs,
+            ),
+            _ => return None,
+        };
+        let (target, unknown) = (target.name.to_string(), Records::new());
+        let ours = before.get(&target).map(|it| &it.records);
+        let known = ours.zip(base.map_or(ours, |id| self.clusters[at].bases.get(&id)));
+        let (ours, common) = known.unwrap_or((&unknown, &unknown));
+        let base = base.filter(|_| known.is_some()).map(|id| (id, theirs.clone()));
+        let mut merge = Merge {
+            expected: BTreeMap::new(),
+            has_conflict: false,
+            may_conflict: known.is_none(),
+            base,
+        };
+        for key in ours.keys().chain(theirs.keys()).chain(common.keys()).filter(|_| known.is_some())
+        {
+            let sides @ [ours, theirs, base] = [ours, &theirs, common].map(|side| side.get(key));
+            if sides.into_iter().flatten().any(|(_, expires)| *expires) {
+                merge.may_conflict = true;
+                continue;
+            }
+            let is_conflict = ours != base && theirs != base && ours != theirs;
+            merge.has_conflict |= is_conflict && on_conflict == OnConflict::Refuse;
+            let keeps = theirs == base || (is_conflict && on_conflict == OnConflict::Ours);
+            merge.expected.insert(key.clone(), if keeps { ours } else { theirs }.cloned());
+        }
+        Some((target, merge))
+    }
+
+    /// Returns the collections in which this entry has published a merge.
+    fn check_merges(
+        &mut self,
+        at: usize,
+        entry: &Entry,
+        before: &Content,
+        view: &dyn View,
+        figures: &mut Figures,
+    ) -> Result<BTreeSet<String>> {
+        let mut ended = Vec::new();
+        if let Some(Command::Change(command)) = &entry.command
+            && let Some((target, merge)) = self.plan_merge(at, command, before, view)
+        {
+            if let (ChangeCommand::Merge { clone, .. }, None) = (command, &merge.base) {
+                // The source is in another namespace, so the next base is unknown.
+                self.clusters[at].bases.remove(&before[clone.name.as_str()].id);
+            }
+            match &entry.reply {
+                _ if !before.contains_key(&target) => {}
+                Ok(Reply::Started) => drop(self.clusters[at].merges.insert(target, merge)),
+                reply => ended.push((target, merge, reply.as_ref().err().map(|it| it.code))),
+            }
+        }
+        for (target, merge) in std::mem::take(&mut self.clusters[at].merges) {
+            match read::describe_merge(view, &collection(&target))? {
+                status if status.index == 0 => drop(self.clusters[at].merges.insert(target, merge)),
+                status => {
+                    *(if status.failure.is_some() {
+                        &mut figures.rollbacks
+                    } else {
+                        &mut figures.staged_merges
+                    }) += 1;
+                    ended.push((
+                        target,
+                        merge,
+                        status.failure.and_then(|it| Code::parse(&it.code)),
+                    ));
+                }
+            }
+        }
+        let mut published = BTreeSet::new();
+        for (target, merge, failure) in ended {
+            match failure {
+                Some(Code::MergeConflict) => ensure!(
+                    merge.has_conflict || merge.may_conflict,
+                    "a merge reports a false conflict"
+                ),
+                Some(_) => {}
+                None => {
+                    ensure!(!merge.has_conflict, "a merge misses a conflict");
+                    let records = &self.now(at)[&target].records;
+                    let wrong = merge
+                        .expected
+                        .iter()
+                        .find(|(key, value)| records.get(*key) != value.as_ref());
+                    ensure!(
+                        wrong.is_none(),
+                        "a merge into {target} must end with {wrong:?}, not {records:?}"
+                    );
+                    self.clusters[at].bases.extend(merge.base);
+                    published.insert(target);
+                    figures.merges += 1;
+                }
+            }
+        }
+        Ok(published)
+    }
+
+    /// Reads two earlier moments, which must show what they showed then, and their diff.
+    pub fn check_past(
+        &self,
+        at: usize,
+        view: &dyn View,
+        random: &mut Random,
+        figures: &mut Figures,
+    ) -> Result<()> {
+        let (applied, mut sides) = (read::applied(view)?, Vec::new());
+        let current: Vec<_> = self.at(at, applied).iter().collect();
+        while sides.len() < 2 && !current.is_empty() {
+            let (name, Shown { id, .. }) = random.pick(&current);
+            let (name, tags) = (collection(name), read::list_tags(view, &collection(name))?);
+            let tag = tags.last().filter(|_| random.chance(300));
+            let index =
+                tag.map_or((applied + 1).saturating_sub(random.magnitude(1, 100)), |tag| tag.index);
+            let Some(then) = self.at(at, index).values().find(|it| it.id == *id) else {
+                return Ok(());
+            };
+            match scan(view, &name, Moment::Index(index)) {
+                Ok((records, _)) if records == then.records => sides.push((name, index, records)),
+                Ok((records, _))
+                    if !self.plan.has_one_clock && is_similar(&records, &then.records) =>
+                {
+                    return Ok(());
+                }
+                Err(failure)
+                    if failure.code == Code::BelowGcHorizon && tag.is_none() && index < applied =>
+                {
+                    return Ok(());
+                }
+                other => bail!("readers of {name}@{index} see {other:?} instead of {then:?}"),
+            }
+        }
+        let [(from, from_index, old), (to, to_index, new)] = &sides[..] else { return Ok(()) };
+        let (from, to) =
+            ((from.clone(), Moment::Index(*from_index)), (to.clone(), Moment::Index(*to_index)));
+        let options =
+            DiffOptions { from, to, is_merge: false, cursor: Bytes::new(), keys_only: false };
+        let mut patched = old.clone();
+        for v1::Difference { key, from, to, .. } in read::diff(view, &options)?.differences {
+            let [from, to] = [from, to].map(|record| record.map(|it| entry_of(it).1));
+            let differs = from != to || from.as_ref().is_some_and(|(_, expires)| *expires);
+            ensure!(differs && patched.remove(&key) == from, "a diff invents {key:?}: {options:?}");
+            patched.extend(to.map(|to| (key, to)));
+        }
+        ensure!(patched == *new, "a diff misses a key: {options:?}, {patched:?}, {new:?}");
+        figures.diffs += 1;
+        Ok(())
+    }
+}

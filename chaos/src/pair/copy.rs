@@ -1,0 +1,108 @@
+//! A fetch must resume after every fault, stay invisible until it is whole, and equal its source.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ratoon_client::v1::LinkState;
+use ratoon_client::{Client, Code, CollectionName, Moment, Write};
+use ratoon_core::limits::PAGES_BYTES_MAX;
+use ratoon_harness::Pair;
+use ratoon_harness::measure::shown;
+
+use super::{Writers, content, kill_leader};
+use crate::random_bytes;
+
+const VALUE_BYTES: u64 = 10_000;
+const BATCH_RECORDS: u64 = 100;
+const PARTS: u64 = 20;
+
+pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Result<String> {
+    let [source, target] = pair.clusters.each_ref().map(|cluster| cluster.client.clone());
+    let records = megabytes * BATCH_RECORDS;
+    fill(&source, name, megabytes).await?;
+    // They write everywhere in the collection, and replace one large record in a hundred.
+    let writers = Writers::start(&source, name, move |number| match number * 7_919 % records {
+        at if at % 100 == 0 => format!("{at:09}"),
+        at => format!("{at:09}+"),
+    });
+    pair.link(1, name, false).await?;
+    let (mut cuts, mut kills) = (0, 0);
+    for part in 1..PARTS {
+        let due = records * VALUE_BYTES * part / PARTS;
+        pair.wait_for(1, name, |link| link.received.is_some_and(|it| it.bytes >= due)).await?;
+        pair.cut(true);
+        let is_hidden = target
+            .describe_collection(name)
+            .await
+            .is_err_and(|it| it.code == Code::CollectionNotFound);
+        ensure!(
+            is_hidden || target.link(&name.into()).await?.state() == LinkState::Copied,
+            "a part is visible"
+        );
+        cuts += u64::from(is_hidden);
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        pair.cut(false);
+        if part % 3 == 0 {
+            // In the middle of a transfer.
+            let before = pair.proxies[0].bytes();
+            pair.wait_for(1, name, |it| {
+                pair.proxies[0].bytes() > before + 500_000 || it.source_index > 0
+            })
+            .await?;
+            kill(pair, part).await?;
+            kills += 1;
+        }
+    }
+    let link = pair.wait_for_state(1, name, LinkState::Copied).await?;
+    let (written, received) = (writers.stop().await?.len(), link.received.unwrap_or_default());
+    ensure!(
+        received.repaired_ranges == 0 && link.verified_unix_ms > 0,
+        "the range sums differ: {link:?}"
+    );
+    let copy = content(&target, name, Moment::Now).await?;
+    ensure!(
+        copy == content(&source, name, Moment::Index(link.source_index)).await?,
+        "the copy differs"
+    );
+    // This includes all headers, requests and sums.
+    let extra = pair.proxies[0].bytes().saturating_sub(received.bytes);
+    ensure!(
+        extra <= (cuts + kills) * PAGES_BYTES_MAX as u64,
+        "{} more than the records were sent",
+        shown(extra)
+    );
+    Ok(format!(
+        "{} records, {}, equal by sums and by a scan; {written} writes meanwhile; {cuts} cuts while it was \
+         hidden, {kills} kills; {} more on the wire than in the records",
+        copy.len(),
+        shown(received.bytes),
+        shown(extra),
+    ))
+}
+
+async fn fill(source: &Client, name: &CollectionName, megabytes: u64) -> Result<()> {
+    for batch in 0..megabytes {
+        let numbers = batch * BATCH_RECORDS..(batch + 1) * BATCH_RECORDS;
+        let put = |number| {
+            Write::put(
+                name,
+                format!("{number:09}"),
+                random_bytes(number << 32, VALUE_BYTES as usize),
+            )
+        };
+        source.write(numbers.map(put).collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
+
+/// Kills the leader or all nodes, of the source and of the receiver in turns.
+async fn kill(pair: &mut Pair, part: u64) -> Result<()> {
+    let cluster = &mut pair.clusters[part as usize % 2];
+    match part {
+        9 | 12 => {
+            cluster.nodes.iter_mut().try_for_each(|node| node.kill().and_then(|()| node.start()))?
+        }
+        _ => kill_leader(cluster).await?,
+    }
+    Ok(())
+}

@@ -1,0 +1,236 @@
+//! Change feeds, slots, diffs and merges.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ratoon_core::proto::{failure_from_proto, v1};
+use ratoon_core::types::{
+    Code, CollectionName, Failure, Index, Moment, Name, OnConflict, Retry, Scope,
+};
+use tonic::Streaming;
+
+use super::Client;
+use super::call::{Kind, changes, method};
+use super::read_lease::ReadLease;
+use crate::status::failure_in_status;
+
+/// A watch without a heartbeat for this time continues on a new stream.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Where a watch begins, and what it returns.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WatchOptions {
+    /// The first event comes after this moment. Ignored with a cursor.
+    pub from: Moment,
+    /// The cursor of the last response that an earlier watch has processed.
+    pub cursor: Bytes,
+    /// Return each changed key at least once, with its newest value, instead of every version. This also
+    /// works beyond the history, from the index of a slot.
+    pub latest: bool,
+    /// Return all records as puts: at the beginning, and when a collection with records enters the scope.
+    pub with_content: bool,
+    /// The caller has the content at `from`, so `with_content` concerns only collections that enter later.
+    pub has_content: bool,
+}
+
+/// A change feed, from [`Client::watch`]. It continues at another node when its node fails.
+pub struct Watch {
+    client: Client,
+    request: v1::WatchRequest,
+    stream: Option<Streaming<v1::WatchResponse>>,
+}
+
+impl Watch {
+    /// The next events, or a heartbeat without events. Cancellation safe. After a failure with
+    /// [`Retry::Later`], another call continues without a gap.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::BelowGcHorizon`] if a change is no longer stored. [`Code::CollectionNotFound`] after the
+    /// event that the watched collection was dropped.
+    pub async fn next(&mut self) -> Result<v1::WatchResponse, Failure> {
+        loop {
+            let Some(stream) = &mut self.stream else {
+                let request = self.request.clone();
+                self.stream =
+                    Some(self.client.call(Kind::Read, request, method!(changes.watch)).await?);
+                continue;
+            };
+            if let Some(response) = next_message(stream).await? {
+                self.request.cursor = response.cursor.clone();
+                return Ok(response);
+            }
+            self.stream = None;
+        }
+    }
+}
+
+/// None: the stream has ended or broken, and the call may be repeated.
+pub(super) async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Failure> {
+    match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
+        Ok(Ok(Some(message))) => return Ok(Some(message)),
+        Ok(Err(status)) => {
+            if let Some(failure) = failure_in_status(&status).filter(|it| it.retry == Retry::Never)
+            {
+                return Err(failure);
+            }
+        }
+        Ok(Ok(None)) | Err(_) => {}
+    }
+    tokio::time::sleep(RECONNECT_PAUSE).await;
+    Ok(None)
+}
+
+/// A diff in progress, from [`Client::diff`]. If it has several pages, it holds leases like a scan.
+pub struct Diff {
+    client: Client,
+    /// None: it has ended.
+    request: Option<v1::DiffRequest>,
+    leases: Vec<ReadLease>,
+}
+
+impl Diff {
+    /// The next page, which may be empty; `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<v1::DiffResponse>, Failure> {
+        let Some(request) = &mut self.request else { return Ok(None) };
+        let page = self.client.call(Kind::Read, request.clone(), method!(changes.diff)).await?;
+        request.cursor = page.cursor.clone();
+        if page.cursor.is_empty() {
+            self.request = None;
+            futures::future::join_all(self.leases.drain(..).map(ReadLease::close)).await;
+        } else if self.leases.is_empty() {
+            for (name, index) in [(&page.from, page.from_index), (&request.to, page.to_index)] {
+                let name = ratoon_core::proto::collection_from(name.clone())?;
+                self.leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
+            }
+        }
+        Ok(Some(page))
+    }
+}
+
+impl Client {
+    /// Follows the changes of a collection or a namespace, in the order of their commits. With
+    /// [`Moment::Now`], the watch begins at the first call of [`Watch::next`], which returns at once.
+    pub fn watch(&self, scope: &Scope, options: WatchOptions) -> Watch {
+        let WatchOptions { from, cursor, latest, with_content, has_content } = options;
+        let (scope, from, consistency) =
+            (scope.to_string(), (&from).into(), Some(self.consistency.into()));
+        let request = v1::WatchRequest {
+            scope,
+            from,
+            cursor,
+            latest,
+            with_content,
+            has_content,
+            consistency,
+        };
+        Watch { client: self.clone(), request, stream: None }
+    }
+
+    /// Creates a slot or moves it forward, and returns its index. A slot keeps the keys that have changed
+    /// after its index. With the index 0, a new slot begins now and an existing one stays. `bytes_max`
+    /// limits the changes that it keeps of one collection; 0: unchanged, or 1 GiB.
+    pub async fn set_slot(
+        &self,
+        scope: &Scope,
+        name: &Name,
+        index: Index,
+        bytes_max: u64,
+    ) -> Result<Index, Failure> {
+        let (scope, name) = (scope.to_string(), name.to_string());
+        let request = v1::SetSlotRequest { scope, name, index, bytes_max };
+        Ok(self.call(Kind::Session, request, method!(changes.set_slot)).await?.slot_index)
+    }
+
+    /// Removes a slot. Returns the log index.
+    pub async fn drop_slot(&self, namespace: &Name, name: &Name) -> Result<Index, Failure> {
+        let (namespace, name) = (namespace.to_string(), name.to_string());
+        let request = v1::DropSlotRequest { namespace, name, session: None };
+        Ok(self.write_in_session(request, method!(changes.drop_slot)).await?.index)
+    }
+
+    /// The slots of all namespaces that this client may read.
+    pub async fn list_slots(&self) -> Result<Vec<v1::Slot>, Failure> {
+        let request = v1::ListSlotsRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, method!(changes.list_slots)).await?.slots)
+    }
+
+    /// The records that differ between two collections or moments, in key order. Without `from`: what a
+    /// merge of the clone `to` would change in its source, and the conflicts.
+    pub fn diff(
+        &self,
+        from: Option<(&CollectionName, &Moment)>,
+        to: (&CollectionName, &Moment),
+        keys_only: bool,
+    ) -> Diff {
+        let request = v1::DiffRequest {
+            from: from.map(|(name, _)| name.into()),
+            from_moment: from.and_then(|(_, moment)| moment.into()),
+            to: Some(to.0.into()),
+            to_moment: to.1.into(),
+            cursor: Bytes::new(),
+            keys_only,
+            consistency: Some(self.consistency.into()),
+        };
+        Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
+    }
+
+    /// Writes to its source what a clone has changed since it was created or last merged. Readers see all
+    /// changes or none. Waits until the merge has ended, however long that takes. Beyond 5,000 changes,
+    /// other writes to the source wait, too.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::MergeConflict`] if both have changed a record and `on_conflict` refuses that.
+    pub async fn merge(
+        &self,
+        clone: &CollectionName,
+        on_conflict: OnConflict,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let described = self.describe_collection(clone).await?.collection;
+        let source = described.and_then(|clone| clone.origin?.name);
+        let (clone, on_conflict) = (Some(clone.into()), on_conflict.into());
+        let request = v1::MergeRequest { clone, on_conflict, ..Default::default() };
+        self.await_merge(source, self.write_in_session(request, method!(changes.merge)).await?)
+            .await
+    }
+
+    /// Gives a collection the records that it had at an earlier moment, as new versions. It runs like
+    /// [`merge`](Client::merge). Records that have expired since then stay expired.
+    pub async fn reset(
+        &self,
+        name: &CollectionName,
+        moment: &Moment,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let (collection, moment) = (Some(name.into()), moment.into());
+        let request = v1::ResetRequest { collection, moment, ..Default::default() };
+        let began = self.write_in_session(request, method!(changes.reset)).await?;
+        self.await_merge(Some(name.into()), began).await
+    }
+
+    async fn await_merge(
+        &self,
+        collection: Option<v1::CollectionName>,
+        mut status: v1::MergeResponse,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let began = status.began_index;
+        let unknown = |reason: &str| {
+            let message =
+                format!("the merge began at index {began}, but its end is unknown: {reason}");
+            Failure::new(Code::OutcomeUnknown, message).hint("a diff shows whether it was done")
+        };
+        while status.index == 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let request =
+                v1::DescribeMergeRequest { collection: collection.clone(), consistency: None };
+            let described = self.call(Kind::Read, request, method!(changes.describe_merge)).await;
+            status = described.map_err(|failure| unknown(&failure.message))?;
+            if status.began_index != began {
+                return Err(unknown("the collection was changed again"));
+            }
+        }
+        status.failure.take().map_or(Ok(status), |failure| Err(failure_from_proto(failure)))
+    }
+}

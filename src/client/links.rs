@@ -1,0 +1,139 @@
+//! Remotes, and the links that copy or mirror collections between clusters.
+
+use ratoon_core::proto::v1;
+use ratoon_core::types::{Failure, Index, LinkAction, Name, Scope};
+
+use super::call::{Kind, links, method, missing};
+use super::changes::next_message;
+use super::{Client, Profile};
+
+impl From<&v1::Remote> for Profile {
+    fn from(remote: &v1::Remote) -> Profile {
+        let v1::Remote { endpoints, server_name, ca_pem, certificate_pem, key_pem, .. } =
+            remote.clone();
+        let endpoints = endpoints.split_terminator(',').map(str::to_owned).collect();
+        Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem, file: None }
+    }
+}
+
+impl Profile {
+    /// This profile as a remote of another cluster.
+    pub fn to_remote(&self, name: &Name) -> v1::Remote {
+        let Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem, .. } = self.clone();
+        let (name, endpoints) = (name.to_string(), endpoints.join(","));
+        v1::Remote { name, endpoints, server_name, ca_pem, certificate_pem, key_pem }
+    }
+}
+
+impl Client {
+    /// The profile of this client, with its renewed certificates.
+    pub fn profile(&self) -> Profile {
+        Profile::clone(&self.endpoints.credentials.profile())
+    }
+
+    /// Stores the profile of another cluster, with its private key, in this one. Returns the log index.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::AlreadyExists`](crate::Code::AlreadyExists) if the name is taken, unless `replace` is set.
+    pub async fn set_remote(
+        &self,
+        name: &Name,
+        profile: &Profile,
+        replace: bool,
+    ) -> Result<Index, Failure> {
+        // Fails if the profile is unusable.
+        Client::connect(profile)?;
+        let request =
+            v1::SetRemoteRequest { remote: Some(profile.to_remote(name)), replace, session: None };
+        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+    }
+
+    /// Removes a remote that no running link needs. Returns the log index.
+    pub async fn drop_remote(&self, name: &Name) -> Result<Index, Failure> {
+        let remote = Some(Profile::default().to_remote(name));
+        let request = v1::SetRemoteRequest { remote, ..Default::default() };
+        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+    }
+
+    /// The remotes by name, without keys and certificates.
+    pub async fn list_remotes(&self) -> Result<Vec<v1::Remote>, Failure> {
+        let request = v1::ListRemotesRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, method!(links.list_remotes)).await?.remotes)
+    }
+
+    /// Starts a fetch or a mirror in the background, or changes the options of a running one. Returns the
+    /// log index; [`link`](Client::link) shows the progress.
+    pub async fn start_link(&self, request: v1::StartLinkRequest) -> Result<Index, Failure> {
+        Ok(self.write_in_session(request, method!(links.start_link)).await?.index)
+    }
+
+    /// Promotes, fences, verifies or drops. Returns the log index; a planned promotion and a verification
+    /// continue in the background.
+    pub async fn change_link(&self, scope: &Scope, action: LinkAction) -> Result<Index, Failure> {
+        let request = v1::ChangeLinkRequest {
+            scope: scope.to_string(),
+            action: action.into(),
+            session: None,
+        };
+        Ok(self.write_in_session(request, method!(links.change_link)).await?.index)
+    }
+
+    /// The state of a mirror or copy.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::LinkNotFound`](crate::Code::LinkNotFound) if the scope is neither.
+    pub async fn link(&self, scope: &Scope) -> Result<v1::Link, Failure> {
+        self.find_links(scope.to_string()).await?.pop().ok_or_else(|| missing("link"))
+    }
+
+    /// The mirrors and copies in all namespaces that this client may read.
+    pub async fn list_links(&self) -> Result<Vec<v1::Link>, Failure> {
+        self.find_links(String::new()).await
+    }
+
+    async fn find_links(&self, scope: String) -> Result<Vec<v1::Link>, Failure> {
+        let request = v1::ListLinksRequest { scope, consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, method!(links.list_links)).await?.links)
+    }
+
+    /// Sends a scope of this cluster to a remote, and waits until it is published there. `progress` gets
+    /// the receiver's state. The push pauses if the future is dropped, and the same call continues it.
+    pub async fn push(
+        &self,
+        mut request: v1::PushRequest,
+        mut progress: impl FnMut(&v1::Link),
+    ) -> Result<v1::Link, Failure> {
+        loop {
+            let mut stream =
+                self.call_long(Kind::Read, request.clone(), method!(links.push)).await?;
+            // If only the last answer is lost, another call must not replace newer writes.
+            request.link.get_or_insert_default().overwrite = 0;
+            while let Some(link) = next_message(&mut stream).await? {
+                if link.state() == v1::LinkState::Copied {
+                    return Ok(link);
+                }
+                progress(&link);
+            }
+        }
+    }
+
+    /// The call with which one cluster fetches from another.
+    #[doc(hidden)]
+    pub async fn read_pages(
+        &self,
+        request: v1::ReadPagesRequest,
+    ) -> Result<v1::ReadPagesResponse, Failure> {
+        self.call_slow(request, method!(links.read_pages)).await
+    }
+
+    /// The call with which one cluster pushes to another.
+    #[doc(hidden)]
+    pub async fn write_pages(
+        &self,
+        request: v1::WritePagesRequest,
+    ) -> Result<v1::WritePagesResponse, Failure> {
+        self.call_slow(request, method!(links.write_pages)).await
+    }
+}

@@ -1,0 +1,92 @@
+//! Rows for change feeds, merges and links. `stored` exports them.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::stored::{Commit, CommitTime, Counts};
+
+/// What is known about the rows of a layer in the family `changes`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct ChangeLog {
+    pub bytes: u64,
+    /// All changes that became visible after this index are stored.
+    pub trimmed_to: u64,
+    /// Index of the layer's oldest `Cut`; 0: it has none.
+    pub first_cut: u64,
+}
+
+/// A layer that clients cannot write to. See `state/cuts.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Frozen {
+    pub reason: FreezeReason,
+    /// What readers see.
+    pub cut: Commit,
+    /// If rows are staged above the cut: the counts without them.
+    pub published_counts: Option<Counts>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub enum FreezeReason {
+    Merge,
+    /// The staged rows are being deleted; those with lower versions than this are gone.
+    Rollback(u64),
+    Fetch,
+    Mirror,
+    Fence,
+}
+
+/// What readers of a layer see from an index on, until the next cut; layer and index are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Cut {
+    /// They see the layer at that index, and this time decides what has expired. None: they see the
+    /// index that they ask for.
+    pub time: Option<CommitTime>,
+}
+
+/// A change of a collection as a whole; index and collection id are the key. If both sides are
+/// equal, the settings have changed.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct CollectionEvent {
+    /// None: it did not exist.
+    pub before: Option<Placement>,
+    pub after: Option<Placement>,
+    /// It was created without records.
+    pub is_empty: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Placement {
+    pub namespace: String,
+    pub name: String,
+    pub layer: u64,
+}
+
+/// Keeps the changes after an index; namespace and name are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Slot {
+    /// For people.
+    pub scope: String,
+    /// 0: all collections of the namespace.
+    pub collection_id: u64,
+    pub index: u64,
+    pub bytes_max: u64,
+    /// Changes up to this index were deleted in spite of the slot.
+    pub lost_to: u64,
+    /// Empty: the first client that sets it.
+    pub client: String,
+    pub set_at: CommitTime,
+    pub lag_ms_max: u64,
+}
+
+/// Writes are refused from a monotonic time on, unless the mirror of a slot reports progress.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct LagGuard {
+    pub namespace: String,
+    pub slot: String,
+    /// 0: all collections of the namespace.
+    pub collection_id: u64,
+    pub until_ms: u64,
+}
+
+/// A protobuf message, for rows that consist mostly of parts of other messages.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Encoded(pub Vec<u8>);

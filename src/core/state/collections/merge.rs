@@ -1,0 +1,218 @@
+//! Merges a clone into its source, and resets a collection to an earlier moment.
+//!
+//! Both write the difference between two read views, which every replica computes by itself: the log
+//! contains no records. A difference that fits one entry is written at once. For a larger one, the
+//! target is frozen, and the leader proposes steps that stage it.
+//!
+//! A merge has three sides: the source (*ours*), the clone (*theirs*), and the *base*, which is the
+//! clone as it was last merged. The entry that publishes a merge also retains the next base.
+
+use bytes::Bytes;
+
+use crate::codec::stored::{Commit, FreezeReason, Frozen, Layer, Retention, Tag};
+use crate::kv::View;
+use crate::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX};
+use crate::proto::internal::v1::{AdvanceLayer, LayerAt, Merge};
+use crate::proto::{failure_to_proto, v1};
+use crate::types::{Code, CollectionName, Failure, LayerId, Moment, OnConflict, Reply, Right};
+
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Key, RetainedBy};
+use crate::state::read::diff::{Comparison, Difference, merge_base, merge_base_tag, merge_target};
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::read::read_view::ReadView;
+use crate::state::write::{Values, shown_key};
+use crate::state::{catalog, rows};
+
+/// The last merge or reset of a collection that took several entries.
+pub fn describe_merge(
+    view: &dyn View,
+    name: &CollectionName,
+) -> Result<v1::MergeResponse, RequestError> {
+    let key = Key::Merge(catalog::collection(view, name)?.layer);
+    Ok(rows::message::<Merge>(view, &key)?.and_then(|merge| merge.status).unwrap_or_default())
+}
+
+fn layer_at(read_view: &ReadView) -> LayerAt {
+    LayerAt { layer: read_view.layers[0].layer, index: read_view.layers[0].max_version }
+}
+
+fn step_size(rows: u32) -> usize {
+    match rows as usize {
+        0 => GARBAGE_STEP_ROWS_MAX,
+        rows => rows.min(GARBAGE_STEP_ROWS_MAX),
+    }
+}
+
+impl Execution<'_> {
+    pub fn merge(
+        &mut self,
+        clone: &CollectionName,
+        on_conflict: OnConflict,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let target = merge_target(&self.transaction, clone)?;
+        if let Some(client) = &self.client {
+            client.require(&target.namespace, Right::Own)?;
+        }
+        let id = self.collection(clone)?.collection_id;
+        let (theirs, base) =
+            (self.current_read_view(id)?, merge_base(&self.transaction, clone, id)?);
+        let merge = Merge { on_conflict: on_conflict.into(), step_rows, ..Merge::default() };
+        self.begin_merge(&target, merge, &theirs, Some(&base))
+    }
+
+    pub fn reset(
+        &mut self,
+        name: &CollectionName,
+        moment: &Moment,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let (_, theirs) = self.own_moment(name, moment)?;
+        self.begin_merge(name, Merge { step_rows, ..Merge::default() }, &theirs, None)
+    }
+
+    fn begin_merge(
+        &mut self,
+        target: &CollectionName,
+        merge: Merge,
+        theirs: &ReadView,
+        base: Option<&ReadView>,
+    ) -> Result<Reply, RequestError> {
+        let id = self.collection(target)?.layer;
+        let mut layer = self.layer(id)?;
+        self.require_writable(target, &layer)?;
+        let mut merge = Merge { theirs: Some(layer_at(theirs)), base: base.map(layer_at), ..merge };
+        if let (values, None) = self.merge_page(id, &layer, &merge)? {
+            let count = self.write_values(id, &mut layer, &values, u64::MAX)?.rows as u64;
+            self.put_layer(id, &layer)?;
+            if base.is_some() {
+                self.move_merge_base(layer_at(theirs), Retention { time: theirs.time })?;
+            }
+            return Ok(Reply::Collections { count, index: self.index() });
+        }
+        self.cut(id, &mut layer, FreezeReason::Merge, self.time());
+        self.put_layer(id, &layer)?;
+        for side in [theirs].into_iter().chain(base) {
+            let LayerAt { layer, index } = layer_at(side);
+            self.retain_readable(layer, Commit { index, time: side.time }, RetainedBy::Merge(id))?;
+        }
+        merge.status.get_or_insert_default().began_index = self.index();
+        self.transaction.put_message(&Key::Merge(id), &merge);
+        Ok(Reply::Started)
+    }
+
+    /// The next values that a merge writes, and the key at which it continues.
+    fn merge_page(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        merge: &Merge,
+    ) -> Result<(Values, Option<Bytes>), RequestError> {
+        let ours = ReadView::published(id, layer, self.index(), self.time());
+        let side = |LayerAt { layer, index }| {
+            self.layer(layer).map(|row| ReadView::of_layer(layer, &row, index, ours.time))
+        };
+        let (theirs, base) =
+            (side(merge.theirs.unwrap_or_default())?, merge.base.map(side).transpose()?);
+        let budget = ScanBudget { rows: step_size(merge.step_rows), bytes: GARBAGE_STEP_BYTES_MAX };
+        // Even a merge that is refused may have read this much.
+        self.work_bytes.update(|bytes| bytes + budget.bytes as usize);
+        let comparison = Comparison { ours, theirs, base };
+        let (differences, next) = comparison.page(&self.transaction, &merge.next_key, budget)?;
+        let mut values = Values::new();
+        for Difference { key, theirs, is_conflict, .. } in differences {
+            let limit = layer.settings.value_bytes_max;
+            let (code, problem, hint) = match merge.on_conflict() {
+                OnConflict::Ours if is_conflict => continue,
+                OnConflict::Refuse if is_conflict => (
+                    Code::MergeConflict,
+                    "was changed in the clone and in its source".to_owned(),
+                    "",
+                ),
+                _ if theirs.as_ref().is_some_and(|value| value.bytes.len() as u64 > limit) => (
+                    Code::ValueTooLarge,
+                    format!("has a value over the collection's limit of {limit} bytes"),
+                    "`ratoon collection set --value-bytes-max` raises the limit",
+                ),
+                _ => {
+                    values.insert(key, theirs);
+                    continue;
+                }
+            };
+            return Err(Failure::new(code, format!("{} {problem}", shown_key(&key)))
+                .hint(hint)
+                .into());
+        }
+        Ok((values, next))
+    }
+
+    /// One step of a merge or a rollback. Does nothing if that has ended.
+    pub fn advance_layer(&mut self, step: &AdvanceLayer) -> Result<Reply, RequestError> {
+        let id = step.layer;
+        let Some(mut layer) = self.find::<Layer>(&Key::Layer(id))? else { return Ok(Reply::Done) };
+        match layer.frozen {
+            Some(Frozen { reason: FreezeReason::Merge, .. }) => self.advance_merge(step, layer)?,
+            Some(Frozen { reason: FreezeReason::Rollback(from), .. }) => {
+                self.roll_back(id, &mut layer, from, step_size(step.rows))?;
+                self.put_layer(id, &layer)?;
+            }
+            _ => {}
+        }
+        Ok(Reply::Done)
+    }
+
+    fn advance_merge(&mut self, step: &AdvanceLayer, mut layer: Layer) -> Result<(), RequestError> {
+        let (id, key) = (step.layer, Key::Merge(step.layer));
+        let merge = rows::message::<Merge>(&self.transaction, &key)?;
+        let mut merge = merge.ok_or_else(|| StateError::corrupt("a merge has no row"))?;
+        let page = match step.is_disk_full {
+            // Clients could not even delete records while the merge waits.
+            true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge").into()),
+            false => self.merge_page(id, &layer, &merge),
+        };
+        let status = merge.status.get_or_insert_default();
+        match page {
+            Ok((values, next)) => {
+                status.changed += self.write_values(id, &mut layer, &values, u64::MAX)?.rows as u64;
+                merge.next_key = next.unwrap_or_default();
+                if merge.next_key.is_empty() {
+                    status.index = self.index();
+                    self.thaw(id, &mut layer);
+                }
+            }
+            Err(RequestError::Refused(failure)) => {
+                (status.index, status.changed) = (self.index(), 0);
+                status.failure = Some(failure_to_proto(&failure));
+                self.discard_staged(id, &mut layer);
+            }
+            Err(error) => return Err(error),
+        }
+        self.put_layer(id, &layer)?;
+        if status.index > 0 {
+            let (theirs, owner) = (merge.theirs.unwrap_or_default(), RetainedBy::Merge(id));
+            if merge.base.is_some() && status.failure.is_none() {
+                let held = Key::Retention { layer: theirs.layer, index: theirs.index, owner };
+                self.move_merge_base(theirs, rows::required(&self.transaction, &held)?)?;
+            }
+            for LayerAt { layer, index } in [theirs].into_iter().chain(merge.base) {
+                self.release(layer, index, RetainedBy::Merge(id))?;
+            }
+        }
+        self.transaction.put_message(&key, &merge);
+        Ok(())
+    }
+
+    fn move_merge_base(&mut self, to: LayerAt, retention: Retention) -> Result<(), StateError> {
+        let (collection_id, name) = (self.layer(to.layer)?.collection_id, merge_base_tag());
+        let owner = RetainedBy::Tag { collection_id, name: name.clone() };
+        let key = Key::Tag { collection_id, name };
+        if let Some(old) = self.find::<Tag>(&key)? {
+            self.release(old.layer, old.at.index, owner.clone())?;
+        }
+        let at = Commit { index: to.index, time: retention.time };
+        self.transaction.put(&key, &Tag { at, layer: to.layer });
+        self.retain_readable(to.layer, at, owner)
+    }
+}

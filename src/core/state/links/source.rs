@@ -1,0 +1,369 @@
+//! The source's side of a link: answers a request from one view, and keeps nothing between requests.
+//!
+//! Pages first bring the receiver's cursor up to the view, and only then answer wanted ranges. So every
+//! range is copied or compared at its own moment, and the source retains no old values for a slow link.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::codec::stored::{Applied, Cluster, FreezeReason, Slot};
+use crate::kv::View;
+use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use crate::proto::internal::v1::link::Role;
+use crate::proto::internal::v1::wanted_range::Kind;
+use crate::proto::internal::v1::{
+    Clock, Epoch, FeedCursor, Link, Page, PageRequest, Row, SentRange, SourceCollection,
+    WantedRange,
+};
+use crate::proto::moment_from;
+use crate::proto::v1::event::Kind as Event;
+use crate::types::{
+    ChangeCommand, Code, CollectionId, Command, Failure, LinkCommand, Name, Scope, SetSlot,
+};
+
+use super::ranges::{REFINED_SIZE, RangeSum, advance, page_size, want};
+use super::{collections_of, find_link, refused};
+use crate::proto::v1::StartLinkRequest;
+use crate::state::error::RequestError;
+use crate::state::key::Key;
+use crate::state::read::ScanBudget;
+use crate::state::read::feed::{FeedEvent, cursor_after, feed, short_hash};
+use crate::state::read::lookup::Value;
+use crate::state::read::read_view::{ReadView, resolve};
+use crate::state::{catalog, rows};
+
+/// A slot is moved at most this often, ms.
+const SLOT_INTERVAL_MS: u64 = 60_000;
+/// The records of one sum.
+const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
+/// Comparing records takes about this many times less than writing them.
+const SUM_SPEEDUP: usize = 4;
+/// Pages in one answer.
+const PAGES_MAX: usize = 256;
+
+pub(super) fn first_epoch(view: &dyn View, scope: &Scope) -> Result<Epoch, RequestError> {
+    let cluster = rows::required::<Cluster>(view, &Key::Cluster)?.id.to_vec().into();
+    Ok(Epoch { cluster, scope_id: catalog::scope_id(view, scope)?, ..Epoch::default() })
+}
+
+/// The link with the lineage of a source. A scope that was never promoted or fenced begins its own.
+pub(super) fn link_of_source(view: &dyn View, scope: &Scope) -> Result<Link, RequestError> {
+    match find_link(view, scope)? {
+        Some(link) if link.role() == Role::Promoted || link.is_fenced => Ok(link),
+        other => Ok(Link {
+            lineage: vec![first_epoch(view, scope)?],
+            offset: Some(Clock::default()),
+            step: other.map_or(0, |link| link.step),
+            ..Link::default()
+        }),
+    }
+}
+
+fn is_mirror(view: &dyn View, scope: &Scope) -> Result<bool, RequestError> {
+    Ok(find_link(view, scope)?.is_some_and(|link| link.role() == Role::Mirror && !link.is_fenced))
+}
+
+/// The commands to execute for the receiver before its pages are read. With each comes whether the
+/// request must fail if the command does. `now_ms` is the monotonic time.
+pub fn prepare(
+    view: &dyn View,
+    request: &PageRequest,
+    now_ms: u64,
+) -> Result<Vec<(Command, bool)>, RequestError> {
+    let (scope, name): (Scope, _) = (request.scope.parse()?, Name::parse("slot", &request.slot)?);
+    let (link, mut commands) = (link_of_source(view, &scope)?, Vec::new());
+    let is_other_epoch = request.epoch.is_some() && request.epoch.as_ref() != link.lineage.last();
+    if is_other_epoch || (request.is_mirror && is_mirror(view, &scope)?) {
+        return Ok(commands);
+    }
+    if request.fence && (!link.is_fenced || link.fenced_for != request.slot) {
+        let (epoch, slot) = (request.epoch.clone().unwrap_or_default(), name.clone());
+        let is_needed = !(request.fence_only && link.is_fenced_by_hand());
+        commands
+            .push((Command::Link(scope.clone(), LinkCommand::Fence { epoch, slot }), is_needed));
+    }
+    if request.fence || request.moment.is_some() {
+        return Ok(commands);
+    }
+    let (lag_ms_max, published_ms) = (request.lag_ms_max, request.published_ms);
+    let interval_ms =
+        if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
+    match rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
+        Some(slot) if slot.collection_id != cursor_after(view, &scope, 0)?.scope_id => {
+            let (namespace, name) = (scope.namespace.clone(), name.clone());
+            commands.push((ChangeCommand::DropSlot { namespace, name }.into(), false));
+        }
+        Some(slot)
+            if slot.lag_ms_max == lag_ms_max && now_ms < slot.set_at.monotonic_ms + interval_ms =>
+        {
+            return Ok(commands);
+        }
+        _ => {}
+    }
+    // After a forced promotion, a failback needs the changes since the published content.
+    let index = match (request.published_index, &request.cursor) {
+        (0, Some(cursor)) => cursor.index.saturating_sub(1),
+        (published, _) => published,
+    };
+    let slot = SetSlot { lag_ms_max, published_ms, ..SetSlot::new(scope, name, index) };
+    commands.push((ChangeCommand::SetSlot(slot).into(), lag_ms_max > 0));
+    Ok(commands)
+}
+
+/// A push runs with the rights of an administrator, but its requests come from the other cluster. That
+/// one gets only what was pushed, and can neither fence the source nor limit its writes.
+pub fn restrict_to_push(request: PageRequest, pushed: &StartLinkRequest) -> PageRequest {
+    let digits = request.slot.trim_start_matches("link-");
+    PageRequest {
+        scope: pushed.source.clone(),
+        slot: format!("push-{digits}"),
+        moment: pushed.moment.clone(),
+        lag_ms_max: 0,
+        fence: false,
+        fence_only: false,
+        ..request
+    }
+}
+
+/// Whether pages are only a heartbeat, so that the source may wait for a change instead.
+pub fn is_idle(request: &PageRequest, pages: &[Page]) -> bool {
+    let position = request.cursor.as_ref().map(|cursor| cursor.index.saturating_sub(1));
+    let is_following =
+        request.is_mirror && !request.fence && position == Some(request.published_index);
+    let is_empty = |page: &Page| {
+        page.rows.len() + page.invalidated.len() + page.ranges.len() == 0
+            && (page.caught_up, page.has_gap, page.catalog_hash)
+                == (true, false, request.catalog_hash)
+    };
+    is_following && pages.iter().all(is_empty)
+}
+
+/// Answers a request. Fails with `unavailable` if the view is older than an earlier answer.
+pub fn read_pages(
+    view: &dyn View,
+    request: &PageRequest,
+    now_ms: u64,
+) -> Result<Vec<Page>, RequestError> {
+    let scope: Scope = request.scope.parse()?;
+    let link = link_of_source(view, &scope)?;
+    let is_same_epoch = request.epoch.as_ref() == link.lineage.last();
+    let is_fenced = is_same_epoch && link.is_fenced && link.fenced_for == request.slot;
+    let lineage = if is_same_epoch { Vec::new() } else { link.lineage.clone() };
+    if request.fence_only {
+        let mirror =
+            find_link(view, &scope)?.filter(|link| link.role() == Role::Mirror && !link.is_fenced);
+        let followed =
+            mirror.as_ref().map(|link| link.slot_of_source(&scope).map(|it| it.name.to_string()));
+        if followed.as_ref().is_some_and(|slot| slot.as_ref() != Some(&request.slot)) {
+            let message = format!("{scope} follows a third cluster, which may accept writes, too");
+            return Err(Failure::new(Code::Diverged, message)
+                .hint("decide which of the two is to stay")
+                .into());
+        }
+        let is_fenced =
+            is_fenced || followed.is_some() || (is_same_epoch && link.is_fenced_by_hand());
+        return Ok(vec![Page { lineage, is_fenced, ..Page::default() }]);
+    }
+    let mut source = Source {
+        view,
+        request,
+        offset: link.offset.unwrap_or_default(),
+        collections: BTreeMap::new(),
+        wanted: request.wanted.clone(),
+        work_bytes: 0,
+        header: Page {
+            is_fenced,
+            source_ms: now_ms,
+            has_ended: link.is_fenced,
+            previous: request.cursor.clone(),
+            page_bytes: request.page_bytes,
+            ..Page::default()
+        },
+        scope,
+    };
+    let catalog = source.read_catalog()?;
+    if request.epoch.is_some() && !is_same_epoch {
+        return Ok(vec![Page { lineage, ..Page::default() }]);
+    }
+    let mut pages = source.read()?;
+    pages[0].lineage = lineage;
+    if pages[0].catalog_hash != request.catalog_hash {
+        pages[0].catalog = catalog;
+    }
+    Ok(pages)
+}
+
+struct Source<'a> {
+    view: &'a dyn View,
+    request: &'a PageRequest,
+    scope: Scope,
+    offset: Clock,
+    collections: BTreeMap<CollectionId, ReadView>,
+    /// What the receiver will want after the pages so far.
+    wanted: Vec<WantedRange>,
+    /// The fields that the next page begins with.
+    header: Page,
+    /// What the pages so far have read.
+    work_bytes: u64,
+}
+
+impl Source<'_> {
+    fn read_catalog(&mut self) -> Result<Vec<SourceCollection>, RequestError> {
+        let Applied { mut index, mut time, .. } = rows::required(self.view, &Key::Applied)?;
+        let (mut catalog, mut has_mirror) = (Vec::new(), is_mirror(self.view, &self.scope)?);
+        for (name, entry) in collections_of(self.view, &self.scope)? {
+            if self.scope.name.is_none() && name.name.is_temporary() {
+                continue;
+            }
+            let layer = catalog::layer(self.view, entry.layer)?;
+            has_mirror |= layer.frozen.is_some_and(|frozen| frozen.reason == FreezeReason::Mirror);
+            let mut read_view =
+                ReadView { time, ..ReadView::published(entry.layer, &layer, index, time) };
+            if self.request.moment.is_some() {
+                let moment = moment_from(self.request.moment.clone()).map_err(Failure::from)?;
+                read_view = resolve(self.view, &name, &moment)?.1;
+                (index, time) = (read_view.index, read_view.time);
+            }
+            self.collections.insert(entry.collection_id, read_view);
+            self.header.source_records += layer.published_counts().records;
+            self.header.source_bytes += layer.published_counts().bytes;
+            catalog.push(SourceCollection {
+                collection_id: entry.collection_id,
+                name: name.name.to_string(),
+                settings: Some(layer.settings.into()),
+                begins_empty: false,
+            });
+        }
+        if has_mirror && self.request.is_mirror {
+            let message = format!("the source {} is a mirror itself, or contains one", self.scope);
+            return Err(refused(
+                message,
+                "run `ratoon mirror create` with the cluster that accepts the writes",
+            ));
+        }
+        let encoded: Vec<u8> =
+            catalog.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
+        let header = &mut self.header;
+        header.catalog_hash = short_hash(&encoded);
+        (header.index, header.unix_ms) = (index, time.unix_ms);
+        header.time = Some(self.offset.to_lineage(time.deadline(0)));
+        Ok(catalog)
+    }
+
+    /// At least one page.
+    fn read(&mut self) -> Result<Vec<Page>, RequestError> {
+        let PageRequest { cursor, from_index, moment, page_bytes, total_bytes, .. } = self.request;
+        self.header.cursor = match (cursor, *from_index) {
+            (None, 0) => return Ok(vec![self.gap()?]),
+            (_, index) if moment.is_some() && index != self.header.index => {
+                return Ok(vec![self.gap()?]);
+            }
+            _ if moment.is_some() => None,
+            (None, index) => Some(cursor_after(self.view, &self.scope, index)?),
+            (Some(cursor), _) => Some(FeedCursor { with_content: false, ..cursor.clone() }),
+        };
+        self.header.caught_up = moment.is_some();
+        self.wanted.retain(|range| self.collections.contains_key(&range.collection_id));
+        let (size, mut pages) = (page_size(*page_bytes), Vec::new());
+        let mut total_left = (*total_bytes as usize).min(PAGES_BYTES_MAX);
+        loop {
+            let mut page = self.header.clone();
+            if let Some(cursor) = page.cursor.as_ref().filter(|_| !page.caught_up) {
+                let changes = match feed(self.view, &self.scope, cursor, true, size) {
+                    Err(RequestError::Refused(it)) if it.code == Code::BelowGcHorizon => {
+                        return Ok(vec![self.gap()?]);
+                    }
+                    changes => changes?,
+                };
+                (self.header.cursor, self.header.caught_up) =
+                    (Some(changes.cursor), changes.caught_up);
+                page = self.header.clone();
+                self.work_bytes += changes.cost_bytes;
+                changes.events.into_iter().for_each(|event| self.add_change(&mut page, event));
+            }
+            if page.caught_up {
+                let bytes = page.rows.iter().map(Message::encoded_len).sum::<usize>() as u64;
+                let left = size.minus(ScanBudget { rows: page.rows.len(), bytes });
+                self.add_ranges(&mut page, left)?;
+            }
+            // Even a page with little content has cost work.
+            total_left = total_left.saturating_sub(page.encoded_len().max(size.bytes as usize / 2));
+            self.header.previous = page.cursor.clone();
+            pages.push(page);
+            let is_costly = pages.len() == PAGES_MAX || self.work_bytes > SCAN_PAGE_READ_BYTES_MAX;
+            let is_complete = self.header.caught_up && self.wanted.is_empty();
+            if is_complete || total_left < size.bytes as usize / 2 || is_costly {
+                return Ok(pages);
+            }
+        }
+    }
+
+    /// The page with which a receiver begins at this view.
+    fn gap(&self) -> Result<Page, RequestError> {
+        let cursor = cursor_after(self.view, &self.scope, self.header.index)?;
+        let cursor = self.request.moment.is_none().then_some(cursor);
+        Ok(Page { cursor, has_gap: true, caught_up: true, ..self.header.clone() })
+    }
+
+    fn add_change(&mut self, page: &mut Page, event: FeedEvent) {
+        let FeedEvent { kind, collection_id, key, value, end, .. } = event;
+        let kind = match kind {
+            _ if !self.collections.contains_key(&collection_id) => return,
+            Event::Put | Event::Delete => {
+                return page.rows.push(self.row(collection_id, key, value));
+            }
+            Event::DeleteRange | Event::Truncate => Kind::Copy,
+            Event::Create | Event::Enter => Kind::Compare,
+            // A failback finds its collections by name.
+            Event::Rename if self.request.published_index == 0 => Kind::Compare,
+            Event::Rename | Event::Configure | Event::Drop | Event::Unspecified => return,
+        };
+        let range = WantedRange { start: key, end, ..WantedRange::whole(kind, collection_id) };
+        if kind == Kind::Copy {
+            want(&mut self.wanted, range.clone());
+        }
+        page.invalidated.push(range);
+    }
+
+    fn row(&self, collection_id: CollectionId, key: Bytes, value: Option<Value>) -> Row {
+        let expires = value.as_ref().and_then(|it| it.expires).map(|it| self.offset.to_lineage(it));
+        let (value, content_type) = value.map(|it| (it.bytes, it.content_type)).unzip();
+        Row { collection_id, key, value, content_type: content_type.unwrap_or_default(), expires }
+    }
+
+    fn add_ranges(&mut self, page: &mut Page, mut left: ScanBudget) -> Result<(), RequestError> {
+        while left.rows > 0
+            && left.bytes > 0
+            && (self.work_bytes <= SCAN_PAGE_READ_BYTES_MAX || page.ranges.is_empty())
+            && let Some(mut range) = self.wanted.first().cloned()
+        {
+            let (id, mut sum) = (range.collection_id, None);
+            let read_view = &self.collections[&id];
+            let read = if range.kind() == Kind::Copy {
+                range.read(self.view, read_view, left, |record| {
+                    page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
+                })?
+            } else {
+                let sum = sum.insert(RangeSum::default());
+                let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
+                let size = ScanBudget { rows: size.rows.min(left.rows * SUM_SPEEDUP), ..size };
+                range.read(self.view, read_view, size, |it| sum.add(&it, self.offset))?
+            };
+            let speedup = if sum.is_some() { SUM_SPEEDUP } else { 1 };
+            let cost = ScanBudget {
+                rows: read.size.rows / speedup,
+                bytes: read.size.bytes / speedup as u64,
+            };
+            self.work_bytes += read.work.bytes;
+            range.end = read.rest.unwrap_or(range.end);
+            left =
+                left.minus(cost).minus(ScanBudget { rows: 1, bytes: range.encoded_len() as u64 });
+            advance(&mut self.wanted, &range);
+            let sum = sum.map(|sum| sum.finish()).unwrap_or_default();
+            page.ranges.push(SentRange { range: Some(range), sum });
+        }
+        Ok(())
+    }
+}

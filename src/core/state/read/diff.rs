@@ -1,0 +1,299 @@
+//! The records that differ between two read views, in key order.
+//!
+//! Only rows that one view sees and the other does not can make a difference. For a clone, these are the
+//! rows of its own layer; for two moments, the changes between them. So the cost follows what was
+//! written, not the size of the collection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::codec::stored::{Commit, LayerRef, RunningTime, Tag};
+use crate::kv::{Family, View};
+use crate::limits::{DIFF_CHANGES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
+use crate::proto::v1;
+use crate::types::{Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name};
+
+use super::lookup::{Lookup, Value};
+use super::merge_iterator::ScanBudget;
+use super::page_cursor::{PageCursor, invalid};
+use super::range_deletions::RangeDeletion;
+use super::read_view::{ReadView, read_view_at, resolve};
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Key, record_key, version_row, versions_of};
+use crate::state::{catalog, rows};
+
+/// The tag of a clone that names the content which was last merged.
+pub fn merge_base_tag() -> Name {
+    Name::parse("tag", "merge-base").expect("the constant is a name")
+}
+
+pub struct Difference {
+    pub key: Bytes,
+    pub ours: Option<Value>,
+    pub theirs: Option<Value>,
+    pub is_conflict: bool,
+}
+
+/// Two contents, and for a merge the content that both began with.
+pub struct Comparison {
+    pub ours: ReadView,
+    pub theirs: ReadView,
+    pub base: Option<ReadView>,
+}
+
+impl Comparison {
+    /// The keys from `start` on in which `theirs` differs from `ours` and from the base, and the key at
+    /// which to continue.
+    pub fn page(
+        &self,
+        view: &dyn View,
+        start: &Bytes,
+        budget: ScanBudget,
+    ) -> Result<(Vec<Difference>, Option<Bytes>), StateError> {
+        let mut candidates = Candidates { view, start, budget, keys: BTreeSet::new(), end: None };
+        candidates.collect(self.base.as_ref().unwrap_or(&self.ours), &self.theirs)?;
+        let Candidates { keys, end, .. } = candidates;
+        let (mut lookup, mut differences, mut bytes) = (Lookup::new(view), Vec::new(), 0);
+        let keys = keys.into_iter().take_while(|key| end.as_ref().is_none_or(|end| key < end));
+        for (position, key) in keys.enumerate() {
+            let (ours, theirs) =
+                (lookup.value(&self.ours, &key)?, lookup.value(&self.theirs, &key)?);
+            let base = self.base.as_ref().map(|base| lookup.value(base, &key)).transpose()?;
+            let values = ours.iter().chain(&theirs).chain(base.iter().flatten());
+            bytes += (3 * key.len() + values.map(Value::size).sum::<usize>()) as u64;
+            if position > 0 && (position >= budget.rows || bytes > budget.bytes) {
+                return Ok((differences, Some(key)));
+            }
+            if !is_same(&ours, &theirs) && !base.as_ref().is_some_and(|it| is_same(it, &theirs)) {
+                let is_conflict = base.is_some_and(|base| !is_same(&base, &ours));
+                differences.push(Difference { key, ours, theirs, is_conflict });
+            }
+        }
+        Ok((differences, end))
+    }
+}
+
+/// A clone of an earlier moment sees the same version with a later expiry.
+fn is_same(one: &Option<Value>, other: &Option<Value>) -> bool {
+    let (Some(one), Some(other)) = (one, other) else { return one == other };
+    let is_shifted = one.version == other.version && one.expires.and(other.expires).is_some();
+    one.bytes == other.bytes
+        && one.content_type == other.content_type
+        && (one.expires == other.expires || is_shifted)
+}
+
+/// The keys that may differ, from `start` up to `end`.
+struct Candidates<'a> {
+    view: &'a dyn View,
+    start: &'a Bytes,
+    /// For each layer.
+    budget: ScanBudget,
+    keys: BTreeSet<Bytes>,
+    /// Exclusive: the lowest key at which a budget was spent.
+    end: Option<Bytes>,
+}
+
+impl Candidates<'_> {
+    fn collect(&mut self, one: &ReadView, other: &ReadView) -> Result<(), StateError> {
+        let mut layers: BTreeMap<LayerId, [Option<&LayerRef>; 2]> = BTreeMap::new();
+        for (side, read_view) in [one, other].into_iter().enumerate() {
+            read_view
+                .layers
+                .iter()
+                .for_each(|it| layers.entry(it.layer).or_default()[side] = Some(it));
+        }
+        let mut deleted = Vec::new();
+        for (&id, sides) in &layers {
+            let layer = catalog::layer(self.view, id)?;
+            let [first, second] = sides.map(|side| side.map_or(0, |side| side.max_version));
+            let (low, high) = (first.min(second), first.max(second));
+            if layer.stored.ranges > 0 {
+                let ranges = RangeDeletion::all(self.view, id)?.into_iter();
+                deleted.extend(ranges.filter(|it| low < it.index && it.index <= high));
+            }
+            let [one_shift, other_shift] = sides.map(|side| side.map(|side| side.shift));
+            let everything = [(Bytes::new(), None)];
+            if layer.stored.has_expiry && (one.time != other.time || one_shift != other_shift) {
+                self.scan(id, &everything, 0, high)?;
+            } else if low < high {
+                let has_changes = low >= layer.stored.first_write.max(layer.changes.trimmed_to);
+                if !(low > 0 && has_changes && self.add_changes(id, low, high)?) {
+                    self.scan(id, &everything, low, high)?;
+                }
+            }
+        }
+        let mut deleted: Vec<_> = deleted.into_iter().map(|it| (it.start, it.end)).collect();
+        deleted.sort();
+        layers.keys().try_for_each(|id| self.scan(*id, &deleted, 0, Index::MAX))
+    }
+
+    /// Adds the keys written after `low` up to `high`. False if there are too many.
+    fn add_changes(&mut self, id: LayerId, low: Index, high: Index) -> Result<bool, StateError> {
+        let mut keys = Vec::new();
+        for row in rows::changes_from(id, low + 1, Bytes::new()).rows(self.view) {
+            match row? {
+                ((version, _), _) if version > high => break,
+                _ if keys.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) => return Ok(false),
+                ((_, key), _) => keys.push(key),
+            }
+        }
+        self.keys.extend(keys.into_iter().filter(|key| !key.is_empty() && key >= self.start));
+        Ok(true)
+    }
+
+    /// Adds the keys in `ranges`, which are sorted, that have a version after `low` up to `high`.
+    fn scan(
+        &mut self,
+        id: LayerId,
+        ranges: &[(Bytes, Option<Bytes>)],
+        low: Index,
+        high: Index,
+    ) -> Result<(), StateError> {
+        let (mut left, mut from) = (self.budget, self.start.clone());
+        for (start, end) in ranges {
+            let mut cursor = self.view.cursor(Family::Records);
+            cursor.seek(&versions_of(id, start.max(&from)));
+            let mut previous = None;
+            while let Some((row, value)) =
+                cursor.entry().filter(|it| it.0.starts_with(&id.to_be_bytes()))
+            {
+                let (key, version) = record_key(row)?;
+                if end.iter().chain(&self.end).any(|end| key >= *end) {
+                    break;
+                }
+                let is_repeated = previous.as_ref() == Some(&key);
+                if !is_repeated && (left.rows == 0 || left.bytes == 0) {
+                    self.end = Some(key);
+                    return Ok(());
+                }
+                left = left.minus(ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 });
+                if low < version && version <= high {
+                    self.keys.insert(key.clone());
+                }
+                match (version > high, is_repeated) {
+                    (true, _) => cursor.seek(&version_row(&versions_of(id, &key), high)),
+                    (false, true) => cursor.seek(&version_row(&versions_of(id, &key), 0)),
+                    (false, false) => cursor.next(),
+                }
+                previous = Some(key);
+            }
+            cursor.status()?;
+            let Some(end) = end else { break };
+            from = from.max(end.clone());
+        }
+        Ok(())
+    }
+}
+
+/// The collection that a clone is merged into.
+pub fn merge_target(
+    view: &dyn View,
+    clone: &CollectionName,
+) -> Result<CollectionName, RequestError> {
+    let id = catalog::collection(view, clone)?.collection_id;
+    let origin = catalog::newest_descriptor(view, id)?.origin.ok_or_else(|| {
+        Failure::new(Code::InvalidArgument, format!("{clone} is not a clone of this cluster"))
+            .hint("`ratoon diff A B` compares any two collections")
+    })?;
+    catalog::current_name(view, origin.collection_id)?.ok_or_else(|| {
+        Failure::new(Code::CollectionNotFound, format!("the source of {clone} was dropped")).into()
+    })
+}
+
+/// The content of a clone when it was last merged, or else when it was created.
+pub fn merge_base(
+    view: &dyn View,
+    clone: &CollectionName,
+    id: CollectionId,
+) -> Result<ReadView, RequestError> {
+    let at = |layer, commit: Commit| {
+        Ok(ReadView::of_layer(layer, &catalog::layer(view, layer)?, commit.index, commit.time))
+    };
+    let tag = Key::Tag { collection_id: id, name: merge_base_tag() };
+    if let Some(tag) = rows::find::<Tag>(view, &tag)? {
+        return at(tag.layer, tag.at);
+    }
+    let descriptor = catalog::newest_descriptor(view, id)?;
+    // The first layer has the id of the collection. It retains the layers below, whatever its history.
+    let first = rows::find::<crate::codec::stored::Layer>(view, &Key::Layer(id))?;
+    if first.is_some_and(|layer| !layer.copies.complete && !layer.is_being_removed()) {
+        return at(id, descriptor.created);
+    }
+    let origin = descriptor.origin.map(|origin| (origin.collection_id, origin.at.index));
+    for (id, index) in [(id, descriptor.created.index)].into_iter().chain(origin) {
+        match read_view_at(view, clone, id, index) {
+            Ok(base)
+                if base.layers.first().is_some_and(|it| it.shift == RunningTime::default()) =>
+            {
+                return Ok(base);
+            }
+            Ok(_) | Err(RequestError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let message = format!("{clone} was materialized or truncated, and its first content is gone");
+    let hint = "`ratoon diff` still compares it with its source; next time, clone from a tag";
+    Err(Failure::new(Code::BelowGcHorizon, message).hint(hint).into())
+}
+
+#[derive(Clone, Debug)]
+pub struct DiffOptions {
+    pub from: (CollectionName, Moment),
+    pub to: (CollectionName, Moment),
+    /// Only what a merge of `to` would change.
+    pub is_merge: bool,
+    pub cursor: Bytes,
+    pub keys_only: bool,
+}
+
+/// One page of a diff.
+pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, RequestError> {
+    // A cursor of the first side without a key, followed by one of the second side.
+    let mut to_cursor = options.cursor.clone();
+    let from_cursor = to_cursor.split_to(PageCursor::HEADER_BYTES.min(to_cursor.len()));
+    let side = |(name, moment): &(CollectionName, Moment), cursor: &Bytes| {
+        if options.cursor.is_empty() {
+            return resolve(view, name, moment)
+                .map(|(id, read_view)| (id, read_view, Bytes::new()));
+        }
+        let id = catalog::collection(view, name)?.collection_id;
+        let PageCursor { position, key, .. } = PageCursor::decode(cursor, id)?;
+        Ok((id, read_view_at(view, name, id, position)?, key))
+    };
+    let (from_id, ours, _) = side(&options.from, &from_cursor)?;
+    let (to_id, theirs, start) = side(&options.to, &to_cursor)?;
+    let base = options.is_merge.then(|| merge_base(view, &options.to.0, to_id)).transpose()?;
+    if base.as_ref().is_some_and(|base| base.index > theirs.index) {
+        return Err(invalid("or the moment is older than the last merge").into());
+    }
+    let base = base.map(|base| ReadView { time: theirs.time, ..base });
+    let comparison = Comparison { ours, theirs, base };
+    let budget = ScanBudget { rows: SCAN_PAGE_RECORDS_MAX, bytes: SCAN_PAGE_BYTES_MAX as u64 };
+    let (differences, next) = comparison.page(view, &start, budget)?;
+    let Comparison { ours, theirs, .. } = comparison;
+    let differences = differences.into_iter().map(|it| {
+        let record = |value: Option<Value>, time| {
+            let record = value?.into_record(it.key.clone(), time);
+            Some(if options.keys_only {
+                v1::Record { value: Bytes::new(), ..record }
+            } else {
+                record
+            })
+        };
+        let (from, to) = (record(it.ours, ours.time), record(it.theirs, theirs.time));
+        v1::Difference { key: it.key, from, to, conflict: it.is_conflict }
+    });
+    let cursor = next.map(|key| {
+        let from = PageCursor { collection_id: from_id, position: ours.index, key: Bytes::new() };
+        let to = PageCursor { collection_id: to_id, position: theirs.index, key };
+        [from.encode(), to.encode()].concat().into()
+    });
+    Ok(v1::DiffResponse {
+        differences: differences.collect(),
+        cursor: cursor.unwrap_or_default(),
+        from: Some((&options.from.0).into()),
+        from_index: ours.index,
+        to_index: theirs.index,
+    })
+}

@@ -1,0 +1,212 @@
+//! Slots keep the changed keys of a scope beyond its history, but no old values.
+//!
+//! A slot is never needed for correctness: a feed detects a gap by itself. So a slot that would keep too
+//! much, or that nobody sets any more, is ignored and marked as lost.
+
+use crate::codec::stored::{CommitTime, LagGuard, Layer, Slot};
+use crate::kv::View;
+use crate::limits::{
+    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOTS_MAX, SLOTS_OF_CLIENT_MAX,
+};
+use crate::proto::v1;
+use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, Right, SetSlot};
+
+use super::apply::Execution;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::{catalog, cuts, rows};
+
+/// All slots, by namespace and name.
+pub struct Slots(Vec<(CollectionName, Slot)>);
+
+impl Slots {
+    pub fn load(view: &dyn View) -> Result<Slots, StateError> {
+        rows::slots().all(view).map(Slots)
+    }
+
+    /// The slots whose readers need the changes of a layer.
+    fn of(
+        &self,
+        view: &dyn View,
+        layer: &Layer,
+    ) -> Result<Vec<&(CollectionName, Slot)>, StateError> {
+        if self.0.is_empty() || layer.closed_at.is_some() {
+            return Ok(Vec::new());
+        }
+        let namespace = catalog::current_name(view, layer.collection_id)?.map(|it| it.namespace);
+        let slots = self.0.iter().filter(|(name, slot)| {
+            Some(&name.namespace) == namespace.as_ref()
+                && [0, layer.collection_id].contains(&slot.collection_id)
+        });
+        Ok(slots.collect())
+    }
+
+    /// The highest version whose changes may be deleted if the layer's GC horizon is `horizon`.
+    pub fn trim_limit(
+        &self,
+        view: &dyn View,
+        (id, layer): (LayerId, &Layer),
+        horizon: Index,
+        now: CommitTime,
+    ) -> Result<Index, StateError> {
+        let slots = self.of(view, layer)?.into_iter().map(|(_, slot)| slot);
+        let slots = slots.filter(|it| layer.changes.bytes <= it.bytes_max && !is_idle(it, now));
+        cuts::version_at(view, id, layer, slots.map(|slot| slot.index).fold(horizon, Index::min))
+    }
+}
+
+fn is_idle(slot: &Slot, now: CommitTime) -> bool {
+    slot.set_at.deadline(SLOT_IDLE_MS_MAX).has_passed(now)
+}
+
+pub fn list_slots(
+    view: &dyn View,
+    may_read: impl Fn(&Name) -> bool,
+) -> Result<Vec<v1::Slot>, StateError> {
+    let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_read(&name.namespace));
+    let slots = slots.map(|(name, slot)| {
+        let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
+        let (name, lost, unix_ms) =
+            (name.name.to_string(), index < slot.lost_to, slot.set_at.unix_ms);
+        v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max }
+    });
+    Ok(slots.collect())
+}
+
+impl Execution<'_> {
+    pub fn set_slot(&mut self, set: &SetSlot) -> Result<Reply, RequestError> {
+        let collection_id = catalog::scope_id(&self.transaction, &set.scope)?;
+        let collection_id = if set.scope.name.is_some() { collection_id } else { 0 };
+        if set.index > self.index() {
+            let message = format!("the log has not reached index {}", set.index);
+            return Err(Failure::new(Code::InvalidArgument, message).into());
+        }
+        let name = set.scope.with_name(set.name.clone());
+        let mut slot = match self.own_slot(&name)? {
+            Some(slot) if slot.collection_id == collection_id => slot,
+            Some(Slot { scope, .. }) => {
+                let earlier = if scope == set.scope.to_string() {
+                    "an earlier collection named "
+                } else {
+                    ""
+                };
+                let message = format!("the slot {name} is for {earlier}{scope}");
+                let hint = format!("`ratoon slot drop {name}` removes it");
+                return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
+            }
+            None => self.new_slot(collection_id, set.index)?,
+        };
+        slot.scope = set.scope.to_string();
+        slot.index = slot.index.max(set.index);
+        (slot.set_at, slot.lag_ms_max) = (self.time(), set.lag_ms_max);
+        if set.bytes_max > 0 {
+            slot.bytes_max = set.bytes_max;
+        }
+        if slot.client.is_empty() {
+            slot.client = self.client_name().to_owned();
+        }
+        self.remove_lag_guard(&name);
+        if set.lag_ms_max > 0 && set.published_ms > 0 {
+            let guards = &mut self.state.counters.lag_guards;
+            if guards.len() >= LAG_GUARDS_MAX {
+                let message = format!("{LAG_GUARDS_MAX} mirrors already have a maximum lag");
+                return Err(Failure::new(Code::LimitReached, message).into());
+            }
+            let (namespace, slot) = (name.namespace.to_string(), name.name.to_string());
+            let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
+            guards.push(LagGuard { namespace, slot, collection_id, until_ms });
+        }
+        self.transaction.put(&Key::Slot(name), &slot);
+        Ok(Reply::Collections { count: 0, index: slot.index })
+    }
+
+    fn new_slot(&mut self, collection_id: u64, index: Index) -> Result<Slot, RequestError> {
+        let (now, mut slots) = (self.time(), Slots::load(&self.transaction)?.0);
+        let is_full = |slots: &[(_, Slot)], client: &str| {
+            let own = slots.iter().filter(|(_, slot)| slot.client == client);
+            slots.len() >= SLOTS_MAX || own.count() >= SLOTS_OF_CLIENT_MAX
+        };
+        if is_full(&slots, self.client_name()) {
+            let idle = slots.extract_if(.., |(_, it)| is_idle(it, now) && it.lag_ms_max == 0);
+            idle.for_each(|(name, _)| self.remove_slot(name));
+        }
+        if is_full(&slots, self.client_name()) {
+            let message =
+                format!("a cluster has at most {SLOTS_MAX} slots, a client {SLOTS_OF_CLIENT_MAX}");
+            return Err(Failure::new(Code::LimitReached, message).into());
+        }
+        Ok(Slot {
+            scope: String::new(),
+            collection_id,
+            index: if index == 0 { self.index() } else { index },
+            bytes_max: SLOT_BYTES_DEFAULT,
+            lost_to: 0,
+            client: String::new(),
+            set_at: now,
+            lag_ms_max: 0,
+        })
+    }
+
+    pub fn drop_slot(&mut self, name: CollectionName) -> Result<Reply, RequestError> {
+        if self.own_slot(&name)?.is_none() {
+            return Err(Failure::new(Code::SlotNotFound, format!("there is no slot {name}")).into());
+        }
+        self.remove_slot(name);
+        Ok(Reply::Done)
+    }
+
+    /// Fails if the slot exists and the client may not change it.
+    fn own_slot(&self, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
+        let slot = self.find::<Slot>(&Key::Slot(name.clone()))?;
+        if let (Some(slot), Some(client)) = (&slot, &self.client)
+            && !["", client.name.as_str()].contains(&slot.client.as_str())
+        {
+            client.require(&name.namespace, Right::Own).map_err(|failure| {
+                failure.hint(format!("the slot {name} belongs to another client"))
+            })?;
+        }
+        Ok(slot)
+    }
+
+    pub fn remove_slots(&mut self, which: impl Fn(&Name, &Slot) -> bool) -> Result<(), StateError> {
+        let slots = Slots::load(&self.transaction)?.0.into_iter();
+        let slots = slots.filter(|(name, slot)| which(&name.namespace, slot));
+        slots.for_each(|(name, _)| self.remove_slot(name));
+        Ok(())
+    }
+
+    pub fn remove_slot(&mut self, name: CollectionName) {
+        self.remove_lag_guard(&name);
+        self.transaction.delete(&Key::Slot(name));
+    }
+
+    fn remove_lag_guard(&mut self, CollectionName { namespace, name }: &CollectionName) {
+        let guards = &mut self.state.counters.lag_guards;
+        guards.retain(|it| it.namespace != namespace.as_str() || it.slot != name.as_str());
+    }
+
+    /// Marks the slots that needed changes which the layer no longer has.
+    pub fn mark_lost_slots(&mut self, slots: &Slots, layer: &Layer) -> Result<(), StateError> {
+        let lost_to = layer.changes.trimmed_to;
+        for (name, slot) in slots.of(&self.transaction, layer)? {
+            if slot.index.max(slot.lost_to) < lost_to {
+                self.transaction.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if clients may not change the records of a collection now.
+    pub fn require_writable(&self, name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
+        cuts::require_thawed(name, layer)?;
+        let late = self.state.counters.lag_guards.iter().find(|guard| {
+            guard.until_ms < self.time().monotonic_ms
+                && guard.namespace == name.namespace.as_str()
+                && [0, layer.collection_id].contains(&guard.collection_id)
+        });
+        let Some(LagGuard { namespace, slot, .. }) = late else { return Ok(()) };
+        let message = format!("a mirror of {name} is further behind than its maximum lag");
+        Err(Failure::new(Code::MirrorBehind, message)
+            .hint(format!("to write without that mirror: ratoon slot drop {namespace}/{slot}")))
+    }
+}

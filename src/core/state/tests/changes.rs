@@ -1,0 +1,134 @@
+//! Slots, feeds and merges: what the simulation of pairs does not check.
+
+use crate::kv::Family;
+use crate::limits::SLOT_IDLE_MS_MAX;
+use crate::proto::internal::v1::AdvanceLayer;
+use crate::state::read::{self, ScanBudget};
+use crate::state::testing::*;
+
+fn scope() -> Scope {
+    (&collection("c")).into()
+}
+
+fn set_slot(bytes_max: u64) -> ChangeCommand {
+    ChangeCommand::SetSlot(SetSlot { bytes_max, ..SetSlot::new(scope(), name("s"), 0) })
+}
+
+fn merge(step_rows: u32) -> ChangeCommand {
+    ChangeCommand::Merge { clone: collection("d"), on_conflict: OnConflict::Refuse, step_rows }
+}
+
+/// The events after an index, as `key=value`.
+fn watched(replica: &Replica, after: Index, is_latest: bool) -> Result<String, Failure> {
+    let (view, size) = (replica.view(), ScanBudget { rows: 100, bytes: 10_000 });
+    let mut cursor = read::start_watch(&view, &scope(), &Moment::Index(after), false)?;
+    let events = read::watch(&view, &scope(), &mut cursor, is_latest, size)?.events;
+    let records = events.into_iter().flat_map(|event| event.record);
+    Ok(records
+        .map(|it| format!("{}={}", escape(&it.key), escape(&it.value)))
+        .collect::<Vec<_>>()
+        .join(" "))
+}
+
+#[test]
+fn a_slot_keeps_keys_but_no_old_values() {
+    let mut replica = Replica::with_history(0);
+    replica.run(set_slot(0)).unwrap();
+    let from = replica.state.applied();
+    replica.edit("c", "a=1 b=1 a=2");
+    assert_eq!(watched(&replica, from, false).unwrap(), "a=1 b=1 a=2");
+    replica.run_steps_after(60_000);
+    assert_eq!(replica.count(Family::Records), 2);
+    assert_eq!(watched(&replica, from, true).unwrap(), "b=1 a=2");
+    assert_refused(watched(&replica, from, false), Code::BelowGcHorizon);
+}
+
+#[test]
+fn a_slot_that_is_too_large_or_abandoned_is_lost_visibly() {
+    for (bytes_max, idle_ms) in [(20, 60_000), (0, SLOT_IDLE_MS_MAX)] {
+        let mut replica = Replica::with_history(0);
+        replica.run(set_slot(bytes_max)).unwrap();
+        let from = replica.state.applied();
+        replica.edit("c", "a=1 b=1");
+        replica.run_steps_after(idle_ms);
+        assert_eq!(replica.count(Family::Changes), 0);
+        assert!(read::list_slots(&replica.view(), |_| true).unwrap()[0].lost);
+        assert_refused(watched(&replica, from, true), Code::BelowGcHorizon);
+    }
+}
+
+#[test]
+fn a_watch_does_not_skip_an_earlier_collection_with_its_name() {
+    let mut replica = Replica::with_collection();
+    let from = replica.put("a", "1");
+    replica.run(Command::drop_collection(collection("c"))).unwrap();
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    assert_refused(watched(&replica, from, false), Code::CollectionNotFound);
+    assert_eq!(watched(&replica, from + 1, false).unwrap(), "");
+}
+
+#[test]
+fn a_second_merge_does_not_overwrite_what_the_source_wrote_before_the_first() {
+    let mut replica = Replica::with_history(0);
+    replica.edit("c", "a=1 b=1");
+    replica.run(clone_now("c", "d")).unwrap();
+    replica.edit("c", "a=source");
+    replica.edit("d", "b=2");
+    replica.run(merge(0)).unwrap();
+    replica.edit("d", "b=1");
+    replica.run_steps_after(60_000);
+    replica.run(merge(0)).unwrap();
+    replica.assert_shows("c", "a=source b=1");
+    replica.edit("d", "a=clone");
+    assert_refused(replica.run(merge(0)), Code::MergeConflict);
+    assert_refused(replica.run(drop_tag("d", "merge-base")), Code::InvalidArgument);
+}
+
+/// A replica in which a merge has staged some of its rows.
+fn merging() -> Replica {
+    let mut replica = Replica::with_history(0);
+    replica.run(clone_now("c", "d")).unwrap();
+    replica.edit("d", "a=1 b=1 c=1");
+    assert_eq!(replica.run(merge(1)), Ok(Reply::Started));
+    replica.one_step().unwrap();
+    assert_eq!(replica.count(Family::Records), 4);
+    replica
+}
+
+#[test]
+fn a_write_that_a_merge_has_refused_succeeds_when_its_session_repeats_it() {
+    let mut replica = merging();
+    replica.run(Command::OpenSession).unwrap();
+    let session = replica.state.applied();
+    assert_refused(replica.run_in(session, 1, put_to("c", "a", "2")).reply, Code::CollectionBusy);
+    replica.assert_shows("c", "");
+    replica.run_steps();
+    replica.run_in(session, 1, put_to("c", "a", "2")).reply.unwrap();
+    replica.assert_shows("c", "a=2 b=1 c=1");
+}
+
+#[test]
+fn a_full_disk_ends_a_merge_without_a_change() {
+    let mut replica = merging();
+    let step = AdvanceLayer { layer: replica.layer_of("c"), rows: 0, is_disk_full: true };
+    replica.run(CollectCommand::Advance(step)).unwrap();
+    replica.run_steps();
+    let failure = read::describe_merge(&replica.view(), &collection("c")).unwrap().failure;
+    assert_eq!(failure.unwrap().code, "disk_full");
+    replica.edit("c", "z=1");
+    replica.assert_shows("c", "z=1");
+}
+
+#[test]
+fn a_merge_survives_the_drop_of_its_clone_and_leaves_no_garbage() {
+    let mut replica = merging();
+    replica.run(Command::drop_collection(collection("d"))).unwrap();
+    replica.collect(2);
+    replica.run_steps_after(60_000);
+    replica.assert_shows("c", "a=1 b=1 c=1");
+    replica.run(Command::drop_collection(collection("c"))).unwrap();
+    replica.run_steps_after(60_000);
+    assert_eq!(replica.count(Family::Records) + replica.count(Family::Changes), 0);
+    let kinds = [crate::state::key::CUT, crate::state::key::MERGE, crate::state::key::RETENTION];
+    assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
+}

@@ -1,0 +1,273 @@
+//! Links: three parties, costs, read levels and hostile input, which the simulation of pairs does not
+//! check. Source and mirrors are collections of one replica.
+
+use bytes::Bytes;
+use prost::Message;
+use ratoon_fuzz::{Target, Verdict};
+
+use crate::kv::Family;
+use crate::proto::decode_bounded;
+use crate::proto::internal::v1::{Page, PageRequest};
+use crate::proto::v1::{self, LinkState};
+use crate::state::testing::*;
+use crate::state::{RequestError, links};
+
+fn scope(name: &str) -> Scope {
+    (&collection(name)).into()
+}
+
+fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
+    let (scope, source) = (scope(target).to_string(), scope(source).to_string());
+    let options = v1::StartLinkRequest {
+        scope,
+        source,
+        remote: "r".into(),
+        mirror: true,
+        lag_ms_max,
+        ..Default::default()
+    };
+    options.try_into().unwrap()
+}
+
+fn change(name: &str, action: LinkAction) -> Command {
+    Command::Link(scope(name), LinkCommand::Change(action))
+}
+
+impl Replica {
+    /// `c`, with a mirror for each of the names.
+    fn mirrored(mirrors: &[&str]) -> Replica {
+        let mut replica = Replica::with_history(0);
+        replica.edit("c", "a=1 b=1");
+        let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+        replica
+            .run(Command::SetRemote { name: name("r"), remote: remote.into(), replace: false })
+            .unwrap();
+        for mirror in mirrors {
+            replica.run(start(mirror, "c", 0)).unwrap();
+            replica.follow(mirror).unwrap();
+        }
+        replica
+    }
+
+    fn link(&self, name: &str) -> (v1::Link, Option<PageRequest>) {
+        let (link, request) =
+            links::next_request(&self.view(), &scope(name), self.state.time()).unwrap();
+        (link, request.map(|it| PageRequest { page_bytes: 1 << 20, total_bytes: 1 << 20, ..it }))
+    }
+
+    fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
+        let (step, page) = (self.link(name).1.unwrap().step, Bytes::copy_from_slice(page));
+        self.run(Command::Link(
+            scope(name),
+            LinkCommand::Receive { step, page, age_ms: 0, wire_bytes: 0 },
+        ))
+    }
+
+    /// Runs a few exchanges. Returns the number of rows that were sent.
+    fn follow(&mut self, name: &str) -> Result<usize, Failure> {
+        let mut rows = 0;
+        for _ in 0..6 {
+            let Some(request) = self.link(name).1 else { break };
+            for (command, _) in links::prepare(&self.view(), &request, self.clock_ms)? {
+                self.run(command)?;
+            }
+            for page in links::read_pages(&self.view(), &request, self.clock_ms)? {
+                rows += page.rows.len();
+                self.receive(name, &page.encode_to_vec())?;
+            }
+        }
+        Ok(rows)
+    }
+}
+
+#[test]
+fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.write((0..2_000).map(|number| put(&format!("k{number}"), "v")).collect()).unwrap();
+    replica.follow("m").unwrap();
+    replica.edit("c", "a=2 a=3 a=4 b-");
+    replica.run_steps_after(86_400_000);
+    assert_eq!(replica.follow("m"), Ok(2));
+    let slot = name(&replica.link("m").0.slot);
+    replica.run(ChangeCommand::DropSlot { namespace: name("default"), name: slot }).unwrap();
+    replica.edit("c", "a-");
+    replica.run_steps_after(86_400_000);
+    assert!((1..=12).contains(&replica.follow("m").unwrap()));
+    assert_eq!(replica.shown("m"), replica.shown("c"));
+}
+
+#[test]
+fn a_verification_repairs_and_counts_a_damaged_record() {
+    let mut replica = Replica::mirrored(&["m"]);
+    let (key, value) = replica.rows(Family::Records).pop_last().unwrap();
+    replica.put_row(Family::Records, key, [&value[..value.len() - 1], b"X"].concat());
+    replica.assert_shows("m", "a=1 b=X");
+    replica.run(change("m", LinkAction::Verify)).unwrap();
+    replica.follow("m").unwrap();
+    replica.assert_shows("m", "a=1 b=1");
+    assert_eq!(replica.link("m").0.received.unwrap().repaired_ranges, 1);
+}
+
+#[test]
+fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
+    let mut replica = Replica::mirrored(&["m", "n"]);
+    for mirror in ["m", "n"] {
+        replica.run(change(mirror, LinkAction::Promote)).unwrap();
+    }
+    replica.follow("m").unwrap();
+    assert_refused(replica.follow("n"), Code::LinkRefused);
+    replica.edit("m", "a=2");
+    replica.run(start("n", "m", 0)).unwrap();
+    replica.follow("n").unwrap();
+    replica.assert_shows("n", "a=2 b=1");
+    assert_refused(replica.run(put_to("n", "a", "3")), Code::ReadOnly);
+}
+
+#[test]
+fn a_mirror_that_was_passed_over_says_so_and_keeps_its_newer_writes() {
+    let mut replica = Replica::mirrored(&["m", "n"]);
+    replica.edit("c", "a=2");
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.follow("m").and(replica.follow("n")).unwrap();
+    assert_eq!(replica.link("n").0.state(), LinkState::Degraded);
+    assert_refused(replica.shown_at("n", Moment::Within(5_000)), Code::MirrorBehind);
+    replica.run(start("n", "m", 0)).unwrap();
+    replica.follow("n").unwrap();
+    replica.assert_shows("n", "a=1 b=1");
+    replica.assert_shows("n.lost", "a=2 b=1");
+}
+
+#[test]
+fn a_second_forced_promotion_keeps_its_warning() {
+    let mut replica = Replica::mirrored(&["m", "n"]);
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.follow("m").unwrap();
+    replica.run(start("c", "m", 0)).unwrap();
+    replica.follow("c").unwrap();
+    replica.run(change("n", LinkAction::ForcePromote)).unwrap();
+    assert_refused(replica.follow("n"), Code::Diverged);
+    assert!(replica.link("n").0.fencing);
+}
+
+#[test]
+fn a_failback_that_is_started_before_the_promotion_waits_for_it() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.run(start("c", "m", 0)).unwrap();
+    assert_refused(replica.follow("c"), Code::LinkRefused);
+    for action in [LinkAction::Verify, LinkAction::ForcePromote] {
+        assert_refused(replica.run(change("c", action)), Code::LinkRefused);
+    }
+    replica.run(change("m", LinkAction::Promote)).unwrap();
+    replica.follow("m").unwrap();
+    replica.edit("m", "b=2");
+    assert_eq!(replica.follow("c"), Ok(1));
+    assert_eq!(replica.link("c").0.state(), LinkState::Following);
+}
+
+#[test]
+fn a_maximum_lag_stops_the_source_until_its_mirror_has_caught_up() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(start("m", "c", 8_000)).unwrap();
+    replica.follow("m").unwrap();
+    replica.clock_ms += 8_000;
+    replica.edit("c", "a=2");
+    replica.clock_ms += 1;
+    for command in [put_to("c", "a", "3"), truncate("c"), delete_range("c", "", "")] {
+        assert_refused(replica.run(command), Code::MirrorBehind);
+    }
+    for _ in 0..2 {
+        replica.follow("m").unwrap();
+        replica.clock_ms += 1_000;
+    }
+    replica.edit("c", "a=3");
+}
+
+#[test]
+fn reads_of_a_mirror_go_by_the_index_and_time_of_its_source() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(set_history("m", 60_000)).unwrap();
+    replica.clock_ms += 5_000;
+    let (version, written_ms) = (replica.put("a", "2"), replica.clock_ms);
+    let pages = links::read_pages(&replica.view(), &replica.link("m").1.unwrap(), 0).unwrap();
+    for moment in [Moment::SourceIndex(version), Moment::Within(4_000)] {
+        assert_refused(replica.shown_at("m", moment), Code::MirrorBehind);
+    }
+    assert_eq!(replica.shown_at("m", Moment::Within(6_000)).unwrap(), "a=1 b=1");
+    replica.clock_ms += 9_000;
+    replica.receive("m", &pages[0].encode_to_vec()).unwrap();
+    for moment in [Moment::SourceIndex(version), Moment::Time(written_ms)] {
+        assert_eq!(replica.shown_at("m", moment).unwrap(), "a=2 b=1");
+    }
+    assert_eq!(replica.shown_at("m", Moment::Time(written_ms - 1)).unwrap(), "a=1 b=1");
+    assert_refused(replica.receive("m", &pages[0].encode_to_vec()), Code::ConditionFailed);
+}
+
+#[test]
+fn a_source_that_was_started_from_an_old_disk_stops_its_mirror() {
+    let mut replica = Replica::mirrored(&["m"]);
+    let mut restored = replica.fork();
+    replica.clock_ms += 5;
+    replica.edit("c", "a=lost");
+    replica.follow("m").unwrap();
+    restored.clock_ms += 9;
+    restored.edit("c", &["b=new"; 20].join(" "));
+    let request = replica.link("m").1.unwrap();
+    let failure = Failure::from(links::read_pages(&restored.view(), &request, 0).unwrap_err());
+    replica
+        .run(Command::Link(scope("m"), LinkCommand::Fail { step: request.step, failure }))
+        .unwrap();
+    assert_eq!(replica.link("m").1, None);
+    assert_refused(replica.run(start("m", "c", 0)), Code::Diverged);
+}
+
+#[test]
+fn a_group_does_not_hide_the_fields_after_it() {
+    let bytes = [&[0xa3, 0x06, 0xa4, 0x06][..], &[0x5a, 0].repeat(100_000)].concat();
+    assert!(Page::decode(&bytes[..]).is_ok());
+    assert!(decode_bounded::<Page>("page", bytes.into()).is_err());
+}
+
+mod fuzz {
+    use super::*;
+
+    /// A mirror whose next page has every kind of content, and its request.
+    fn behind() -> (Replica, PageRequest) {
+        let mut replica = Replica::mirrored(&["m"]);
+        for command in [expiring("c", "e", 9), delete_range("c", "a", "b"), set_history("c", 9)] {
+            replica.run(command).unwrap();
+        }
+        replica.run(change("m", LinkAction::Verify)).unwrap();
+        let request = replica.link("m").1.unwrap();
+        (replica, request)
+    }
+
+    #[test]
+    fn pages() {
+        let (replica, request) = behind();
+        let page = links::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+        Target::new("link-page", vec![("changes", page.encode_to_vec())]).run(|input| {
+            let mut replica = replica.fork();
+            let received = replica.receive("m", input);
+            assert!(received.is_ok() || replica.shown("m") == "a=1 b=1");
+            replica.run(change("m", LinkAction::Drop)).unwrap();
+            replica.run_steps_after(60_000);
+            Verdict::of(&received)
+        });
+    }
+
+    #[test]
+    fn requests() {
+        let (replica, request) = behind();
+        let view = replica.view();
+        Target::new("link-request", vec![("verify", request.encode_to_vec())]).run(|input| {
+            let request = decode_bounded("request", Bytes::copy_from_slice(input));
+            let pages = request.map_err(RequestError::from).and_then(|request| {
+                links::prepare(&view, &request, 0)?;
+                links::read_pages(&view, &request, 0)
+            });
+            assert!(!matches!(pages, Err(RequestError::State(_))), "{pages:?}");
+            Verdict::of(&pages)
+        });
+    }
+}

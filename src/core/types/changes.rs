@@ -1,0 +1,121 @@
+//! Commands on slots, merges, remotes and links.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+
+use super::{CollectionName, Failure, Index, Moment, Name};
+use crate::proto::internal::v1::Epoch;
+use crate::proto::v1;
+
+pub use crate::proto::v1::{LinkAction, OnConflict};
+
+/// A namespace with all its collections, or one collection: `NAMESPACE[/NAME]`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Scope {
+    /// The namespace.
+    pub namespace: Name,
+    /// None: the whole namespace.
+    pub name: Option<Name>,
+}
+
+impl Scope {
+    /// None for a namespace.
+    pub fn collection(&self) -> Option<CollectionName> {
+        self.name.clone().map(|name| self.with_name(name))
+    }
+
+    /// A collection in the same namespace.
+    pub fn with_name(&self, name: Name) -> CollectionName {
+        CollectionName { namespace: self.namespace.clone(), name }
+    }
+}
+
+impl From<&CollectionName> for Scope {
+    fn from(CollectionName { namespace, name }: &CollectionName) -> Scope {
+        Scope { namespace: namespace.clone(), name: Some(name.clone()) }
+    }
+}
+
+impl From<&Name> for Scope {
+    fn from(namespace: &Name) -> Scope {
+        Scope { namespace: namespace.clone(), name: None }
+    }
+}
+
+impl FromStr for Scope {
+    type Err = Failure;
+
+    fn from_str(text: &str) -> Result<Scope, Failure> {
+        Ok(match text.split_once('/') {
+            Some((namespace, name)) => (&CollectionName::parse(namespace, name)?).into(),
+            None => (&Name::parse("namespace", text)?).into(),
+        })
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "{}/{name}", self.namespace),
+            None => self.namespace.fmt(f),
+        }
+    }
+}
+
+/// `changes.proto` explains the fields.
+#[derive(Clone, PartialEq, Debug)]
+pub enum ChangeCommand {
+    SetSlot(SetSlot),
+    DropSlot { namespace: Name, name: Name },
+    Merge { clone: CollectionName, on_conflict: OnConflict, step_rows: u32 },
+    Reset { collection: CollectionName, moment: Moment, step_rows: u32 },
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct SetSlot {
+    pub scope: Scope,
+    pub name: Name,
+    pub index: Index,
+    pub bytes_max: u64,
+    /// Unless it is 0, writes are refused from this long after `published_ms`.
+    pub lag_ms_max: u64,
+    /// The monotonic time whose content the slot's mirror has published; 0: none yet.
+    pub published_ms: u64,
+}
+
+impl SetSlot {
+    pub fn new(scope: Scope, name: Name, index: Index) -> SetSlot {
+        SetSlot { scope, name, index, bytes_max: 0, lag_ms_max: 0, published_ms: 0 }
+    }
+}
+
+/// A command on the link of a scope. `step` is the index of the link's last change: the command is
+/// refused if there was a later one.
+#[derive(Clone, PartialEq, Debug)]
+pub enum LinkCommand {
+    Start(Box<v1::StartLinkRequest>),
+    Change(LinkAction),
+    /// Applies an encoded page of the source.
+    Receive {
+        step: Index,
+        page: Bytes,
+        age_ms: u64,
+        wire_bytes: u64,
+    },
+    /// Records why no page could be received.
+    Fail {
+        step: Index,
+        failure: Failure,
+    },
+    /// Begins to receive a new collection from a client.
+    StartUpload,
+    /// Removes the link of the upload that is at this step.
+    EndUpload(Index),
+    /// Ends an epoch in favour of the mirror with this slot.
+    Fence {
+        epoch: Epoch,
+        slot: Name,
+    },
+}

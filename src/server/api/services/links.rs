@@ -1,0 +1,331 @@
+//! Remotes, links, and whole collections as streams.
+
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use prost::Message;
+use ratoon_core::limits::{API_REQUEST_MS_MAX, LINK_HEARTBEAT_MS};
+use ratoon_core::proto::internal::v1::PageRequest;
+use ratoon_core::proto::v1::*;
+use ratoon_core::proto::{
+    collection_from, consistency_from, cursor_from, decode_bounded, moment_from,
+};
+use ratoon_core::state::{links, read};
+use ratoon_core::types::{
+    self, Code, Command, Consistency, Failure, Index, LinkCommand, RegisteredClient, Right,
+    ScanOptions, Scope,
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::reads::{Poll, Reads};
+use super::{client_of, commands, execute, refuse};
+use crate::api::grpc::links_server::Links;
+use crate::api::middleware::Caller;
+use crate::node::{Handle, Push, StateView, pack};
+
+const HERE: Consistency = Consistency::Stale { min_index: 0 };
+
+pub(super) struct LinksService {
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
+}
+
+impl LinksService {
+    async fn pages(
+        &self,
+        client: Caller,
+        request: ReadPagesRequest,
+    ) -> Result<ReadPagesResponse, Failure> {
+        let arrived = Instant::now();
+        let mut request: PageRequest = decode_bounded("request", request.request)?;
+        client.require(&request.scope.parse::<Scope>()?.namespace, Right::Read)?;
+        self.handle.prepare_pages(&client, &mut request).await?;
+        let mut poll = Poll::new(Duration::from_millis(LINK_HEARTBEAT_MS));
+        let (mut consistency, mut waited_ms, mut is_due) = (HERE, 0, false);
+        loop {
+            let request = request.clone();
+            let reading = move |state: &StateView, _: &RegisteredClient| {
+                let pages = state.read_pages(&request)?;
+                (is_due || !links::is_idle(&request, &pages)).then(|| pack(&pages)).transpose()
+            };
+            let (pages, index) = self.reads.read(client.clone(), consistency, reading).await?;
+            if let Some(pages) = pages {
+                self.handle.throttle(pages.len()).await;
+                return Ok(ReadPagesResponse { pages, waited_ms });
+            }
+            client.budget.release_read();
+            is_due = !poll.wait(&self.reads, index).await;
+            // The mirror computes its lag from the time at which the pages were the newest state.
+            (consistency, waited_ms) =
+                (Consistency::Linearizable, arrived.elapsed().as_millis() as u64);
+        }
+    }
+
+    async fn receive(
+        &self,
+        client: Caller,
+        request: WritePagesRequest,
+    ) -> Result<WritePagesResponse, Failure> {
+        let (scope, mut step): (Scope, _) = (request.scope.parse()?, request.step);
+        client.require(&scope.namespace, Right::Own)?;
+        let mut consistency = Consistency::Linearizable;
+        if !request.pages.is_empty() {
+            // For the decompressed pages.
+            client.budget.reserve_read().await;
+            let applied = self
+                .handle
+                .apply_pages(Some(client.principal()), &scope, &mut step, request.pages, 0)
+                .await;
+            if let Err(
+                failure @ Failure {
+                    code: Code::Diverged | Code::LimitReached | Code::HasDependants,
+                    ..
+                },
+            ) = &applied
+            {
+                self.handle.fail_link(&scope, step, failure.clone()).await;
+            }
+            consistency = Consistency::Stale { min_index: applied.map(|()| step)? };
+        }
+        let (link, request) = self.handle.link_request(&scope, consistency).await?;
+        let request = request.map(|request| request.encode_to_vec().into()).unwrap_or_default();
+        Ok(WritePagesResponse { link: Some(link), request })
+    }
+
+    async fn upload(
+        &self,
+        client: Caller,
+        mut chunks: Streaming<CollectionChunk>,
+    ) -> Result<Link, Failure> {
+        let mut chunk = next_chunk(&mut chunks).await?;
+        let Collection { name, settings, .. } = chunk.collection.take().unwrap_or_default();
+        let name = collection_from(name)?;
+        client.require(&name.namespace, Right::Own)?;
+        let mut upload =
+            Upload { handle: self.handle.clone(), client, scope: (&name).into(), step: 0 };
+        upload.run(LinkCommand::StartUpload).await?;
+        let mut pages = links::UploadPages::new(&name, settings);
+        loop {
+            let (is_last, wire_bytes) = (chunk.last, chunk.encoded_len() as u64);
+            let page = pages.next(chunk, self.handle.current_view(HERE)?.now)?;
+            upload
+                .run(LinkCommand::Receive { step: upload.step, page, age_ms: 0, wire_bytes })
+                .await?;
+            if is_last {
+                return Ok(self.handle.link_request(&upload.scope, HERE).await?.0);
+            }
+            upload.client.budget.release_request();
+            upload.client.budget.reserve_window()?;
+            chunk = next_chunk(&mut chunks).await?;
+        }
+    }
+}
+
+async fn next_chunk(chunks: &mut Streaming<CollectionChunk>) -> Result<CollectionChunk, Failure> {
+    let problem =
+        match tokio::time::timeout(Duration::from_millis(API_REQUEST_MS_MAX), chunks.message())
+            .await
+        {
+            Ok(Ok(Some(chunk))) => return Ok(chunk),
+            Ok(Ok(None)) => "it has no chunk with `last`".to_owned(),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "no chunk arrived in time".to_owned(),
+        };
+    Err(Failure::new(
+        Code::InvalidArgument,
+        format!("the stream is incomplete, so nothing was created: {problem}"),
+    ))
+}
+
+/// The link of a stream that a client pushes. It ends with the call.
+struct Upload {
+    handle: Handle,
+    client: Caller,
+    scope: Scope,
+    /// 0: it has not started.
+    step: Index,
+}
+
+impl Upload {
+    async fn run(&mut self, command: LinkCommand) -> Result<(), Failure> {
+        let (client, command) =
+            (Some(self.client.principal()), Command::Link(self.scope.clone(), command));
+        (self.step, _) =
+            self.handle.execute_here(types::Request { session: None, client, command }).await?;
+        Ok(())
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if self.step > 0 {
+            let command = Command::Link(self.scope.clone(), LinkCommand::EndUpload(self.step));
+            let handle = self.handle.clone();
+            // If this fails, the next upload with this name replaces the link.
+            tokio::spawn(async move { handle.execute(command.into()).await });
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Links for LinksService {
+    type PushStream = BoxStream<'static, Result<Link, Status>>;
+    type PullCollectionStream = BoxStream<'static, Result<CollectionChunk, Status>>;
+
+    commands! {
+        set_remote: SetRemoteRequest => SetRemoteResponse;
+        start_link: StartLinkRequest => StartLinkResponse;
+    }
+
+    async fn change_link(
+        &self,
+        request: Request<ChangeLinkRequest>,
+    ) -> Result<Response<ChangeLinkResponse>, Status> {
+        let scope: Scope = request.get_ref().scope.parse().map_err(refuse)?;
+        let dropped = match request.get_ref().action() {
+            LinkAction::Drop => {
+                self.handle.link_request(&scope, Consistency::Linearizable).await.ok()
+            }
+            _ => None,
+        };
+        let response =
+            execute(&self.handle, request, |index, _| Ok(ChangeLinkResponse { index })).await?;
+        if let Some((link, _)) = dropped {
+            // The source may be gone for good, which is why the link is dropped.
+            let _removed = self.handle.drop_remote_slot(&link).await;
+        }
+        Ok(response)
+    }
+
+    async fn list_remotes(
+        &self,
+        request: Request<ListRemotesRequest>,
+    ) -> Result<Response<ListRemotesResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, _| {
+                Ok(ListRemotesResponse {
+                    remotes: links::list_remotes(&*state.view)?,
+                    index: state.index,
+                })
+            })
+            .await
+    }
+
+    async fn list_links(
+        &self,
+        request: Request<ListLinksRequest>,
+    ) -> Result<Response<ListLinksResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |request, state, client| {
+                let links = if request.scope.is_empty() {
+                    let all = links::list_links(&*state.view, state.now)?.into_iter();
+                    all.filter(|(scope, _)| client.has(&scope.namespace, Right::Read))
+                        .map(|it| it.1)
+                        .collect()
+                } else {
+                    let scope: Scope = request.scope.parse()?;
+                    client.require(&scope.namespace, Right::Read)?;
+                    vec![links::next_request(&*state.view, &scope, state.now)?.0]
+                };
+                Ok(ListLinksResponse { links, index: state.index })
+            })
+            .await
+    }
+
+    async fn push(
+        &self,
+        request: Request<PushRequest>,
+    ) -> Result<Response<Self::PushStream>, Status> {
+        let client = RegisteredClient::clone(&*client_of(&request)?);
+        let push =
+            Push::start(self.handle.clone(), client, request.into_inner()).await.map_err(refuse)?;
+        Ok(Response::new(self.reads.until_shutdown(stream::try_unfold(Some(push), async |push| {
+            let Some(mut push) = push else { return Ok(None) };
+            let link = push.step().await.map_err(refuse)?;
+            let push = (link.state() != LinkState::Copied).then_some(push);
+            Ok(Some((link, push)))
+        }))))
+    }
+
+    async fn pull_collection(
+        &self,
+        request: Request<PullCollectionRequest>,
+    ) -> Result<Response<Self::PullCollectionStream>, Status> {
+        let (client, request) = (client_of(&request)?, request.into_inner());
+        let name = collection_from(request.collection).map_err(refuse)?;
+        client.require(&name.namespace, Right::Read).map_err(refuse)?;
+        let (consistency, first_name) =
+            (consistency_from(request.consistency).map_err(refuse)?, name.clone());
+        let starting = move |state: &StateView, _: &RegisteredClient| {
+            let (moment, cursor) =
+                (state.resolve(moment_from(request.moment)?), cursor_from(request.cursor)?);
+            let options = ScanOptions { moment, cursor: cursor.clone(), ..ScanOptions::default() };
+            let first = chunk(read::scan(&*state.view, &first_name, &options)?);
+            let collection =
+                Some(Collection { origin: None, ..read::describe(&*state.view, &first_name)? });
+            Ok([
+                CollectionChunk { collection, cursor, index: first.index, ..Default::default() },
+                first,
+            ])
+        };
+        let (first, _) =
+            self.reads.read(client.clone(), consistency, starting).await.map_err(refuse)?;
+        let reads = self.reads.clone();
+        let rest = stream::try_unfold(first[1].cursor.clone(), move |cursor| {
+            let (reads, client, name) = (reads.clone(), client.clone(), name.clone());
+            async move {
+                if cursor.is_empty() {
+                    return Ok(None);
+                }
+                let reading = move |state: &StateView, _: &RegisteredClient| {
+                    Ok(read::scan(
+                        &*state.view,
+                        &name,
+                        &ScanOptions { cursor, ..ScanOptions::default() },
+                    )?)
+                };
+                let (page, _) = reads.read(client, HERE, reading).await.map_err(refuse)?;
+                let cursor = page.cursor.clone();
+                Ok(Some((chunk(page), cursor)))
+            }
+        });
+        Ok(Response::new(self.reads.until_shutdown(stream::iter(first.map(Ok)).chain(rest))))
+    }
+
+    async fn push_collection(
+        &self,
+        request: Request<Streaming<CollectionChunk>>,
+    ) -> Result<Response<Link>, Status> {
+        self.upload(client_of(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(refuse)
+    }
+
+    async fn read_pages(
+        &self,
+        request: Request<ReadPagesRequest>,
+    ) -> Result<Response<ReadPagesResponse>, Status> {
+        self.pages(client_of(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(refuse)
+    }
+
+    async fn write_pages(
+        &self,
+        request: Request<WritePagesRequest>,
+    ) -> Result<Response<WritePagesResponse>, Status> {
+        self.receive(client_of(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(refuse)
+    }
+}
+
+fn chunk(ScanResponse { records, cursor, index, .. }: ScanResponse) -> CollectionChunk {
+    CollectionChunk { collection: None, records, last: cursor.is_empty(), cursor, index }
+}

@@ -1,0 +1,97 @@
+//! Two clusters, each of which has the other as a remote, behind a proxy.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use ratoon_client::v1::{self, LinkState};
+use ratoon_client::{CollectionName, Name, Profile};
+
+use super::{Cluster, TcpProxy};
+
+/// A link without progress for this time is stuck.
+const STALL_MAX: Duration = Duration::from_secs(180);
+
+pub struct Pair {
+    pub clusters: [Cluster; 2],
+    /// In front of each cluster, for the calls of the other one.
+    pub proxies: [TcpProxy; 2],
+}
+
+impl Pair {
+    /// The name of the remote in both clusters.
+    pub const REMOTE: &str = "other";
+
+    pub async fn start(
+        program: &Path,
+        directory: &Path,
+        nodes: usize,
+        round_trip: Duration,
+    ) -> Result<Pair> {
+        let start = async |name: &str| {
+            std::fs::create_dir(directory.join(name))?;
+            let cluster = Cluster::of(nodes, program, &directory.join(name)).await?;
+            let proxy = TcpProxy::open(&cluster.endpoints(), round_trip).await?;
+            anyhow::Ok((cluster, proxy))
+        };
+        let (first, second) = (start("first").await?, start("second").await?);
+        for ((cluster, _), (other, proxy)) in [(&first, &second), (&second, &first)] {
+            let profile =
+                Profile { endpoints: proxy.endpoints.clone(), ..other.launcher.profile()? };
+            cluster
+                .client
+                .set_remote(&Name::parse("remote", Pair::REMOTE)?, &profile, false)
+                .await?;
+        }
+        Ok(Pair { clusters: [first.0, second.0], proxies: [first.1, second.1] })
+    }
+
+    pub fn cut(&self, is_cut: bool) {
+        self.proxies.iter().for_each(|proxy| proxy.cut(is_cut));
+    }
+
+    /// Starts to fetch or mirror a collection into cluster `to`, under the same name.
+    pub async fn link(&self, to: usize, name: &CollectionName, mirror: bool) -> Result<()> {
+        let (scope, remote) = (name.to_string(), Pair::REMOTE.to_owned());
+        let request = v1::StartLinkRequest {
+            source: scope.clone(),
+            scope,
+            remote,
+            mirror,
+            ..Default::default()
+        };
+        self.clusters[to].client.start_link(request).await?;
+        Ok(())
+    }
+
+    pub async fn wait_for_state(
+        &self,
+        at: usize,
+        name: &CollectionName,
+        state: LinkState,
+    ) -> Result<v1::Link> {
+        self.wait_for(at, name, |link| link.state() == state).await
+    }
+
+    pub async fn wait_for(
+        &self,
+        at: usize,
+        name: &CollectionName,
+        is_done: impl Fn(&v1::Link) -> bool,
+    ) -> Result<v1::Link> {
+        let (mut records, mut since) = (None, Instant::now());
+        loop {
+            let link = match self.clusters[at].client.link(&name.into()).await {
+                Ok(link) if is_done(&link) => return Ok(link),
+                other => other,
+            };
+            let received =
+                link.as_ref().ok().filter(|it| it.source_index == 0).and_then(|it| it.received);
+            if std::mem::replace(&mut records, received) != received {
+                since = Instant::now();
+            }
+            ensure!(since.elapsed() < STALL_MAX, "the link of {name} is stuck: {link:?}");
+            tokio::time::sleep(Duration::from_millis(40)).await;
+        }
+    }
+}

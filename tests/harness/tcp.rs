@@ -1,0 +1,101 @@
+//! Local ports that forward TCP connections with a delay, count their bytes, and can be cut.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+pub struct TcpProxy {
+    /// `host:port` for each target.
+    pub endpoints: Vec<String>,
+    shared: Arc<Shared>,
+    _accepting: JoinSet<()>,
+}
+
+struct Shared {
+    delay: Duration,
+    bytes: AtomicU64,
+    is_cut: watch::Sender<bool>,
+}
+
+impl TcpProxy {
+    pub async fn open(targets: &[String], round_trip: Duration) -> Result<TcpProxy> {
+        let shared = Arc::new(Shared {
+            delay: round_trip / 2,
+            bytes: 0.into(),
+            is_cut: watch::Sender::new(false),
+        });
+        let (mut endpoints, mut accepting) = (Vec::new(), JoinSet::new());
+        for target in targets {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+            endpoints.push(listener.local_addr()?.to_string());
+            let (target, shared) = (target.clone(), shared.clone());
+            accepting.spawn(async move {
+                while let Ok((client, _)) = listener.accept().await {
+                    // A client whose target does not answer loses its connection.
+                    tokio::spawn(shared.clone().serve(client, target.clone()));
+                }
+            });
+        }
+        Ok(TcpProxy { endpoints, shared, _accepting: accepting })
+    }
+
+    /// Bytes that have entered the proxy, in both directions.
+    pub fn bytes(&self) -> u64 {
+        self.shared.bytes.load(Ordering::Relaxed)
+    }
+
+    /// While it is cut, the proxy closes all connections.
+    pub fn cut(&self, is_cut: bool) {
+        self.shared.is_cut.send_replace(is_cut);
+    }
+}
+
+impl Shared {
+    async fn serve(self: Arc<Self>, client: TcpStream, target: String) -> Result<()> {
+        let server = TcpStream::connect(target).await?;
+        client.set_nodelay(true).and(server.set_nodelay(true))?;
+        let ((from_client, to_client), (from_server, to_server)) =
+            (client.into_split(), server.into_split());
+        let both = async {
+            tokio::join!(self.forward(from_client, to_server), self.forward(from_server, to_client))
+        };
+        let mut is_cut = self.is_cut.subscribe();
+        tokio::select! {
+            _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+            _ = both => {}
+        }
+        Ok(())
+    }
+
+    /// Ends when one of the sides closes the connection.
+    async fn forward(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let reading = async move {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(length @ 1..) = from.read(&mut buffer).await {
+                self.bytes.fetch_add(length as u64, Ordering::Relaxed);
+                if sender.send((Instant::now() + self.delay, buffer[..length].to_vec())).is_err() {
+                    break;
+                }
+            }
+        };
+        let writing = async move {
+            while let Some((due, bytes)) = receiver.recv().await {
+                sleep_until(due).await;
+                if to.write_all(&bytes).await.is_err() {
+                    break;
+                }
+            }
+        };
+        tokio::join!(reading, writing);
+    }
+}

@@ -1,0 +1,67 @@
+//! Large merges and replacements on real nodes, compared with what shell tools compute.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::Cluster;
+
+/// Runs a script that must succeed, and returns its output.
+pub fn script(cluster: &Cluster, script: &str) -> String {
+    let outcome = cluster.script(&format!("set -e\n{script}"));
+    assert_eq!(outcome.code, Some(0), "{}", outcome.stdout);
+    outcome.stdout
+}
+
+/// `lines VALUE FIRST STEP LAST` prints records, and `write` imports them. `expect` compares the
+/// collection `default/c` with files of such records, in which the last line of a key counts.
+pub const FUNCTIONS: &str = r#"
+lines() { seq -f "{\"id\":\"%06g\",\"v\":\"$1\"}" "${@:2}"; }
+write() { ratoon import "$2" "default/$1" --key id --create "${@:3}" >/dev/null; }
+expect() {
+  rm -f actual; ratoon export default/c actual --format lines >/dev/null
+  awk -F '"' '{ line[$4] = $0 } END { for (key in line) print line[key] }' "$@" | grep -v deleted | sort | cmp - actual
+}
+"#;
+
+#[test]
+fn a_merge_of_10000_changes_reports_exactly_its_conflicts_and_loses_no_update() {
+    let mut cluster = Cluster::of_three(&[]);
+    let run = |text: &str| script(&cluster, &format!("{FUNCTIONS}{text}"));
+    run("lines base 1 1 30000 >base; write c base; ratoon clone default/c default/d
+         lines clone 4 4 39600 >clone; write d clone
+         ratoon delete default/d --prefix 0001; lines deleted 100 1 199 >>clone
+         lines source 201 4 30000 >source; lines clone 4000 4 4400 >>source
+         lines source 28000 400 31600 >>source; write c source");
+    let refused = run("ratoon merge default/d 2>/dev/null || echo exit $?; expect base source");
+    let conflicts: String =
+        (0..10).map(|it| format!("conflict\t{:06}\n", 28_000 + it * 400)).collect();
+    assert_eq!(refused, conflicts + "exit 1\n");
+    run("lines both 28000 400 29600 >both; write c both; write d both
+         ratoon merge default/d --theirs; expect base source clone both");
+    // The source changes merged records, and the clone returns to values of the first base.
+    run("lines later 800 4 1600 >later; write c later; lines base 2000 4 3000 >back; write d back
+         ratoon merge default/d; expect base source clone both later back");
+    let late =
+        run("lines late 201 1 201 >late; write d late; ratoon merge default/d 2>/dev/null || true");
+    assert_eq!(late, "conflict\t000201\n");
+    cluster.wait_until_equal();
+}
+
+#[test]
+fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
+    let cluster = Cluster::of_one(&[]);
+    let seen = script(
+        &cluster,
+        &format!(
+            "{FUNCTIONS}
+             lines old 1 1 45000 >old; lines new 5001 1 50000 >new; write c old
+             ratoon tag create default/c old >/dev/null
+             read_all() {{ ratoon export default/c - --format lines 2>/dev/null | grep -o 'old\\|new' | uniq -c | xargs; }}
+             (while [ ! -e stop ]; do read_all; done) & trap 'touch stop; wait' EXIT
+             write c new --replace; expect new; read_all
+             ratoon collection reset default/c@old >/dev/null; expect old; read_all"
+        ),
+    );
+    assert!(seen.lines().count() > 4, "{seen}");
+    assert_eq!(seen.lines().collect::<BTreeSet<_>>(), ["45000 new", "45000 old"].into());
+    assert_eq!(cluster.ok(&["collection", "list"])["collections"].as_array().unwrap().len(), 1);
+}
