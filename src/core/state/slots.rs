@@ -1,7 +1,7 @@
 //! Slots keep the changed keys of a scope beyond its history, but no old values.
 //!
 //! A slot is never needed for correctness: a feed detects a gap by itself. So a slot that would keep too
-//! much, or that nobody sets any more, is ignored and marked as lost.
+//! much, or that is no longer set, is ignored and marked as lost.
 
 use crate::codec::stored::{CommitTime, LagGuard, Layer, Slot};
 use crate::kv::View;

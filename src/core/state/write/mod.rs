@@ -274,7 +274,7 @@ impl Execution<'_> {
         }
         let version = version_row(&versions_of(layer, key), index);
         self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
-        // Nobody reads the changes of a collection from before it had a name.
+        // No watch reads the changes of a collection from before it had a name.
         if index > row.changes.trimmed_to {
             row.changes.bytes += change_bytes(key);
             self.transaction.put(&Key::Change { layer, index, key: key.clone() }, &change);
