@@ -1,6 +1,6 @@
 //! Limits the connections or handshakes of peers that are not authenticated.
 //!
-//! A new connection is never refused, because then whoever came first could exclude everybody. It evicts the
+//! A new connection is never refused, because the first clients could then exclude all others. It evicts the
 //! oldest connection of the source that has the most. Sources that are known to host a node or client
 //! have their own slots, so that no number of other addresses can evict them.
 
