@@ -52,7 +52,7 @@ struct Plan {
 
 enum Packet {
     Request(Box<PageRequest>),
-    Answer(Index, Result<VecDeque<Bytes>, Failure>),
+    Answer(Box<PageRequest>, Result<Vec<Bytes>, Failure>),
 }
 
 /// The task of a leader that fetches.
@@ -61,6 +61,8 @@ struct Fetcher {
     pacer: LinkPacer,
     /// The step of the proposed page, and the pages after it.
     applying: Option<(Index, VecDeque<Bytes>)>,
+    /// A request that was sent while pages were applied, and its answer.
+    early: Option<(PageRequest, Vec<Bytes>)>,
     /// It starts over at this tick, like a new leader, even if an answer is still on its way.
     due: u64,
 }
@@ -181,9 +183,12 @@ impl Pair {
         }
         for (at, packet) in self.packets.remove(&self.tick).unwrap_or_default() {
             match packet {
-                Packet::Request(request) => self.serve(at, &request)?,
-                Packet::Answer(step, Ok(pages)) => self.propose_page(at, step, pages),
-                Packet::Answer(step, Err(failure)) => self.fail(at, step, &failure),
+                Packet::Request(request) => {
+                    let pages = self.serve(at, &request)?;
+                    self.send(1 - at, Packet::Answer(request, pages));
+                }
+                Packet::Answer(request, Ok(pages)) => self.receive(at, *request, pages)?,
+                Packet::Answer(request, Err(failure)) => self.fail(at, request.step, &failure),
             }
         }
         let at = self.random.below(2) as usize;
@@ -224,11 +229,26 @@ impl Pair {
         request.page_bytes = self.random.magnitude(256, 16_000) as u32;
         self.fetchers[at].pacer.size(&mut request, self.random.magnitude(256, 64_000));
         self.fetchers[at].due = self.tick + self.random.between(2, 30);
-        self.send(1 - at, Packet::Request(request.into()));
+        match self.fetchers[at].early.take().filter(|it| links::is_same_request(&it.0, &request)) {
+            Some((_, pages)) => return self.receive(at, request, pages),
+            None => self.send(1 - at, Packet::Request(request.into())),
+        }
         Ok(())
     }
 
-    fn serve(&mut self, at: usize, request: &PageRequest) -> Result<()> {
+    fn receive(&mut self, at: usize, request: PageRequest, pages: Vec<Bytes>) -> Result<()> {
+        let step = request.step;
+        self.fetchers[at].early = match links::following_request(request, &pages) {
+            Some(early) if self.tick >= self.cut_until => {
+                self.serve(1 - at, &early)?.ok().map(|pages| (early, pages))
+            }
+            _ => None,
+        };
+        self.propose_page(at, step, pages.into());
+        Ok(())
+    }
+
+    fn serve(&mut self, at: usize, request: &PageRequest) -> Result<Result<Vec<Bytes>, Failure>> {
         let (newest, replica) = (self.sites[at].newest(), self.sites[at].replica());
         let now_ms = read::time(&*newest)?.monotonic_ms;
         for (command, _) in links::prepare(&*newest, request, now_ms).unwrap_or_default() {
@@ -253,15 +273,15 @@ impl Pair {
         }
         self.figures.resyncs +=
             u64::from(request.cursor.is_some() && pages.as_ref().is_ok_and(|it| it[0].has_gap));
-        let pages =
-            pages.map(|pages| pages.iter().map(|page| page.encode_to_vec().into()).collect());
-        self.send(1 - at, Packet::Answer(request.step, pages));
-        Ok(())
+        Ok(pages.map(|pages| pages.iter().map(|page| page.encode_to_vec().into()).collect()))
     }
 
     fn propose_page(&mut self, at: usize, step: Index, mut pages: VecDeque<Bytes>) {
         let fetcher = &mut self.fetchers[at];
-        let Some(page) = pages.pop_front() else { return fetcher.due = self.tick };
+        let Some(page) = pages.pop_front() else {
+            fetcher.early.iter_mut().for_each(|(early, _)| early.step = step);
+            return fetcher.due = self.tick;
+        };
         (fetcher.applying, fetcher.due) = (Some((step, pages)), fetcher.due.max(self.tick + 5));
         let receive = LinkCommand::Receive { step, page, age_ms: 0, wire_bytes: 0 };
         self.sites[at].propose(Command::Link(self.plan.scope.clone(), receive));

@@ -67,12 +67,45 @@ pub fn pack(pages: &[Page]) -> Result<Bytes, Failure> {
     packed.map(Bytes::from).map_err(|error| Failure::new(Code::Internal, error.to_string()))
 }
 
-fn unpack(packed: &[u8]) -> Result<Vec<Bytes>, Failure> {
-    let bytes = zstd::bulk::decompress(packed, REQUEST_BYTES_MAX).map_err(|error| {
-        let message = format!("the pages of the other cluster are damaged: {error}");
-        Failure::new(Code::Unavailable, message).hint("send them again")
-    })?;
-    Ok(decode_bounded::<Pages>("list of pages", bytes.into())?.pages)
+/// Pages of another cluster.
+pub struct Answer {
+    pages: Vec<Bytes>,
+    wire_bytes: u64,
+    /// They were the newest state at most this long before they arrived.
+    transfer_ms: u64,
+    arrived: Instant,
+}
+
+impl Answer {
+    pub async fn unpack(packed: Bytes, transfer_ms: u64) -> Result<Answer, Failure> {
+        let (arrived, wire_bytes) = (Instant::now(), packed.len() as u64);
+        let bytes = blocking(move || {
+            zstd::bulk::decompress(&packed, REQUEST_BYTES_MAX).map_err(|error| {
+                let message = format!("the pages of the other cluster are damaged: {error}");
+                Failure::new(Code::Unavailable, message).hint("send them again")
+            })
+        });
+        let pages = decode_bounded::<Pages>("list of pages", bytes.await?.into())?.pages;
+        Ok(Answer { pages, wire_bytes, transfer_ms, arrived })
+    }
+}
+
+/// A request whose answer is received in the background.
+struct Call {
+    request: PageRequest,
+    answer: AbortOnDropHandle<Result<Answer, Failure>>,
+}
+
+impl Call {
+    fn start(client: Client, remote: String, request: PageRequest) -> Call {
+        let encoded = v1::ReadPagesRequest { request: request.encode_to_vec().into() };
+        let answer = tokio::spawn(async move {
+            let began = Instant::now();
+            let answer = client.read_pages(encoded).await.map_err(of_remote(&remote))?;
+            Answer::unpack(answer.pages, elapsed_ms(began).saturating_sub(answer.waited_ms)).await
+        });
+        Call { request, answer: AbortOnDropHandle::new(answer) }
+    }
 }
 
 /// Marks a failure as that of another cluster.
@@ -83,8 +116,11 @@ fn of_remote(name: &str) -> impl Fn(Failure) -> Failure {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let ended = tokio::task::spawn_blocking(work).await;
-    ended.map_err(|error| Failure::new(Code::ShuttingDown, error.to_string()))?
+    tokio::task::spawn_blocking(work).await.map_err(ended)?
+}
+
+fn ended(error: tokio::task::JoinError) -> Failure {
+    Failure::new(Code::ShuttingDown, error.to_string())
 }
 
 /// Runs a task for each active link while this node leads.
@@ -179,6 +215,7 @@ impl Handle {
     async fn fetch(self, scope: Scope) {
         let (mut pacer, mut connection) = (LinkPacer::default(), Connection::default());
         let mut started = self.shared.started.subscribe();
+        let mut early: Option<Call> = None;
         loop {
             let Ok((link, request)) = self.link_request(&scope, HERE).await else { return };
             let Some(mut request) = request else {
@@ -190,10 +227,14 @@ impl Handle {
             };
             pacer.size(&mut request, link.rate);
             let (began, mut step) = (Instant::now(), request.step);
+            let call = early.take().filter(|it| links::is_same_request(&it.request, &request));
             let asking = async {
                 let client = connection.client(&self, &link.remote).await?;
-                let request = v1::ReadPagesRequest { request: request.encode_to_vec().into() };
-                client.read_pages(request).await.map_err(of_remote(&link.remote))
+                let start = |request| Call::start(client.clone(), link.remote.clone(), request);
+                let answer = call.unwrap_or_else(|| start(request.clone())).answer;
+                let answer = answer.await.map_err(ended)??;
+                let following = links::following_request(request, &answer.pages);
+                Ok::<_, Failure>((answer, following.filter(|_| link.rate == 0).map(start)))
             };
             // A promotion must not wait for the heartbeat.
             let changed = async {
@@ -207,10 +248,10 @@ impl Handle {
                 () = changed => continue,
             };
             let applied = async {
-                let v1::ReadPagesResponse { pages, waited_ms } = answer?;
-                let (wire_bytes, transfer_ms) =
-                    (pages.len() as u64, elapsed_ms(began).saturating_sub(waited_ms));
-                self.apply_pages(None, &scope, &mut step, pages, transfer_ms).await?;
+                let (answer @ Answer { wire_bytes, transfer_ms, .. }, following) = answer?;
+                self.apply_pages(None, &scope, &mut step, answer).await?;
+                early =
+                    following.map(|it| Call { request: PageRequest { step, ..it.request }, ..it });
                 Ok(pacer.answered(wire_bytes, transfer_ms, elapsed_ms(began), link.rate))
             };
             let pause_ms = match applied.await {
@@ -240,24 +281,23 @@ impl Handle {
         let _recorded = self.execute_here(command.into()).await;
     }
 
-    /// Applies packed pages, which were read `age_ms` ago, one after the other. Each moves `step`.
+    /// Applies pages one after the other. Each moves `step`.
     pub async fn apply_pages(
         &self,
         client: Option<Principal>,
         scope: &Scope,
         step: &mut Index,
-        packed: Bytes,
-        age_ms: u64,
+        answer: Answer,
     ) -> Result<(), Failure> {
-        let (arrived, mut wire_bytes) = (Instant::now(), packed.len() as u64);
+        let Answer { pages, mut wire_bytes, transfer_ms, arrived } = answer;
         let mut pause = Duration::ZERO;
-        for page in blocking(move || unpack(&packed)).await? {
+        for page in pages {
             if self.page_bytes() < PAGE_BYTES_MAX && !pause.is_zero() {
                 // Half of the time belongs to the clients of this cluster.
                 sleep(pause).await;
             }
             let (age_ms, wire_bytes) =
-                (age_ms + elapsed_ms(arrived), std::mem::take(&mut wire_bytes));
+                (transfer_ms + elapsed_ms(arrived), std::mem::take(&mut wire_bytes));
             let command = Command::Link(
                 scope.clone(),
                 LinkCommand::Receive { step: *step, page, age_ms, wire_bytes },

@@ -40,7 +40,7 @@ pub use bulk_receiver::BulkReceiver;
 pub use bulk_sender::BulkSender;
 pub use enroll::Joining;
 pub use handle::{Handle, Health, StateView};
-pub use links::{Push, pack};
+pub use links::{Answer, Push, pack};
 pub use peers::{CallError, Class, Inbound, Peers};
 pub use snapshots::Options as SnapshotOptions;
 pub use start::{Node, NodeError, Options, RaftOptions, create_first, create_joiner, read_state};

@@ -37,7 +37,10 @@ use super::{catalog, rows};
 
 pub use source::{is_idle, prepare, read_pages, restrict_to_push};
 pub(super) use status::require_fresh;
-pub use status::{active_links, list_links, list_remotes, next_request, remote};
+pub use status::{
+    active_links, following_request, is_same_request, list_links, list_remotes, next_request,
+    remote,
+};
 pub use upload::UploadPages;
 
 fn find_link(view: &dyn View, scope: &Scope) -> Result<Option<Link>, StateError> {

@@ -89,19 +89,28 @@ impl WantedRange {
 
 /// The hash of the records of a range. It omits versions, because each cluster has its own.
 #[derive(Default)]
-pub struct RangeSum(blake3::Hasher);
+pub struct RangeSum {
+    hasher: blake3::Hasher,
+    /// BLAKE3 is several times faster on long inputs.
+    pending: Vec<u8>,
+}
 
 impl RangeSum {
     pub fn add(&mut self, record: &VisibleRecord<'_>, offset: Clock) {
         let expires = record.expires.map(|local| offset.to_lineage(local)).unwrap_or_default();
-        self.0.update(&expires.ms.to_le_bytes()).update(&expires.assumed_ahead_ms.to_le_bytes());
+        self.pending.extend(expires.ms.to_le_bytes());
+        self.pending.extend(expires.assumed_ahead_ms.to_le_bytes());
         for part in [&record.key, record.content_type.as_bytes(), record.value] {
-            self.0.update(&(part.len() as u32).to_le_bytes()).update(part);
+            self.pending.extend((part.len() as u32).to_le_bytes());
+            self.pending.extend(part);
+        }
+        if self.pending.len() >= 64 * KIB {
+            self.hasher.update(self.pending.drain(..).as_slice());
         }
     }
 
-    pub fn finish(&self) -> Bytes {
-        Bytes::copy_from_slice(self.0.finalize().as_bytes())
+    pub fn finish(mut self) -> Bytes {
+        Bytes::copy_from_slice(self.hasher.update(&self.pending).finalize().as_bytes())
     }
 }
 

@@ -1,16 +1,19 @@
 //! Reads of links and remotes: their state for people, and the next request for the source.
 
+use bytes::Bytes;
 use prost::Message;
 
 use crate::codec::stored::{Cluster, CommitTime};
 use crate::kv::View;
 use crate::limits::{KIB, LINK_HEARTBEAT_MS};
+use crate::proto::decode_bounded;
 use crate::proto::internal::v1::link::Role;
 use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Link, PageRequest, Published};
+use crate::proto::internal::v1::{Link, Page, PageRequest, Published};
 use crate::proto::v1::{self, LinkState};
 use crate::types::{Code, CollectionName, Failure, Moment, Name, Scope, ShownDuration};
 
+use super::ranges::advance;
 use super::{find_link, require_link, select_links, slot_name};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
@@ -89,6 +92,29 @@ pub fn next_request(
         ..PageRequest::default()
     };
     Ok((status, Some(request)))
+}
+
+/// The request that probably follows these pages. During a long copy, the receiver sends it while it
+/// still applies them.
+pub fn following_request(mut request: PageRequest, pages: &[Bytes]) -> Option<PageRequest> {
+    for page in pages {
+        let page: Page = decode_bounded("page", page.clone()).ok()?;
+        if page.has_gap || page.catalog_hash != request.catalog_hash || !page.invalidated.is_empty()
+        {
+            return None;
+        }
+        page.ranges.iter().flat_map(|it| &it.range).for_each(|it| advance(&mut request.wanted, it));
+        request.cursor = page.cursor;
+    }
+    request.wanted.first().is_some_and(|range| range.kind() < Kind::Verify).then_some(request)
+}
+
+/// Whether the answer to an early request is valid for the real one. The caller has set the step of the
+/// early request to that of its last page, so that any other change of the link makes them differ.
+pub fn is_same_request(early: &PageRequest, real: &PageRequest) -> bool {
+    let (page_bytes, total_bytes) = (early.page_bytes, early.total_bytes);
+    page_bytes <= real.page_bytes
+        && *early == PageRequest { page_bytes, total_bytes, ..real.clone() }
 }
 
 pub fn list_links(view: &dyn View, now: CommitTime) -> Result<Vec<(Scope, v1::Link)>, StateError> {

@@ -22,7 +22,7 @@ use super::reads::{Poll, Reads};
 use super::{client_of, commands, execute, refuse};
 use crate::api::grpc::links_server::Links;
 use crate::api::middleware::Caller;
-use crate::node::{Handle, Push, StateView, pack};
+use crate::node::{Answer, Handle, Push, StateView, pack};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 
@@ -73,10 +73,9 @@ impl LinksService {
         if !request.pages.is_empty() {
             // For the decompressed pages.
             client.budget.reserve_read().await;
-            let applied = self
-                .handle
-                .apply_pages(Some(client.principal()), &scope, &mut step, request.pages, 0)
-                .await;
+            let answer = Answer::unpack(request.pages, 0).await?;
+            let applied =
+                self.handle.apply_pages(Some(client.principal()), &scope, &mut step, answer).await;
             if let Err(
                 failure @ Failure {
                     code: Code::Diverged | Code::LimitReached | Code::HasDependants,
