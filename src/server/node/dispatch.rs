@@ -31,9 +31,10 @@ impl ServerRuntime {
         ServerRuntime { shared, log, apply, is_changed: false }
     }
 
-    /// Publishes the core's status if it has changed, or if `always`.
+    /// Publishes the core's status if it or the applied index has changed, or if `always`.
     pub fn publish(&mut self, core: &Core, always: bool) {
-        if std::mem::take(&mut self.is_changed) || always {
+        let has_applied = self.shared.published.borrow().applied_index != core.applied_index();
+        if std::mem::take(&mut self.is_changed) || has_applied || always {
             let published = Published::of(core);
             self.shared.published.send_if_modified(|old| {
                 let changed = *old != published;
