@@ -211,7 +211,9 @@ impl Pair {
         let is_earlier = !self.is_calm
             && !self.plan.is_mirror
             && scope.name.is_some()
-            && self.random.chance(200);
+            && self.random.chance(200)
+// The oracle knows collections by the names that they had at that moment.
+&& self.oracle.names(1 - at).contains(&"a");
         let options = v1::StartLinkRequest {
             scope: scope.to_string(),
             remote: "other".into(),

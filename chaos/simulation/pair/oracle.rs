@@ -78,6 +78,10 @@ struct Cluster {
     is_read_only: bool,
     /// Since it was last promoted.
     was_fenced: bool,
+    /// When the operator last dropped its link, which also removes a fence.
+    dropped_at: Index,
+    /// When it last stopped accepting writes. What had expired by then stays expired.
+    frozen_unix_ms: u64,
     /// It has published content since it last accepted writes.
     has_published: bool,
     /// The last own index that a promoted mirror has.
@@ -237,11 +241,18 @@ impl Oracle {
         let (link, is_page) =
             (self.link(at).clone(), matches!(command, LinkCommand::Receive { .. }));
         let becomes = |state| link.state() == state && old.state() != state;
+        if *command == LinkCommand::Change(v1::LinkAction::Drop) {
+            self.clusters[at].dropped_at = read::applied(view)?;
+        } else if !self.clusters[at].is_read_only {
+            self.clusters[at].frozen_unix_ms = read::time(view)?.unix_ms;
+        }
         let has_published =
             is_page && (link.source_index != old.source_index || becomes(LinkState::Copied));
         if has_published {
             let (copy, source) = (self.now(at), self.at(1 - at, link.source_index));
-            let is_exact = link.is_mirror && (self.plan.has_one_clock || self.plan.expiring == 0);
+            let is_later = link.source_unix_ms >= self.clusters[at].frozen_unix_ms;
+            let is_exact =
+                link.is_mirror && (self.plan.has_one_clock && is_later || self.plan.expiring == 0);
             ensure!(
                 self.is_copy(copy, source, is_exact),
                 "the copy differs from its source at {}: {copy:?}, {source:?}",
@@ -260,8 +271,10 @@ impl Oracle {
                 self.clusters[at].has_published,
                 "a promotion gives up all writes since the last one"
             );
-            // An operator may have removed the fence.
-            let is_planned = is_page && self.link(1 - at).state() == LinkState::Fenced;
+            // An operator may have removed the fence since the page was read.
+            let is_planned = is_page
+                && self.link(1 - at).state() == LinkState::Fenced
+                && self.clusters[1 - at].dropped_at <= link.source_index;
             ensure!(
                 !is_page || self.clusters[1 - at].was_fenced,
                 "a promotion leaves two writable clusters"
@@ -285,6 +298,17 @@ impl Oracle {
             self.check_lost(at, cut, view)?;
             figures.failbacks += 1;
         }
+        self.track_role(at, command, becomes);
+        Ok(has_published)
+    }
+
+    /// Notes whether the cluster takes writes after a command.
+    fn track_role(
+        &mut self,
+        at: usize,
+        command: &LinkCommand,
+        becomes: impl Fn(LinkState) -> bool,
+    ) {
         let cluster = &mut self.clusters[at];
         (cluster.is_primary, cluster.is_read_only) = match command {
             LinkCommand::Start(options) => {
@@ -303,7 +327,6 @@ impl Oracle {
             _ if becomes(LinkState::Copied) || becomes(LinkState::Failed) => (false, false),
             _ => (cluster.is_primary, cluster.is_read_only),
         };
-        Ok(has_published)
     }
 
     /// At the beginning of a failback, a clone must keep what the promoted mirror lacks.
