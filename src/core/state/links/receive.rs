@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::stored::CommitTime;
+use crate::codec::stored::{CommitTime, Layer};
 use crate::limits::{
     BATCH_READ_BYTES_MAX, CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, LINK_COLLECTIONS_MAX, LINK_VERIFY_MS,
     SCAN_BOUND_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX,
@@ -495,6 +495,7 @@ impl Execution<'_> {
             if !is_mirror {
                 self.thaw(id, &mut layer);
             } else if has_staged || may_expire || member.is_hidden || is_configured {
+                let time = self.not_before_cut(&layer, time);
                 self.cut(id, &mut layer, reason, time);
             } else {
                 continue;
@@ -512,6 +513,17 @@ impl Execution<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The clock of a new source may be behind. Records that have expired here must not return, because
+    /// garbage collection may delete them at any time.
+    fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
+        let (cut, now) = (layer.frozen.map_or(time, |frozen| frozen.cut.time), self.time());
+        CommitTime {
+            monotonic_ms: time.monotonic_ms.max(cut.monotonic_ms.min(now.monotonic_ms)),
+            assumed_ms: time.assumed_ms.max(cut.assumed_ms.min(now.assumed_ms)),
+            ..time
+        }
     }
 
     /// Tagged copies serve as backups, so a fetch or push does not drop them unasked. A mirror does,
