@@ -99,6 +99,7 @@ bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'
 .PHONY: chaos
 chaos: simulation storm ## Simulate SEEDS=100 clusters and pairs with faults, then run short storms.
 	"$(BIN)/ratoon-sim" --pair --seeds $(SEEDS)
+	"$(BIN)/ratoon-sim" --files --seeds $(SEEDS)
 	"$(BIN)/ratoon-chaos" pair --megabytes 80 --rounds 3
 
 .PHONY: simulation
@@ -143,7 +144,7 @@ wordnet: prepare ## Import a dictionary, change a clone of it, and check the dif
 	tests/wordnet/run "$(BIN)/ratoon"
 
 .PHONY: grpc-client
-grpc-client: prepare ## Test a cluster with a Python client that gets the API by reflection.
+grpc-client: prepare ## Test a cluster with Python clients: one that gets the API by reflection, and boto3.
 	$(BUILD) --bin ratoon
 	@.ci/prepare --python
 	tests/clients/run "$(BIN)/ratoon"

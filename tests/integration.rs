@@ -3,6 +3,7 @@
 
 mod addresses;
 mod attacks;
+mod backups;
 mod bad_input;
 mod clients;
 mod cluster;
@@ -11,6 +12,7 @@ mod command_line;
 mod corruption;
 mod documents;
 mod faults;
+mod files;
 mod full_disk;
 mod guide;
 mod keys;

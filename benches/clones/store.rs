@@ -55,7 +55,12 @@ impl Store {
         let db = StateDb::create(directory, &shared, &options)?;
         db.write(&genesis(&Genesis {
             cluster: ClusterId([1; 16]),
-            node: Node { id: NodeId(1), addresses: Addresses::default(), learner: false },
+            node: Node {
+                id: NodeId(1),
+                addresses: Addresses::default(),
+                learner: false,
+                lacks_packs: false,
+            },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: BEGIN_UNIX_MS,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),

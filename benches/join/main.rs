@@ -3,7 +3,6 @@
 //! Each run also measures two baselines: a copy of the same files, and the bulk channel without disks. The
 //! nodes are real processes. docs/benches.md explains the results.
 
-mod channel;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -20,7 +19,7 @@ use support::arguments::Common;
 use support::cluster::{self, Cluster};
 use support::machine::Machine;
 use support::report::{Spread, shown};
-use support::{Failed, report};
+use support::{Failed, channel, report};
 
 #[derive(Parser)]
 struct Flags {

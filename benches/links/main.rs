@@ -20,8 +20,9 @@ use ratoon_client::{
 use ratoon_harness::Pair;
 use support::Failed;
 use support::arguments::Common;
+use support::comparisons::{Comparisons, SAMPLING, command, document, key, latencies, p99, timed};
 use support::machine::Machine;
-use support::report::{self, Spread, digits, shown};
+use support::report;
 
 #[derive(Parser)]
 struct Flags {
@@ -37,17 +38,10 @@ struct Flags {
     nodes: usize,
 }
 
-const COLUMNS: &[&str] = &["what", "measured", "yardstick", "its value", "measured / yardstick"];
-/// Duration of one measurement of latencies.
-const SAMPLING: Duration = Duration::from_secs(4);
-
-/// What was measured, the yardstick, and both values of each run.
-type Row = (&'static str, &'static str, Vec<(f64, f64)>);
-
 struct Bench {
     flags: Flags,
     pair: Pair,
-    rows: Vec<Row>,
+    rows: Comparisons,
 }
 
 #[tokio::main]
@@ -67,7 +61,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let round_trip = Duration::from_millis(flags.delay_ms);
     let pair =
         Pair::start(&flags.common.program, directory.path(), flags.nodes, round_trip).await?;
-    let mut bench = Bench { flags, pair, rows: Vec::new() };
+    let mut bench = Bench { flags, pair, rows: Comparisons::default() };
     for run in 1..=bench.flags.common.runs {
         let name = format!("default/catalog-{run}").parse()?;
         bench.fetch(&name, &file).await?;
@@ -75,77 +69,10 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         bench.merge(&name).await?;
         bench.disturb(&name).await?;
     }
-    let table = bench.rows.iter().map(|(what, yardstick, runs)| {
-        let column = |of: fn(&(f64, f64)) -> f64| shown(Spread::of(runs.iter().map(of)));
-        let ratio = Spread::of(runs.iter().map(|it| it.0 / it.1)).map_or(0.0, |it| it.median);
-        vec![
-            what.to_string(),
-            column(|it| it.0),
-            yardstick.to_string(),
-            column(|it| it.1),
-            format!("{ratio:.4}"),
-        ]
-    });
-    report::result(&machine.lines(), COLUMNS, table.collect(), &[]);
-    if let Some(path) = &bench.flags.common.json {
-        report::write_json(
-            path,
-            "links",
-            &serde_json::json!({"machine": machine, "rows": bench.rows}),
-        )?;
-    }
-    Ok(())
-}
-
-fn key(number: u64) -> String {
-    format!("article-{number:08}")
-}
-
-fn document(number: u64) -> String {
-    let (id, code, price) = (key(number), rand::random::<u128>(), rand::random::<u16>());
-    format!(
-        r#"{{"id":"{id}","name":"An article of the catalogue","code":"{code:032x}","price":{price}}}"#
-    )
-}
-
-/// Returns the milliseconds that the work took.
-async fn timed<T, E: Into<Failed>>(
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<f64, Failed> {
-    let began = Instant::now();
-    work.await.map_err(Into::into)?;
-    Ok(began.elapsed().as_secs_f64() * 1000.0)
-}
-
-fn p99(mut samples: Vec<f64>) -> f64 {
-    samples.sort_by(f64::total_cmp);
-    samples[samples.len() * 99 / 100]
-}
-
-/// Latencies of four clients that write and read, with short pauses.
-async fn latencies(client: &Client, name: &CollectionName) -> Result<Vec<f64>, Failed> {
-    let began = Instant::now();
-    let clients = (0..4).map(async |number| {
-        let mut samples = Vec::new();
-        while began.elapsed() < SAMPLING {
-            samples.push(timed(client.put(name, key(number), document(number))).await?);
-            samples.push(timed(client.get(name, key(number))).await?);
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        Ok::<_, Failed>(samples)
-    });
-    Ok(futures::future::try_join_all(clients).await?.concat())
+    bench.rows.report("links", &machine, &bench.flags.common)
 }
 
 impl Bench {
-    fn add(&mut self, what: &'static str, measured: f64, yardstick: &'static str, value: f64) {
-        report::progress(format!("{what}: {}; {yardstick}: {}", digits(measured), digits(value)));
-        match self.rows.iter_mut().find(|row| row.0 == what) {
-            Some(row) => row.2.push((measured, value)),
-            None => self.rows.push((what, yardstick, vec![(measured, value)])),
-        }
-    }
-
     fn clients(&self) -> [Client; 2] {
         self.pair.clusters.each_ref().map(|cluster| cluster.client.clone())
     }
@@ -161,24 +88,16 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs a command of the program in a cluster; returns its milliseconds.
-    async fn command(&self, at: usize, arguments: &[&str]) -> Result<f64, Failed> {
-        let run = || self.pair.clusters[at].launcher.run(arguments, &[]);
-        timed(async {
-            let outcome = tokio::task::block_in_place(run)?;
-            if outcome.code == Some(0) { Ok(()) } else { Err(Failed::from(outcome.stderr)) }
-        })
-        .await
-    }
-
     async fn fetch(&mut self, name: &CollectionName, file: &Path) -> Result<(), Failed> {
         let (local, remote) = (name.to_string(), format!("{}:{name}", Pair::REMOTE));
-        let import = self
-            .command(0, &["import", &file.to_string_lossy(), &local, "--key", "id", "--create"])
-            .await?;
-        let first = self.command(1, &["fetch", &remote, &local]).await?;
+        let import = command(
+            &self.pair.clusters[0],
+            &["import", &file.to_string_lossy(), &local, "--key", "id", "--create"],
+        )
+        .await?;
+        let first = command(&self.pair.clusters[1], &["fetch", &remote, &local]).await?;
         let records = self.flags.records as f64 * 1000.0;
-        self.add(
+        self.rows.add(
             "first fetch, records/s",
             records / first,
             "import of the same data",
@@ -188,11 +107,11 @@ impl Bench {
         // The receiver closes its connection meanwhile.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let before = self.pair.proxies[0].bytes();
-        let again = self.command(1, &["fetch", &remote, &local]).await?;
-        self.add("fetch of 100 changes, ms", again, "first fetch", first);
+        let again = command(&self.pair.clusters[1], &["fetch", &remote, &local]).await?;
+        self.rows.add("fetch of 100 changes, ms", again, "first fetch", first);
         let (wire, changed) =
             (self.pair.proxies[0].bytes() - before, 100 * (key(0) + &document(0)).len());
-        self.add("its bytes on the wire", wire as f64, "the changed records", changed as f64);
+        self.rows.add("its bytes on the wire", wire as f64, "the changed records", changed as f64);
         Ok(())
     }
 
@@ -228,14 +147,15 @@ impl Bench {
             Ok(lags)
         };
         let ((), lags) = tokio::try_join!(writing, reading)?;
-        self.add(
+        self.rows.add(
             "p99 from a put to a watch of the mirror, ms",
             p99(lags),
             "round trip",
             round_trip,
         );
-        let promotion = self.command(1, &["mirror", "promote", &name.to_string()]).await?;
-        self.add("planned promotion, ms", promotion, "round trip", round_trip);
+        let promotion =
+            command(&self.pair.clusters[1], &["mirror", "promote", &name.to_string()]).await?;
+        self.rows.add("planned promotion, ms", promotion, "round trip", round_trip);
         source.change_link(&name.into(), LinkAction::Drop).await?;
         Ok(())
     }
@@ -265,10 +185,10 @@ impl Bench {
         let scan =
             timed(client.scan(&clone, ScanOptions::default()).try_for_each(async |_| Ok(())))
                 .await?;
-        self.add("diff of 100 changes in a clone, ms", diff, "scan of the clone", scan);
+        self.rows.add("diff of 100 changes in a clone, ms", diff, "scan of the clone", scan);
         let writing = timed(self.change(&clone, self.flags.records / 10)).await?;
         let merge = timed(client.merge(&clone, OnConflict::Refuse)).await?;
-        self.add("merge of a tenth of the records, ms", merge, "writing them", writing);
+        self.rows.add("merge of a tenth of the records, ms", merge, "writing them", writing);
         Ok(())
     }
 
@@ -295,14 +215,14 @@ impl Bench {
             self.pair.cut(true);
             self.pair.link(1, &fetched, false).await?;
         }
-        self.add(
+        self.rows.add(
             "p99 of the receiver's clients during a fetch, ms",
             p99(busy),
             "without it",
             p99(idle),
         );
-        let first = self.rows[0].2.last().map_or(0.0, |run| run.0);
-        self.add("that fetch, records/s", rate, "first fetch", first);
+        let first = self.rows.0[0].2.last().map_or(0.0, |run| run.0);
+        self.rows.add("that fetch, records/s", rate, "first fetch", first);
         self.pair.cut(false);
         client.change_link(&(&fetched).into(), LinkAction::Drop).await?;
         Ok(())

@@ -3,7 +3,11 @@
 //! Clusters are measured only through the client library and the operating system.
 
 pub mod arguments;
+#[allow(dead_code, reason = "only some benchmarks use it")]
+pub mod channel;
 pub mod cluster;
+#[allow(dead_code, reason = "only some benchmarks use it")]
+pub mod comparisons;
 pub mod machine;
 pub mod report;
 

@@ -15,8 +15,7 @@ pub struct Campaign {
     pub threads: usize,
     /// Run each case twice and compare the traces.
     pub twice: bool,
-    /// See `Options::pair`.
-    pub pair: bool,
+    pub mode: crate::Mode,
 }
 
 impl Campaign {
@@ -54,7 +53,7 @@ impl Campaign {
 
     fn run_case(&self, case: Case) -> Report {
         let options =
-            Options { seed: case.seed, steps: case.steps, pair: self.pair, ..Options::default() };
+            Options { seed: case.seed, steps: case.steps, mode: self.mode, ..Options::default() };
         let mut report = run(&options);
         if self.twice && report.violation.is_none() {
             let (one, other) = (report.trace_hash, run(&options).trace_hash);

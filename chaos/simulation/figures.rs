@@ -53,6 +53,12 @@ figures! {
     Usual unknown "unknown outcomes",
     /// Executed random commands of all kinds, such as clones, patches and drops.
     Usual experiments "experiments",
+    /// The next ones are counted only for files and backups.
+    Usual files "files",
+    Usual repacks "repacks",
+    Usual repaired_packs "repaired packs",
+    Usual restores "restores",
+    Usual wrong_answers "wrong answers",
     /// The next ones are counted only for pairs of clusters.
     Usual publications "publications",
     Usual resyncs "resyncs",

@@ -9,6 +9,7 @@ pub mod checks;
 mod cluster;
 pub mod corpus;
 mod figures;
+mod files;
 mod model;
 mod pair;
 pub mod random;
@@ -20,5 +21,5 @@ mod trace;
 mod tests;
 
 pub use figures::Figures;
-pub use run::{Options, Report, STEPS_DEFAULT, minimise, run};
+pub use run::{Mode, Options, Report, STEPS_DEFAULT, minimise, run};
 pub use trace::Listener;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use ratoon_simulation::campaign::Campaign;
 use ratoon_simulation::corpus::{Case, parse};
-use ratoon_simulation::{Figures, Listener, Options, Report, STEPS_DEFAULT, minimise, run};
+use ratoon_simulation::{Figures, Listener, Mode, Options, Report, STEPS_DEFAULT, minimise, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -18,6 +18,7 @@ const USAGE: &str = "usage: ratoon-sim [--seed N] [--seeds COUNT] [--steps N] [-
   --corpus FILE   run the seeds in a file instead, one per line: SEED [steps=N] [# note]
   --jobs N        number of threads (default: one per core); does not change the output
   --pair          two clusters with watches, merges and mirrors; --steps counts ticks (default 700)
+  --files         files and backups; --steps counts seconds (default 60)
   --twice         run each seed twice and compare the traces
   --rare          print the rare events of each seed
   --trace         print every event of a single seed to stderr
@@ -36,7 +37,7 @@ struct Arguments {
     jobs: usize,
     corpus: Option<String>,
     twice: bool,
-    pair: bool,
+    mode: Mode,
     rare: bool,
     trace: bool,
     minimise: bool,
@@ -58,7 +59,8 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--jobs" => parsed.jobs = number(value()?)?.clamp(1, 1024) as usize,
             "--corpus" => parsed.corpus = Some(value()?),
             "--twice" => parsed.twice = true,
-            "--pair" => parsed.pair = true,
+            "--pair" => parsed.mode = Mode::Pair,
+            "--files" => parsed.mode = Mode::Files,
             "--rare" => parsed.rare = true,
             "--trace" => parsed.trace = true,
             "--minimise" => parsed.minimise = true,
@@ -69,8 +71,8 @@ fn arguments() -> Result<Option<Arguments>, String> {
     if parsed.trace && (parsed.count != 1 || parsed.corpus.is_some()) {
         return Err("--trace works with only one seed: select it with --seed".to_owned());
     }
-    if parsed.pair && parsed.minimise {
-        return Err("--minimise does not work with --pair".to_owned());
+    if parsed.mode != Mode::Cluster && parsed.minimise {
+        return Err("--minimise does not work with --pair or --files".to_owned());
     }
     Ok(Some(parsed))
 }
@@ -113,11 +115,11 @@ fn main() -> ExitCode {
         tally.take(
             &arguments,
             cases[0],
-            run(&Options { seed, steps, pair: arguments.pair, listener: Listener::Stderr }),
+            run(&Options { seed, steps, mode: arguments.mode, listener: Listener::Stderr }),
         );
     } else {
         let campaign =
-            Campaign { threads: arguments.jobs, twice: arguments.twice, pair: arguments.pair };
+            Campaign { threads: arguments.jobs, twice: arguments.twice, mode: arguments.mode };
         campaign.run(&cases, |case, report| tally.take(&arguments, case, report));
     }
     tally.print();
@@ -196,11 +198,15 @@ fn print_failure(arguments: &Arguments, Case { seed, steps }: Case, violation: &
         steps => format!(" --steps {steps}"),
     };
     println!("FAILED seed {seed}: {violation}");
-    let pair = if arguments.pair { " --pair" } else { "" };
-    println!("  reproduce: ratoon-sim{pair} --seed {seed}{} --trace", with(steps));
+    let mode = match arguments.mode {
+        Mode::Cluster => "",
+        Mode::Pair => " --pair",
+        Mode::Files => " --files",
+    };
+    println!("  reproduce: ratoon-sim{mode} --seed {seed}{} --trace", with(steps));
     let listener = Listener::tail();
     // Only the output matters; the result is known.
-    let _ = run(&Options { seed, steps, pair: arguments.pair, listener: listener.clone() });
+    let _ = run(&Options { seed, steps, mode: arguments.mode, listener: listener.clone() });
     for line in listener.lines() {
         println!("  | {line}");
     }

@@ -24,8 +24,7 @@ pub struct Options {
     pub seed: u64,
     /// Events in the phase of faults; 0: the default.
     pub steps: u64,
-    /// Simulate two linked clusters. `steps` then counts the ticks of their actors.
-    pub pair: bool,
+    pub mode: Mode,
     /// Receives the events of the trace.
     pub listener: Listener,
 }
@@ -40,10 +39,23 @@ pub struct Report {
     pub violation: Option<String>,
 }
 
+/// What is simulated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Mode {
+    #[default]
+    Cluster,
+    /// Two linked clusters. `steps` counts the ticks of their actors.
+    Pair,
+    /// Files and backups. `steps` counts seconds.
+    Files,
+}
+
 /// Runs one seed. A panic inside the cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
-    if options.pair {
-        return crate::pair::run(options);
+    match options.mode {
+        Mode::Cluster => {}
+        Mode::Pair => return crate::pair::run(options),
+        Mode::Files => return crate::files::run(options),
     }
     let (listener, trace) = (&options.listener, Trace::new(options.listener.clone()));
     let mut world = World::new(options.seed, ClusterId([7; 16]), trace, listener.logger());

@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::campaign::Campaign;
-use crate::corpus;
 use crate::figures::Figures;
 use crate::run::{Options, run};
+use crate::{Mode, corpus};
 
 /// Seeds per test. Each has its own sizes, rates, budgets and faults.
 const SEEDS: u64 = 400;
@@ -44,10 +44,27 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
 }
 
 #[test]
+fn files_and_backups_survive_faults_of_nodes_and_stores() {
+    let mut total = Figures::default();
+    for seed in 1..=SEEDS {
+        let options = Options { seed, mode: Mode::Files, ..Options::default() };
+        let report = run(&options);
+        assert_eq!(report.violation, None, "ratoon-sim --files --seed {seed}");
+        assert!(
+            seed > 8 || run(&options).trace_hash == report.trace_hash,
+            "seed {seed} is not deterministic"
+        );
+        total.add(&report.figures);
+    }
+    let Figures { files, repacks, repaired_packs, restores, wrong_answers, .. } = total;
+    assert!(![files, repacks, repaired_packs, restores, wrong_answers].contains(&0), "{total:?}");
+}
+
+#[test]
 fn pairs_of_clusters_show_only_what_their_source_had() {
     let mut total = Figures::default();
     for seed in 1..=SEEDS {
-        let options = Options { seed, pair: true, ..Options::default() };
+        let options = Options { seed, mode: Mode::Pair, ..Options::default() };
         let report = run(&options);
         assert_eq!(report.violation, None, "ratoon-sim --pair --seed {seed}");
         assert!(
@@ -77,7 +94,7 @@ fn the_corpus_reaches_every_rare_path() {
     let cases = corpus::parse(include_str!("../corpus/simulation.seeds")).unwrap();
     let (mut total, mut violations) = (Figures::default(), Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    Campaign { threads, twice: false, pair: false }.run(&cases, |case, report| {
+    Campaign { threads, twice: false, mode: Mode::Cluster }.run(&cases, |case, report| {
         total.add(&report.figures);
         let seed = case.seed;
         violations.extend(report.violation.map(|violation| format!("seed {seed}: {violation}")));
@@ -95,7 +112,7 @@ fn the_report_does_not_depend_on_the_number_of_threads() {
         (50..58).map(|seed| corpus::Case { seed, steps: 2_000 }).collect();
     let reports = |threads| {
         let mut reports = Vec::new();
-        Campaign { threads, twice: true, pair: false }.run(&cases, |case, report| {
+        Campaign { threads, twice: true, mode: Mode::Cluster }.run(&cases, |case, report| {
             reports.push((case.seed, report.trace_hash, report.violation));
             true
         });

@@ -135,7 +135,13 @@ impl Client {
 
     /// Removes a node from the cluster permanently. Returns the log index.
     pub async fn remove_node(&self, node: NodeId) -> Result<Index, Failure> {
-        let request = v1::RemoveNodeRequest { id: node.0 };
+        let request = v1::RemoveNodeRequest { id: node.0, force: false };
+        Ok(self.call(Kind::Once, request, method!(cluster.remove_node)).await?.index)
+    }
+
+    /// Like [`remove_node`](Client::remove_node), even if content of files is lost with the node.
+    pub async fn remove_node_by_force(&self, node: NodeId) -> Result<Index, Failure> {
+        let request = v1::RemoveNodeRequest { id: node.0, force: true };
         Ok(self.call(Kind::Once, request, method!(cluster.remove_node)).await?.index)
     }
 

@@ -19,11 +19,13 @@ use tonic::{ConnectError, Request, Response, Status};
 use super::Client;
 use super::endpoints::Choice;
 use super::verifier::OTHER_AUTHORITY;
+use crate::grpc::backups_client::BackupsClient;
 use crate::grpc::changes_client::ChangesClient;
 use crate::grpc::clients_client::ClientsClient;
 use crate::grpc::cluster_client::ClusterClient;
 use crate::grpc::collections_client::CollectionsClient;
 use crate::grpc::enrollment_client::EnrollmentClient;
+use crate::grpc::files_client::FilesClient;
 use crate::grpc::links_client::LinksClient;
 use crate::grpc::records_client::RecordsClient;
 use crate::grpc::snapshots_client::SnapshotsClient;
@@ -52,11 +54,13 @@ macro_rules! services {
 }
 
 services! {
+    backups: BackupsClient;
     changes: ChangesClient;
     clients: ClientsClient;
     cluster: ClusterClient;
     collections: CollectionsClient;
     enrollment: EnrollmentClient;
+    files: FilesClient;
     links: LinksClient;
     records: RecordsClient;
     snapshots: SnapshotsClient;
@@ -184,6 +188,12 @@ pub(super) struct Times {
 }
 
 impl Times {
+    /// Attempts start within `repeats`, and each may take long.
+    pub(super) fn slow(repeats: Duration, attempt_max: Duration) -> Self {
+        let now = Instant::now();
+        Times { repeats_end: now + repeats, end: now + attempt_max, attempt_max }
+    }
+
     pub(super) fn until(end: Instant, attempt_max: Duration) -> Self {
         Times { repeats_end: end, end, attempt_max }
     }
@@ -236,9 +246,7 @@ impl Client {
         Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let (now, attempt_max) = (Instant::now(), self.options.timeout);
-        let repeats_end = now + attempt_max.min(LONG_REPEATS_MAX);
-        let times = Times { repeats_end, end: now + attempt_max, attempt_max };
+        let times = Times::slow(self.options.timeout.min(LONG_REPEATS_MAX), self.options.timeout);
         self.attempts(kind, message, times, send).await.map_err(|failed| failed.failure)
     }
 
@@ -253,8 +261,7 @@ impl Client {
         Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let (now, attempt_max) = (Instant::now(), LONG_REPEATS_MAX);
-        let times = Times { repeats_end: now + BACKOFF_MAX, end: now + attempt_max, attempt_max };
+        let times = Times::slow(BACKOFF_MAX, LONG_REPEATS_MAX);
         self.attempts(Kind::Read, message, times, send).await.map_err(|failed| failed.failure)
     }
 
@@ -501,7 +508,10 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
 /// not help, but another endpoint may belong to the right cluster.
 fn refused_by_tls(message: &str) -> Option<Attempt> {
     let (code, hint) = if message.contains("invalid peer certificate") {
-        (Code::WrongCluster, "the endpoint is not a node of the profile's cluster")
+        (
+            Code::WrongCluster,
+            "the endpoint is not a node of the profile's cluster; a restored cluster needs new profiles",
+        )
     } else if message.contains("received fatal alert")
         && (message.contains("Certificate") || message.contains("UnknownCA"))
     {

@@ -50,6 +50,27 @@
 //! # }
 //! ```
 //!
+//! # Files
+//!
+//! A file is a record of any size. Both directions stream, and continue after broken connections:
+//!
+//! ```no_run
+//! # async fn example(client: ratoon_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use futures::TryStreamExt;
+//! use std::io::Write;
+//!
+//! let models = "lab/models".parse()?;
+//! let content = tokio_util::io::ReaderStream::new(tokio::fs::File::open("weights.bin").await?);
+//! client.put_file::<Box<dyn std::error::Error>>(&models, "v2", content.err_into()).await?;
+//!
+//! let mut download = client.get_file(&models, "v2").await?.expect("it was just written");
+//! while let Some(data) = download.next().await? {
+//!     std::io::stdout().write_all(&data)?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Batches and compare-and-set
 //!
 //! [`Client::write`] executes several writes atomically, also in several collections. A write can have a
@@ -151,8 +172,10 @@
 mod administration;
 mod call;
 mod changes;
+mod chunks;
 mod collections;
 mod endpoints;
+mod files;
 mod links;
 mod pages;
 mod profile;
@@ -188,8 +211,11 @@ use self::renewal::Credentials;
 use self::session::Sessions;
 
 pub use self::changes::{Diff, Watch, WatchOptions};
+pub use self::chunks::RemoteChunks;
+pub use self::files::Download;
 pub use self::pages::Pages;
 pub use self::profile::Profile;
+pub use ratoon_core::files::{File, FileWriter, Upload};
 pub use ratoon_core::proto::v1::{self, BatchResponse as Written};
 pub use ratoon_core::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,

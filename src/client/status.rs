@@ -83,6 +83,7 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::SlotNotFound
         | Code::RemoteNotFound
         | Code::LinkNotFound
+        | Code::BackupNotFound
         | Code::ClientNotFound
         | Code::NodeNotFound
         | Code::SnapshotNotFound
@@ -95,6 +96,7 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::LinkRefused
         | Code::Diverged
         | Code::ReadOnly
+        | Code::ChunkMissing
         | Code::MergeConflict
         | Code::LeaseExpired
         | Code::BelowGcHorizon
@@ -111,9 +113,11 @@ fn grpc_code(code: Code) -> tonic::Code {
         Code::MembershipBusy | Code::CollectionBusy | Code::MirrorBehind => tonic::Code::Aborted,
         Code::DiskFull | Code::LimitReached | Code::Overloaded => tonic::Code::ResourceExhausted,
         Code::Corrupt => tonic::Code::DataLoss,
-        Code::Unavailable | Code::NoMajority | Code::NotReady | Code::ShuttingDown => {
-            tonic::Code::Unavailable
-        }
+        Code::Unavailable
+        | Code::StoreFailed
+        | Code::NoMajority
+        | Code::NotReady
+        | Code::ShuttingDown => tonic::Code::Unavailable,
         // Not `Unavailable`, because generic clients retry that automatically.
         Code::OutcomeUnknown => tonic::Code::Unknown,
         Code::Internal => tonic::Code::Internal,

@@ -2,9 +2,11 @@
 //! client crates generate the services.
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 22] = [
+const JSON: [(&str, &[(&str, &str)]); 25] = [
     ("Addresses", &[]),
     ("AuditEntry", &[]),
+    ("Backup", &[]),
+    ("BackupProgress", &[("current_ms", "skip")]),
     ("Client", &[("name", r#"rename = "client""#)]),
     (
         "Collection",
@@ -13,6 +15,7 @@ const JSON: [(&str, &[(&str, &str)]); 22] = [
     ("CollectionSettings", &[]),
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
+    ("FileStorage", &[]),
     ("LayerSpace", &[]),
     ("Lease", &[("id", r#"rename = "lease""#)]),
     ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
@@ -45,15 +48,25 @@ const JSON: [(&str, &[(&str, &str)]); 22] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../proto");
-    let names =
-        ["changes", "clients", "cluster", "collections", "links", "records", "snapshots", "types"]
-            .map(|name| format!("v1/{name}"));
-    let internal =
-        ["bulk", "entry", "keys", "link", "peer"].map(|name| format!("internal/v1/{name}"));
+    let names = [
+        "backups",
+        "changes",
+        "clients",
+        "cluster",
+        "collections",
+        "files",
+        "links",
+        "records",
+        "snapshots",
+        "types",
+    ]
+    .map(|name| format!("v1/{name}"));
+    let internal = ["backup", "bulk", "entry", "keys", "link", "pack", "peer"]
+        .map(|name| format!("internal/v1/{name}"));
     let files = names.iter().chain(&internal).map(|name| format!("ratoon/{name}.proto"));
     let descriptors = protox::compile(files, ["../../proto"])?;
     let mut config = prost_build::Config::new();
-    config.bytes(["."]);
+    config.bytes(["."]).btree_map(["."]);
     for (message, fields) in JSON {
         let path = format!("ratoon.v1.{message}");
         config.type_attribute(&path, "#[derive(serde::Serialize)]");

@@ -4,11 +4,14 @@
 //! sockets, the simulation with a list of events. The core reads no clock, draws no random numbers
 //! and iterates in a fixed order, so that a run can be repeated from its seed.
 
+pub mod backup;
 pub mod codec;
 pub mod fault;
+pub mod files;
 pub mod kv;
 pub mod limits;
 pub mod manifest;
+pub mod objects;
 pub mod proto;
 pub mod raft;
 pub mod replica;

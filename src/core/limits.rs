@@ -167,6 +167,50 @@ pub const KNOWN_NODES_MAX: usize = 2 * NODES_MAX;
 /// Length of `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
+// Files and backups.
+
+pub const FILE_BYTES_MAX: u64 = 1 << 50;
+/// The average size of a chunk of a file.
+pub const FILE_CHUNK_BYTES: usize = 256 * KIB;
+pub const FILE_CHUNK_BYTES_MAX: usize = 4 * FILE_CHUNK_BYTES;
+/// Up to this size, the content of a file is in its record.
+pub const FILE_INLINE_BYTES_MAX: usize = FILE_CHUNK_BYTES / 4;
+pub const FILE_METADATA_BYTES_MAX: usize = 8 * KIB;
+pub const FILE_VALUE_BYTES_MAX: usize = 2 * FILE_INLINE_BYTES_MAX;
+/// Chunks that the record of a file names itself.
+pub const ROOT_CHUNKS_MAX: usize = 16;
+pub const LIST_CHUNKS_MAX: usize = 1024;
+pub const LIST_BYTES_MAX: usize = 64 * LIST_CHUNKS_MAX;
+pub const LIST_LEVELS_MAX: u32 = 24;
+pub const LISTS_PER_ENTRY_MAX: usize = 8;
+pub const CHUNKS_PER_CALL_MAX: usize = 4 * LIST_CHUNKS_MAX;
+/// What a download reads at a time.
+pub const CHUNKS_READ_BYTES_MAX: u64 = 2 * MIB as u64;
+/// The namespaces that a chunk remembers. Clients of others must send it again.
+pub const CHUNK_NAMESPACES_MAX: usize = 64;
+/// Counting a reference takes about as long as reading this many bytes.
+pub const REFERENCE_COST_BYTES: usize = 2 * KIB;
+/// Chunks that one entry deletes.
+pub const SWEEP_ROWS_MAX: usize = 1_000;
+pub const PACK_BYTES_MAX: usize = 16 * MIB;
+/// Received chunks become a pack after this time.
+pub const PACK_OPEN_MS_MAX: u64 = 1_000;
+/// A pack must be added within the grace time for files, or within this one if that is longer.
+pub const PACK_ADD_MS_MIN: u64 = 10_000;
+/// Memory for one upload that a node cuts into chunks itself, and for all of them.
+pub const CUT_UPLOAD_BYTES: u64 = 20 * MIB as u64;
+pub const CUT_UPLOADS_BYTES_MAX: usize = 320 * MIB;
+/// Connections to the S3 endpoint that have sent a signed request, and as many others.
+pub const S3_CONNECTIONS_MAX: usize = 512;
+pub const URL_BYTES_MAX: usize = 255;
+pub const FILE_STORES_MAX: usize = 1_000;
+pub const BACKUPS_MAX: usize = 16;
+pub const BACKUP_EVERY_MS_MIN: u64 = 1_000;
+pub const BACKUP_KEEP_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
+/// After two intervals and this time, a scheduled backup is late, or unproved.
+pub const BACKUP_LATE_MS: u64 = 60_000;
+pub const BACKUP_PROOF_MS_MAX: u64 = 24 * 3_600_000;
+
 // Command line.
 
 /// Log lines of a node that wait for a slow stderr. Further lines are dropped and counted.

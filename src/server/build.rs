@@ -5,8 +5,17 @@ use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../proto");
-    let services =
-        ["changes", "clients", "cluster", "collections", "links", "records", "snapshots"];
+    let services = [
+        "backups",
+        "changes",
+        "clients",
+        "cluster",
+        "collections",
+        "files",
+        "links",
+        "records",
+        "snapshots",
+    ];
     let files = services.map(|name| format!("ratoon/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["../../proto"])?;
     let out = std::env::var("OUT_DIR")?;

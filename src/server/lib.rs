@@ -8,6 +8,8 @@ pub mod config;
 pub mod http;
 pub mod net;
 pub mod node;
+pub mod objects;
+pub mod s3;
 pub mod service;
 pub mod snapshot_store;
 pub mod storage;

@@ -57,6 +57,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     let (lease, ttl_ms, bytes_max) = (9_999, 1_000, 1);
     let key = || bytes::Bytes::from_static(b"k");
     let scope = || format!("{namespace}/none");
+    let get = || GetRequest { collection: of("records"), key: key(), ..Default::default() };
     let mut all = BTreeMap::new();
     macro_rules! requests {
         ($($service:literal: { $($method:ident($needs:ident): $message:expr;)* })*) => {$($(
@@ -74,6 +75,21 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
+        }
+        "Files": {
+            PutFile(Write): PutFileRequest { collection: of("none"), ..Default::default() };
+            ReadFile(Read): ReadFileRequest { record: Some(get()), ..Default::default() };
+            ShareFile(Read): get();
+            FindChunks(Write): ChunksRequest { namespace: text.clone(), chunks: Vec::new() };
+            PutChunks(Write): PutChunksRequest { namespace: text.clone(), ..Default::default() };
+            ReadChunks(Read): ChunksRequest { namespace: text.clone(), chunks: Vec::new() };
+            SetFileStore(Admin): SetFileStoreRequest::default();
+            DescribeFileStorage(Operate): DescribeFileStorageRequest::default();
+            CreateS3Key(Admin): CreateS3KeyRequest::default();
+        }
+        "Backups": {
+            SetBackup(Admin): SetBackupRequest::default();
+            ListBackups(Operate): ListBackupsRequest::default();
         }
         "Links": {
             SetRemote(Admin): SetRemoteRequest::default();
@@ -107,7 +123,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             ListAudit(Admin): ListAuditRequest::default();
             RevokeToken(Admin): RevokeTokenRequest::default();
             PromoteNode(Admin): PromoteNodeRequest { id: 99 };
-            RemoveNode(Admin): RemoveNodeRequest { id: 99 };
+            RemoveNode(Admin): RemoveNodeRequest { id: 99, force: false };
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
@@ -194,7 +210,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
         "Records": {
             OpenSession(Nothing): OpenSessionRequest {};
             Put(Write): PutRequest { collection: of("records"), key: key(), ..Default::default() };
-            Get(Read): GetRequest { collection: of("records"), key: key(), ..Default::default() };
+            Get(Read): get();
             MultiGet(Read): MultiGetRequest {
                 collection: of("records"),
                 keys: vec![key()],

@@ -227,7 +227,7 @@ async fn check_administration(api: &Api, leader: u64) {
     let promote = |id| v1::PromoteNodeRequest { id };
     refused("node 0", Code::InvalidArgument, cluster.promote_node(promote(0)).await);
     refused("node 99", Code::NodeNotFound, cluster.promote_node(promote(99)).await);
-    let remove = |id| v1::RemoveNodeRequest { id };
+    let remove = |id| v1::RemoveNodeRequest { id, force: false };
     refused("node 99", Code::NodeNotFound, cluster.remove_node(remove(99)).await);
     refused("the leader", Code::MembershipRefused, cluster.remove_node(remove(leader)).await);
     let request = v1::TransferLeaderRequest { to: 99 };

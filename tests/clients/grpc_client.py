@@ -122,6 +122,24 @@ def expected_records():
     return records
 
 
+def check_file(writer, reader, collection):
+    """Streams a file that is larger than any message, and reads a range of it."""
+
+    def method(node, kind, name):
+        found = node.pool.FindServiceByName(f"{PACKAGE}.Files").FindMethodByName(name)
+        request, answer = map(message_factory.GetMessageClass, [found.input_type, found.output_type])
+        path = f"/{PACKAGE}.Files/{name}"
+        return request, getattr(node.channel, kind)(path, request.SerializeToString, answer.FromString)
+
+    pieces, record = [os.urandom(1 << 20) for _ in range(30)], {"collection": collection, "key": b"file"}
+    request, put = method(writer, "stream_unary", "PutFile")
+    put(iter([request(**record), *(request(data=piece) for piece in pieces), request(last=True)]))
+    request, read = method(reader, "unary_stream", "ReadFile")
+    content = b"".join(answer.data for answer in read(request(record=record, offset=5)))
+    check(content == b"".join(pieces)[5:], "the file differs")
+    say("a file of 30 MiB was written and read")
+
+
 def check_health(node):
     for service in ["", *(f"{PACKAGE}.{name}" for name in SERVICES)]:
         status = node.health(service)
@@ -290,6 +308,7 @@ def run(options):
     check(described.records == len(expected), f"{described.records} records are counted")
     check(described.bytes == size, f"{described.bytes} bytes are counted, not {size}")
     check_conditions(leader, follower, collection, versions)
+    check_file(follower, leader, collection)
     check_refusals(follower, collection, grpc.ssl_channel_credentials(ca))
 
     full = grpc.StatusCode.FAILED_PRECONDITION

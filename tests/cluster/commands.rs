@@ -58,10 +58,10 @@ impl Cluster {
         (outcome.code == Some(0)).then(|| outcome.document()).flatten()
     }
 
-    /// Imports a directory into a collection. Creates the collection if it does not exist.
+    /// Imports a directory as values, which fill the log and snapshots. Creates the collection if needed.
     pub fn import(&self, tree: &Path, collection: &str) {
         let tree = tree.to_str().expect("the test's own paths are UTF-8");
-        self.ok(&["import", tree, collection, "--create"]);
+        self.ok(&["import", tree, collection, "--create", "--values"]);
     }
 
     pub fn put(&self, collection: &str, key: &str, value: &str) {

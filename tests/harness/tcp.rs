@@ -1,4 +1,4 @@
-//! Local ports that forward TCP connections with a delay, count their bytes, and can be cut.
+//! Local ports that forward TCP connections with a delay and a rate limit, count their bytes, and can be cut.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -13,6 +13,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+/// A limited connection makes up for timers that are this late.
+const BURST: Duration = Duration::from_millis(10);
+
 pub struct TcpProxy {
     /// `host:port` for each target.
     pub endpoints: Vec<String>,
@@ -23,6 +26,7 @@ pub struct TcpProxy {
 struct Shared {
     delay: Duration,
     bytes: AtomicU64,
+    rate: AtomicU64,
     is_cut: watch::Sender<bool>,
 }
 
@@ -31,6 +35,7 @@ impl TcpProxy {
         let shared = Arc::new(Shared {
             delay: round_trip / 2,
             bytes: 0.into(),
+            rate: 0.into(),
             is_cut: watch::Sender::new(false),
         });
         let (mut endpoints, mut accepting) = (Vec::new(), JoinSet::new());
@@ -51,6 +56,11 @@ impl TcpProxy {
     /// Bytes that have entered the proxy, in both directions.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes per second for each direction of each connection; 0: no limit.
+    pub fn limit(&self, rate: u64) {
+        self.shared.rate.store(rate, Ordering::Relaxed);
     }
 
     /// While it is cut, the proxy closes all connections.
@@ -80,11 +90,17 @@ impl Shared {
     async fn forward(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let reading = async move {
-            let mut buffer = vec![0; 1 << 16];
+            let (mut buffer, mut free_at) = (vec![0; 1 << 16], Instant::now());
             while let Ok(length @ 1..) = from.read(&mut buffer).await {
                 self.bytes.fetch_add(length as u64, Ordering::Relaxed);
                 if sender.send((Instant::now() + self.delay, buffer[..length].to_vec())).is_err() {
                     break;
+                }
+                if let Some(us) =
+                    (length as u64 * 1_000_000).checked_div(self.rate.load(Ordering::Relaxed))
+                {
+                    free_at = free_at.max(Instant::now() - BURST) + Duration::from_micros(us);
+                    sleep_until(free_at).await;
                 }
             }
         };

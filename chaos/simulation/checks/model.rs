@@ -144,6 +144,8 @@ fn is_modelled(command: &Command) -> bool {
         | Command::StepClock { .. }
         | Command::ComputeDigest => true,
         Command::Change(_)
+        | Command::File(_)
+        | Command::Backup(_)
         | Command::Link(..)
         | Command::SetRemote { .. }
         | Command::CreateToken { .. }

@@ -51,7 +51,12 @@ pub fn addresses(node: NodeId, moves: u64) -> Addresses {
 pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
     Genesis {
         cluster,
-        node: Node { id: FOUNDER, addresses: addresses(FOUNDER, 0), learner: false },
+        node: Node {
+            id: FOUNDER,
+            addresses: addresses(FOUNDER, 0),
+            learner: false,
+            lacks_packs: false,
+        },
         keyring: keys::first_keyring(),
         created_unix_ms: EPOCH_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
@@ -212,6 +217,7 @@ impl World {
             id: *seed,
             addresses: addresses(*seed, 0),
             learner: false,
+            lacks_packs: false,
         });
         let known = if nodes.is_empty() { seeds.collect() } else { nodes.clone() };
         let book = Arc::new(AddressBook::new(node, addresses(node, machine.moves), &known));

@@ -14,7 +14,7 @@ mod collector;
 mod experiments;
 mod faults;
 mod halts;
-mod keys;
+pub mod keys;
 mod machine;
 mod network;
 mod operator;
@@ -40,7 +40,7 @@ use crate::random::Random;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
-pub use boot::genesis;
+pub use boot::{addresses, genesis};
 use bulk_link::{BulkLink, LinkEvent};
 pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};

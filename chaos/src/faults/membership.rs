@@ -13,7 +13,7 @@ use super::FailpointOptions;
 use super::test_cluster::{FAULT_VARIABLE, TestCluster, reports_crash_at, restart};
 
 /// Runs a command that must crash at `failpoint`.
-fn crash_at(launcher: &Launcher, arguments: &[String], failpoint: &str) -> Result<()> {
+pub fn crash_at(launcher: &Launcher, arguments: &[String], failpoint: &str) -> Result<()> {
     let Outcome { code, stdout, stderr } =
         launcher.run(arguments, &[(FAULT_VARIABLE, failpoint)])?;
     let is_reported = reports_crash_at(&stderr, failpoint) || reports_crash_at(&stdout, failpoint);

@@ -6,6 +6,7 @@
 //! killed process has written is still in the page cache.
 
 mod boot;
+mod files;
 mod membership;
 mod pulls;
 mod running;
@@ -107,6 +108,11 @@ async fn run_scenario(
         CrashScenario::Quarantine => snapshots::quarantine(test, failpoint).await,
         CrashScenario::Compact => running::compact(test, failpoint).await,
         CrashScenario::Lead => running::lead(test, failpoint).await,
+        CrashScenario::Upload => files::upload(test, failpoint).await,
+        CrashScenario::FetchPack => files::fetch_pack(test, failpoint).await,
+        CrashScenario::DeletePack => files::delete_pack(test, failpoint).await,
+        CrashScenario::Backup => files::backup(test, failpoint).await,
+        CrashScenario::Restore => files::restore(test, failpoint).await,
         CrashScenario::TornLog => boot::torn_log(test, failpoint).await,
     }
 }

@@ -32,6 +32,16 @@ pub enum CrashScenario {
     Adopt,
     /// A node whose disk was restored from an old copy crashes while it records the lost entries.
     Rollback,
+    /// The node that receives a file crashes.
+    Upload,
+    /// A node crashes while it fetches the packs that it has missed.
+    FetchPack,
+    /// A node crashes while it deletes unreferenced packs.
+    DeletePack,
+    /// The leader crashes while it writes or prunes a backup.
+    Backup,
+    /// `init --from` crashes, and is run again.
+    Restore,
 }
 
 /// Scenarios that need no cluster come first. Scenarios that leave the most files behind come last.
@@ -172,6 +182,17 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
             "state.batch.begun:30",
             "state.batch.written:30",
         ],
+    ),
+    (CrashScenario::Upload, &["pack.staged:2", "pack.replicated:2", "pack.added:2"]),
+    (CrashScenario::FetchPack, &["pack.staged:2", "pack.fetched"]),
+    (CrashScenario::DeletePack, &["pack.doomed:2"]),
+    (
+        CrashScenario::Backup,
+        &["backup.object.stored:3", "backup.manifest.stored", "backup.object.doomed:2"],
+    ),
+    (
+        CrashScenario::Restore,
+        &["restore.part.written:2", "restore.replayed", "restore.pack.written"],
     ),
     (CrashScenario::TornLog, &["log.tail.staged", "log.tail.kept", "log.tail.cut"]),
     (CrashScenario::Rollback, &["lost.staged", "lost.noted"]),

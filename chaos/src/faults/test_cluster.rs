@@ -19,7 +19,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Environment variable that tells `ratoon-faulty` where to crash: `POINT:NTH`.
 pub const FAULT_VARIABLE: &str = "RATOON_FAULT";
 /// Little memory and a short log, so that a follower soon needs a snapshot.
-const SETTINGS: [&str; 3] = [
+const SETTINGS: [&str; 4] = [
+    "files.grace_ms=500",
     "storage.memtable_bytes=4194304",
     "storage.block_cache_bytes=4194304",
     "raft.log_bytes_kept=65536",
@@ -189,13 +190,13 @@ impl TestCluster {
             status.nodes.iter().all(|node| node.pins.is_empty()).then_some(())
         });
         pins.await?;
-        self.check_written().await
+        self.check_written(&self.cluster.client).await
     }
 
-    async fn check_written(&self) -> Result<()> {
+    pub async fn check_written(&self, client: &Client) -> Result<()> {
         let mut missing = self.written.clone();
         for collection in [&self.base, &self.busy] {
-            let records = self.cluster.client.scan(collection, ScanOptions::default());
+            let records = client.scan(collection, ScanOptions::default());
             let mut records = std::pin::pin!(records);
             while let Some(record) = records.try_next().await? {
                 let key = (collection.to_string(), record.key);

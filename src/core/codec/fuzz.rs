@@ -652,7 +652,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
             "counters",
             encode(&Counters { busy_until_ms: vec![("a".into(), 3)], ..Counters::default() }),
         ),
-        ("node", encode(&Node { raft, bulk, api, version: 5, learner: true })),
+        ("node", encode(&Node { raft, bulk, api, version: 5, learner: true, lacks_packs: false })),
         ("pin", encode(&Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 })),
         ("token", encode(&token)),
         ("session", session(Outcome::CollectionCreated { collection_id: 7, created_unix_ms: 8 })),

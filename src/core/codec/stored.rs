@@ -47,7 +47,7 @@ rows! {
     Applied = "applied row", 2;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 2;
-    Counters = "counters row", 8;
+    Counters = "counters row", 9;
     Namespace = "namespace row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
@@ -55,7 +55,7 @@ rows! {
     Retention = "retention row", 2;
     Tag = "tag row", 2;
     Lease = "lease row", 2;
-    Node = "node row", 2;
+    Node = "node row", 3;
     AtIndex = "index row", 1;
     TimeRow = "time row", 1;
     Pin = "pin row", 1;
@@ -503,6 +503,7 @@ pub struct Node {
     pub version: u64,
     /// Promoted by hand only.
     pub learner: bool,
+    pub lacks_packs: bool,
 }
 
 /// The index of the removal of a node, or of the drop of a collection.
@@ -712,15 +713,20 @@ impl From<ConfState> for types::ConfState {
 impl From<&types::Node> for Node {
     fn from(node: &types::Node) -> Self {
         let types::Addresses { raft, bulk, api, version } = node.addresses.clone();
-        Node { raft, bulk, api, version, learner: node.learner }
+        Node { raft, bulk, api, version, learner: node.learner, lacks_packs: node.lacks_packs }
     }
 }
 
 impl Node {
     /// Converts the row whose key is `id`.
     pub fn into_node(self, id: NodeId) -> types::Node {
-        let Node { raft, bulk, api, version, learner } = self;
-        types::Node { id, addresses: types::Addresses { raft, bulk, api, version }, learner }
+        let Node { raft, bulk, api, version, learner, lacks_packs } = self;
+        types::Node {
+            id,
+            addresses: types::Addresses { raft, bulk, api, version },
+            learner,
+            lacks_packs,
+        }
     }
 }
 

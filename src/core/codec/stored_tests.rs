@@ -64,7 +64,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
         },
-        "0801020506070801016109010200",
+        "0901020506070801016109010200",
         &mut Vec::new(),
     );
     golden(
@@ -74,8 +74,9 @@ fn the_encoding_of_cluster_rows_is_stable() {
             api: "a:3".into(),
             version: 5,
             learner: true,
+            lacks_packs: false,
         },
-        "0203613a3103613a3203613a330501",
+        "0303613a3103613a3203613a33050100",
         &mut Vec::new(),
     );
     golden(&AtIndex { index: 251 }, "01fbfb00", &mut Vec::new());

@@ -219,4 +219,26 @@ points! {
     LostStaged = "lost.staged", can_fail: true;
     /// The note that this node lost acknowledged entries is saved for all later starts.
     LostNoted = "lost.noted", can_fail: false;
+    /// A pack is synced under a temporary name.
+    PackStaged = "pack.staged", can_fail: false;
+    /// A pack is durable on a majority, but no entry names it.
+    PackReplicated = "pack.replicated", can_fail: false;
+    /// An entry has added chunks, but no record names them.
+    ChunksAdded = "pack.added", can_fail: false;
+    /// The node has fetched packs, but has not reported that.
+    PackFetched = "pack.fetched", can_fail: false;
+    /// A pack that no state can name again is about to be deleted.
+    PackDoomed = "pack.doomed", can_fail: false;
+    /// An object is in the store, but no manifest names it.
+    BackupObjectStored = "backup.object.stored", can_fail: false;
+    /// A manifest is in the store, but no entry confirms it.
+    BackupManifestStored = "backup.manifest.stored", can_fail: false;
+    /// An unreferenced object is about to be deleted.
+    BackupObjectDoomed = "backup.object.doomed", can_fail: false;
+    /// A restore has written one file of its snapshot.
+    RestorePartWritten = "restore.part.written", can_fail: false;
+    /// A restore has applied one segment of the log.
+    RestoreReplayed = "restore.replayed", can_fail: false;
+    /// A restore has written one pack.
+    RestorePackWritten = "restore.pack.written", can_fail: false;
 }

@@ -30,9 +30,7 @@ impl TryFrom<wire::Request> for Request {
     type Error = DecodeError;
 
     fn try_from(message: wire::Request) -> Result<Self, DecodeError> {
-        // A command that only a newer release knows decodes as None.
-        let command =
-            message.command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))?;
+        let command = known(message.command)?;
         let client = match &*message.client {
             "" => None,
             name => {
@@ -60,6 +58,8 @@ impl From<&Command> for wire::request::Command {
                 replace: *replace,
                 session: None,
             }),
+            Command::File(it) => To::File(wire::FileCommand { kind: Some((**it).clone()) }),
+            Command::Backup(it) => To::Backup(wire::BackupCommand { kind: Some((**it).clone()) }),
             Command::DeleteRange(range) => To::DeleteRange(range.into()),
             Command::Write(batch) => To::Write(batch.into()),
             Command::OpenSession => To::OpenSession(v1::OpenSessionRequest {}),
@@ -284,6 +284,11 @@ impl TryFrom<wire::request::Command> for Command {
                 let command = it.end_step.map_or(LinkCommand::StartUpload, LinkCommand::EndUpload);
                 Ok(Command::Link(it.scope.parse()?, command))
             }
+            From::LinkProgress(wire::LinkProgress { scope, step, wire_bytes }) => {
+                Ok(Command::Link(scope.parse()?, LinkCommand::Progress { step, wire_bytes }))
+            }
+            From::File(it) => Ok(Command::File(known(it.kind)?.into())),
+            From::Backup(it) => Ok(Command::Backup(known(it.kind)?.into())),
             From::AdvanceLayer(step) => Ok(CollectCommand::Advance(step).into()),
             From::Purge(purge) => Ok(CollectCommand::Purge(purge).into()),
             From::TrimChanges(wire::TrimChanges { layer, to }) => {
@@ -378,6 +383,11 @@ impl TryFrom<wire::DropClient> for Command {
     fn try_from(message: wire::DropClient) -> Result<Self, DecodeError> {
         Ok(ClientCommand::Drop(client_from(&message.name)?).into())
     }
+}
+
+/// A command that only a newer release knows decodes as None.
+fn known<T>(command: Option<T>) -> Result<T, DecodeError> {
+    command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))
 }
 
 fn host_from(host: String) -> Result<String, DecodeError> {

@@ -15,6 +15,8 @@ use crate::types::Index;
 pub(super) struct Compaction {
     /// The state is durable up to this index.
     pub flushed: Index,
+    /// The entries up to this index are in all backups.
+    pub backed_up: Index,
     pub log_bytes: u64,
     pub state_bytes: u64,
     /// A compaction is running; `log_bytes` does not reflect it yet.
@@ -39,6 +41,7 @@ impl Compaction {
     pub fn new(applied: Index, log_bytes: u64, state_bytes: u64) -> Self {
         Compaction {
             flushed: applied,
+            backed_up: Index::MAX,
             log_bytes,
             state_bytes,
             is_running: false,
@@ -152,7 +155,7 @@ impl Compaction {
             limit = limit.min(applied - ((applied - start) as f64 * share) as u64);
         }
         if self.log_bytes < config.log_bytes_hard {
-            limit = limit.min(needed.by_followers);
+            limit = limit.min(needed.by_followers).min(self.backed_up);
         }
         (limit > start).then_some(limit)
     }

@@ -193,6 +193,7 @@ impl Core {
                 cx.note_committed(index, term)
             }
             Input::DiskSpace { spare_bytes } => self.disk.spare_bytes = spare_bytes,
+            Input::KeepLog { after } => self.compaction.backed_up = after,
             // Only a leader uses the first two, and no node that installs a snapshot the others.
             Input::SnapshotReport { .. }
             | Input::PullProgress { .. }

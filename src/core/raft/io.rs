@@ -151,6 +151,10 @@ pub enum Input {
     DiskSpace {
         spare_bytes: u64,
     },
+    /// A backup needs the entries after this index. They are kept like those that a follower needs.
+    KeepLog {
+        after: Index,
+    },
 }
 
 /// What a node reports about itself with every raft message.

@@ -277,6 +277,15 @@ impl Membership {
                 Err(Failure::new(Code::NotCaughtUp, format!("node {node} lags behind"))
                     .hint("wait until its applied index is near the leader's"))
             }
+            MembershipChange::Promote(node)
+                if self.nodes.iter().any(|it| it.id == node && it.lacks_packs) =>
+            {
+                Err(Failure::new(
+                    Code::NotCaughtUp,
+                    format!("node {node} still fetches the content of files"),
+                )
+                .hint("`ratoon status` shows how many packs it lacks"))
+            }
             MembershipChange::Promote(node) if !self.has_disk_space(node) => refused(
                 format!("the disk of node {node} is almost full"),
                 "give it more disk space: while the disk of a voter is full, the cluster refuses \
@@ -309,10 +318,9 @@ impl Membership {
         if !cx.config.promote || now_ms < self.next_promotion_ms || cx.raw.raft.has_pending_conf() {
             return;
         }
-        let learners = self
-            .nodes
-            .iter()
-            .filter(|node| !node.learner && self.conf_state.learners.contains(&node.id.0));
+        let learners = self.nodes.iter().filter(|node| {
+            !node.learner && !node.lacks_packs && self.conf_state.learners.contains(&node.id.0)
+        });
         let mut learners = learners.map(|node| node.id);
         let is_fit = |node: &NodeId| self.is_caught_up(cx, *node) && self.has_disk_space(*node);
         let Some(node) = learners.find(is_fit) else { return };

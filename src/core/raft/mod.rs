@@ -41,3 +41,4 @@ pub use io::{
 };
 pub use log_bounds::LogBounds;
 pub use log_store::{HardState, LogEntry, LogError, LogStart, LogStore, LogWrite};
+pub use wire::logged_entry;

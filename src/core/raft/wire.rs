@@ -11,6 +11,7 @@ use thiserror::Error;
 use super::LogEntry;
 use crate::limits::APPEND_ENTRIES_MAX;
 use crate::proto::fields::count_nested;
+use crate::proto::internal::v1::LoggedEntry;
 use crate::types::ConfState;
 
 const ENTRIES_FIELD: u32 = 7;
@@ -58,6 +59,19 @@ pub fn decode_entry(stored: &LogEntry) -> Result<eraftpb::Entry, WireError> {
         )));
     }
     Ok(entry)
+}
+
+/// An entry as a backup stores it.
+pub fn logged_entry(stored: &LogEntry) -> Result<LoggedEntry, WireError> {
+    let entry = decode_entry(stored)?;
+    let is_conf_change = entry.get_entry_type() != eraftpb::EntryType::EntryNormal;
+    let mut data = entry.data;
+    if is_conf_change {
+        let mut change = eraftpb::ConfChangeV2::default();
+        change.merge_from_bytes(&data).map_err(|e| WireError::Malformed(e.to_string()))?;
+        data = change.take_context();
+    }
+    Ok(LoggedEntry { index: entry.index, term: entry.term, data, is_conf_change })
 }
 
 pub fn encode_entry(entry: &eraftpb::Entry) -> LogEntry {

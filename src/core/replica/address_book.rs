@@ -143,7 +143,7 @@ mod tests {
     }
 
     fn node(id: NodeId, host: &str, version: u64) -> Node {
-        Node { id, addresses: at(host, version), learner: false }
+        Node { id, addresses: at(host, version), learner: false, lacks_packs: false }
     }
 
     fn raft_of(book: &AddressBook, node: NodeId) -> Option<String> {

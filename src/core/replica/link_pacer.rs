@@ -97,6 +97,10 @@ impl LinkPacer {
             // The link has changed since the request.
             return (ROUND_MS_MIN, None);
         }
+        if failure.code == Code::ChunkMissing {
+            // The source has replaced a file since it sent the page.
+            return self.failed(&Failure::new(Code::Unavailable, failure.message.clone()), link);
+        }
         // An answer that is cut off is lost as a whole.
         self.total_bytes = TOTAL_BYTES_MIN.max(self.total_bytes / 2);
         self.backoff_ms = match failure.retry {

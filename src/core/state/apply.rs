@@ -192,6 +192,8 @@ impl Execution<'_> {
             Command::Change(command) => self.change_command(command),
             Command::Link(scope, command) => self.link_command(scope, command),
             Command::SetRemote { name, remote, replace } => self.set_remote(name, remote, *replace),
+            Command::File(command) => self.file_command(command),
+            Command::Backup(command) => self.backup_command(command),
             Command::DeleteRange(range) => self.delete_range(range),
             Command::Write(batch) => self.write(batch),
             Command::OpenSession => Ok(self.open_session()),

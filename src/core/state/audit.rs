@@ -4,8 +4,8 @@
 use crate::codec::stored::AuditEntry;
 use crate::limits::AUDIT_ENTRIES_MAX;
 use crate::types::{
-    ChangeCommand, ClientCommand, CollectionCommand, Command, Digest, LinkAction, LinkCommand,
-    NamespaceCommand, Reply, RetentionCommand, Scope, TokenId, escape,
+    BackupCommand, ChangeCommand, ClientCommand, CollectionCommand, Command, Digest, FileCommand,
+    LinkAction, LinkCommand, NamespaceCommand, Reply, RetentionCommand, Scope, TokenId, escape,
 };
 
 use super::apply::Execution;
@@ -25,6 +25,7 @@ impl Execution<'_> {
             | Command::Change(_)
             | Command::Link(..)
             | Command::DeleteRange(_) => AuditPart::Data,
+            Command::File(it) if matches!(**it, FileCommand::DropBucket(_)) => AuditPart::Data,
             _ => AuditPart::Access,
         };
         // Commands of nodes are routine, unless they give access.
@@ -60,6 +61,18 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
         Command::Collection(command) => describe_collection_command(command),
         Command::Change(command) => describe_change_command(command)?,
         Command::Link(scope, command) => describe_link_command(scope, command)?,
+        Command::File(command) => match &**command {
+            FileCommand::SetStore(it) => {
+                ("set file store", format!("{} to {:?}", it.namespace, it.url))
+            }
+            FileCommand::SetS3Key(key) => ("create s3 key", key.client.clone()),
+            FileCommand::DropBucket(it) => ("drop namespace", it.namespace.clone()),
+            FileCommand::Add(_) | FileCommand::Hold(_) | FileCommand::Sweep(_) => return None,
+        },
+        Command::Backup(command) => match &**command {
+            BackupCommand::Set(set) => ("set backup", format!("{} ({:?})", set.url, set.action())),
+            BackupCommand::Start(_) | BackupCommand::Report(_) => return None,
+        },
         Command::SetRemote { name, remote, .. } => (
             if remote.endpoints.is_empty() { "drop remote" } else { "set remote" },
             name.to_string(),
@@ -163,6 +176,7 @@ fn describe_link_command(scope: &Scope, command: &LinkCommand) -> Option<(&'stat
         LinkCommand::StartUpload => "receive push",
         LinkCommand::EndUpload(_)
         | LinkCommand::Change(_)
+        | LinkCommand::Progress { .. }
         | LinkCommand::Receive { .. }
         | LinkCommand::Fail { .. } => {
             return None;

@@ -85,6 +85,7 @@ impl Execution<'_> {
                 self.end_leases_of(name)?;
                 self.remove_slots(|_, slot| slot.client == name.as_str())?;
                 self.revoke_tokens(Some(name))?;
+                self.transaction.delete(&Key::S3Secret(name.clone()));
                 self.transaction.delete(&Key::Client(name.clone()));
                 Arc::make_mut(&mut self.state.register).clients.remove(name);
             }

@@ -163,7 +163,9 @@ impl Execution<'_> {
             let row = Key::Record { layer: id, key: key.clone(), index }.encode();
             let stored = self.transaction.get(Family::Records, &row)?;
             let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
-            let bytes = (key.len() + rows::decode_record(&stored)?.value_bytes()) as u64;
+            let record = rows::decode_record(&stored)?;
+            self.count_references(&super::files::references(&record)?, -1)?;
+            let bytes = (key.len() + record.value_bytes()) as u64;
             deleted_bytes += bytes;
             layer.stored.versions = layer.stored.versions.saturating_sub(1);
             layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);

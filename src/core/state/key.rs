@@ -16,6 +16,7 @@
 
 use bytes::Bytes;
 
+use crate::files::PackId;
 use crate::kv::{Family, VERSION_BYTES};
 use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope};
 
@@ -52,6 +53,14 @@ pub const CLIENT: u8 = 0x24;
 pub const AUDIT: u8 = 0x25;
 pub const ACCESS_AUDIT: u8 = 0x26;
 pub const SESSION: u8 = 0x30;
+pub const BACKUP: u8 = 0x40;
+pub const S3_KEY: u8 = 0x41;
+pub const FILE_STORAGE: u8 = 0x42;
+pub const FILE_STORES: u8 = 0x43;
+pub const PACK: u8 = 0x44;
+pub const CHUNK: u8 = 0x45;
+pub const CHUNK_LIST: u8 = 0x46;
+pub const UNREFERENCED: u8 = 0x47;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -128,6 +137,24 @@ pub enum Key {
     /// What the entry at an index changed, for the audit.
     Audit(AuditPart, Index),
     Session(u64),
+    /// A destination of backups, by its URL.
+    Backup(String),
+    /// By its client.
+    S3Secret(Name),
+    /// Totals of all packs.
+    FileStorage,
+    FileStores,
+    Pack(PackId),
+    /// By its digest.
+    Chunk(Bytes),
+    /// The bytes of a chunk that is a list.
+    ChunkList(Bytes),
+    /// A chunk that waits to be deleted.
+    Unreferenced {
+        is_uploaded: bool,
+        since_ms: u64,
+        digest: Bytes,
+    },
     /// A version of a record.
     Record {
         layer: LayerId,
@@ -248,6 +275,16 @@ impl Key {
             Key::Client(name) => tagged(CLIENT, &[name.as_str().as_bytes()]),
             Key::Audit(part, index) => tagged(part.tag(), &[&index.to_be_bytes()]),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
+            Key::Backup(url) => tagged(BACKUP, &[url.as_bytes()]),
+            Key::S3Secret(name) => tagged(S3_KEY, &[name.as_str().as_bytes()]),
+            Key::FileStorage => vec![FILE_STORAGE],
+            Key::FileStores => vec![FILE_STORES],
+            Key::Pack(id) => tagged(PACK, &[&id.to_bytes()]),
+            Key::Chunk(digest) => tagged(CHUNK, &[digest]),
+            Key::ChunkList(digest) => tagged(CHUNK_LIST, &[digest]),
+            Key::Unreferenced { is_uploaded, since_ms, digest } => {
+                tagged(UNREFERENCED, &[&[u8::from(*is_uploaded)], &since_ms.to_be_bytes(), digest])
+            }
             Key::Record { layer, key, index } | Key::Range { layer, start: key, index } => {
                 version_row(&versions_of(*layer, key), *index)
             }
@@ -418,6 +455,23 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Data, index)),
         ACCESS_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Access, index)),
         SESSION => number(rest).map(Key::Session),
+        BACKUP => String::from_utf8(rest.to_vec()).ok().map(Key::Backup),
+        S3_KEY => name("client", rest).map(Key::S3Secret),
+        FILE_STORAGE => rest.is_empty().then_some(Key::FileStorage),
+        FILE_STORES => rest.is_empty().then_some(Key::FileStores),
+        PACK => PackId::from_bytes(rest).map(Key::Pack),
+        CHUNK => Some(Key::Chunk(rest.to_vec().into())),
+        CHUNK_LIST => Some(Key::ChunkList(rest.to_vec().into())),
+        UNREFERENCED => {
+            let ([queue @ 0..=1, since @ ..], digest) = rest.split_first_chunk::<9>()? else {
+                return None;
+            };
+            Some(Key::Unreferenced {
+                is_uploaded: *queue == 1,
+                since_ms: u64::from_be_bytes(*since),
+                digest: digest.to_vec().into(),
+            })
+        }
         _ => None,
     }
 }

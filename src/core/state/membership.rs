@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::codec::stored::{self, AtIndex};
 use crate::types::{
-    Code, Command, ConfState, Failure, Index, NodeId, Pin, Reply, Request, SnapshotId,
+    Code, Command, ConfState, Failure, Index, Node, NodeId, Pin, Reply, Request, SnapshotId,
 };
 
 use super::apply::Execution;
@@ -34,7 +34,13 @@ impl Execution<'_> {
         };
         let Request { client, command, .. } = request;
         let changed = match command {
-            Command::AddLearner(node) => self.add_learner(node, &before),
+            Command::AddLearner(node) => {
+                let has_packs = super::files::storage(&self.transaction)?.packs > 0;
+                if let Some(joining) = self.state.nodes.get(&node).filter(|_| has_packs) {
+                    self.put_node(Node { lacks_packs: true, ..joining.clone() });
+                }
+                self.add_learner(node, &before)
+            }
             Command::PromoteNode(node) => match self.state.nodes.contains_key(&node) {
                 true => Ok(Reply::Done),
                 false => Err(node_not_found(node)),

@@ -13,12 +13,14 @@
 //! | create, clone, merge, materialize, retain and drop collections | `collections/` |
 //! | publish the writes of many entries at once | `cuts.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
+//! | count the chunks of files, and know where they are | `files/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs` |
 //! | find the rows of all this | `key.rs`, `rows.rs`, `catalog.rs` |
 
 mod apply;
 mod audit;
+pub mod backups;
 mod catalog;
 mod clients;
 mod clock;
@@ -27,6 +29,7 @@ mod commits;
 mod cuts;
 mod digest;
 mod error;
+pub mod files;
 mod gc;
 mod genesis;
 mod key;

@@ -275,6 +275,24 @@ pub fn sessions() -> Table<u64, stored::Session> {
     Table::new(Family::Meta, vec![key::SESSION], fields!(Key::Session(id) => id))
 }
 
+pub fn backups() -> Table<String, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::BACKUP], fields!(Key::Backup(url) => url))
+}
+
+pub fn packs() -> Table<crate::files::PackId, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::PACK], fields!(Key::Pack(id) => id))
+}
+
+pub fn chunks() -> Table<Bytes, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::CHUNK], fields!(Key::Chunk(digest) => digest))
+}
+
+/// The oldest first.
+pub fn unreferenced(is_uploaded: bool) -> Table<(u64, Bytes), stored::Encoded> {
+    let take = fields!(Key::Unreferenced { since_ms, digest, .. } => (since_ms, digest));
+    Table::new(Family::Meta, vec![key::UNREFERENCED, is_uploaded.into()], take)
+}
+
 /// By start and index.
 pub fn ranges(layer: LayerId) -> Table<(Bytes, Index), RangeEnd> {
     let take = fields!(Key::Range { start, index, .. } => (start, index));

@@ -56,7 +56,12 @@ impl Replica {
         let store = MemoryState::new();
         let batch = genesis(&Genesis {
             cluster: ClusterId([7; 16]),
-            node: Node { id: NodeId(1), addresses: addresses("one"), learner: false },
+            node: Node {
+                id: NodeId(1),
+                addresses: addresses("one"),
+                learner: false,
+                lacks_packs: false,
+            },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),

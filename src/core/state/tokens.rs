@@ -126,7 +126,12 @@ impl Execution<'_> {
         }
         let id = self.add_node_keys(keys)?;
         self.transaction.put(&key, &Token { used_by: Some(id.0), ..token });
-        self.put_node(Node { id, addresses: addresses.clone(), learner: token.learner });
+        self.put_node(Node {
+            id,
+            addresses: addresses.clone(),
+            learner: token.learner,
+            lacks_packs: false,
+        });
         Ok(Reply::Node(id))
     }
 
@@ -146,7 +151,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn put_node(&mut self, node: Node) {
+    pub fn put_node(&mut self, node: Node) {
         self.transaction.put(&Key::Node(node.id), &stored::Node::from(&node));
         self.state.nodes.insert(node.id, node);
         self.nodes_changed = true;

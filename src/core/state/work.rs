@@ -11,8 +11,10 @@ use super::apply::Execution;
 
 impl Execution<'_> {
     pub fn require_work_left(&self, command: &Command) -> Result<(), Failure> {
-        if !matches!(command, Command::Write(_) | Command::Change(_) | Command::Link(..))
-            || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX
+        if !matches!(
+            command,
+            Command::Write(_) | Command::Change(_) | Command::Link(..) | Command::File(_)
+        ) || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX
         {
             return Ok(());
         }

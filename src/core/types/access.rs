@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{
-    ChangeCommand, CloneCollection, Code, CollectionCommand, Command, Failure, LinkAction,
-    LinkCommand, Name, NamespaceCommand, NodeId, RetentionCommand,
+    ChangeCommand, CloneCollection, Code, CollectionCommand, Command, Failure, FileCommand,
+    LinkAction, LinkCommand, Name, NamespaceCommand, NodeId, RetentionCommand,
 };
 use crate::limits::{GRANTS_MAX, SLOT_BYTES_DEFAULT};
 
@@ -250,9 +250,11 @@ impl RegisteredClient {
                 | LinkCommand::Fail { .. } => self.require_admin(),
                 _ => self.require(&scope.namespace, Right::Own),
             },
+            Command::File(command) => self.permit_file_command(command),
             Command::OpenSession => Ok(()),
             Command::ComputeDigest => self.require_operate(),
             Command::Collect(_)
+            | Command::Backup(_)
             | Command::SetRemote { .. }
             | Command::Client(_)
             | Command::CreateToken { .. }
@@ -266,6 +268,18 @@ impl RegisteredClient {
             | Command::SetPin { .. }
             | Command::ReleasePin(_)
             | Command::StepClock { .. } => self.require_admin(),
+        }
+    }
+
+    fn permit_file_command(&self, command: &FileCommand) -> Result<(), Failure> {
+        match command {
+            FileCommand::Add(add) => {
+                self.require(&Name::parse("namespace", &add.namespace)?, Right::Write)
+            }
+            FileCommand::DropBucket(it) => {
+                self.require(&Name::parse("namespace", &it.namespace)?, Right::Own)
+            }
+            _ => self.require_admin(),
         }
     }
 

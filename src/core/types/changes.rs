@@ -104,6 +104,11 @@ pub enum LinkCommand {
         age_ms: u64,
         wire_bytes: u64,
     },
+    /// Content of files has arrived for the next page. The step stays the same.
+    Progress {
+        step: Index,
+        wire_bytes: u64,
+    },
     /// Records why no page could be received.
     Fail {
         step: Index,

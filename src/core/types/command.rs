@@ -8,6 +8,8 @@ use super::{
     Principal, RetentionCommand, Scope, SettingsChange, SnapshotId, TokenId,
 };
 
+pub use crate::proto::internal::v1::backup_command::Kind as BackupCommand;
+pub use crate::proto::internal::v1::file_command::Kind as FileCommand;
 pub use crate::proto::v1::SessionSequence;
 
 /// A command and, if the client wants exactly-once retries, its session and sequence number.
@@ -37,6 +39,8 @@ pub enum Command {
     Collect(CollectCommand),
     Change(ChangeCommand),
     Link(Scope, LinkCommand),
+    File(Box<FileCommand>),
+    Backup(Box<BackupCommand>),
     /// Removes the remote if it has no endpoints.
     SetRemote {
         name: Name,
@@ -128,7 +132,11 @@ impl Command {
                 matches!(command, ChangeCommand::Merge { .. } | ChangeCommand::Reset { .. })
             }
             Command::Link(_, command) => matches!(command, LinkCommand::Receive { .. }),
+            Command::File(command) => {
+                matches!(&**command, FileCommand::Add(add) if add.replaces.is_empty() && (add.pack.is_some() || !add.lists.is_empty()))
+            }
             Command::SetRemote { .. }
+            | Command::Backup(_)
             | Command::DeleteRange(_)
             | Command::Retention(_)
             | Command::Client(_)

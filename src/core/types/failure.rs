@@ -115,6 +115,12 @@ codes! {
     CollectionBusy = "collection_busy", Later;
     /// A clone and its source have changed the same record. Nothing was merged.
     MergeConflict = "merge_conflict", Never;
+    /// The cluster lacks content of a file, or the client may not use it.
+    ChunkMissing = "chunk_missing", Never;
+    /// No such destination of backups, or no such restore point.
+    BackupNotFound = "backup_not_found", Never;
+    /// An object store cannot be reached, or refuses a request.
+    StoreFailed = "store_failed", Later;
     /// No such snapshot.
     SnapshotNotFound = "snapshot_not_found", Never;
     /// No such transfer.
@@ -159,7 +165,9 @@ impl Code {
             Code::InvalidArgument => "correct the argument, then try again",
             Code::KeyEmpty => "keys have 1 to 4096 bytes",
             Code::KeyTooLarge => "keys have at most 4096 bytes",
-            Code::ValueTooLarge => "values have at most 4 MiB; split it over several keys",
+            Code::ValueTooLarge => {
+                "values have at most 4 MiB; `ratoon file put` stores files of any size"
+            }
             Code::BatchTooLarge => "send fewer records at once",
             Code::DuplicateKey => "use each key only once",
             Code::NamespaceNotFound => {
@@ -220,6 +228,13 @@ impl Code {
             Code::CollectionBusy => "try again in a moment",
             Code::MergeConflict => {
                 "`ratoon diff CLONE` marks the conflicts; make these records equal, or merge with --ours or --theirs"
+            }
+            Code::ChunkMissing => "upload the file again, or read its present version",
+            Code::BackupNotFound => {
+                "`ratoon backup list` shows what exists; a new destination needs --key-file"
+            }
+            Code::StoreFailed => {
+                "check the URL, and the credentials in the environment; nodes use their own environment"
             }
             Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
             Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",

@@ -13,6 +13,8 @@ pub struct Node {
     pub addresses: Addresses,
     /// The node stays a learner until promoted by hand.
     pub learner: bool,
+    /// The node has joined, and still fetches the content of files.
+    pub lacks_packs: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

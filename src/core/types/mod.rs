@@ -28,7 +28,8 @@ pub use collection::{
     Dependants, NamespaceCommand, OpenLease, Purge, RetentionCommand, SettingsChange, Trim,
 };
 pub use command::{
-    Action, Command, Condition, Expiry, Reply, Request, SessionSequence, Write, WriteBatch,
+    Action, BackupCommand, Command, Condition, Expiry, FileCommand, Reply, Request,
+    SessionSequence, Write, WriteBatch,
 };
 pub use escape::{escape, printable, unescape};
 pub use failure::{Code, Failure, Retry, causes};

@@ -82,6 +82,12 @@ impl Budget {
             .ok_or_else(|| Failure::new(Code::Overloaded, "the client has too many open streams"))
     }
 
+    /// Reserves memory that a service needs while it streams an answer.
+    pub fn hold(&self, bytes: usize) -> Result<Units, Failure> {
+        let held = self.request.share().try_take(Resource::RequestBytes, bytes);
+        held.ok_or_else(|| Failure::new(Code::Overloaded, "the client has too many open streams"))
+    }
+
     fn receive(&self, bytes: usize) -> Option<()> {
         match &mut *lock(&self.request_bytes) {
             Some(units) => units.resize(units.count() + bytes).then_some(())?,

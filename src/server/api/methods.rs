@@ -47,6 +47,9 @@ type Row = (&'static str, Access, Effect);
 use Access::{Administrator, Anyone, Client, Operator, RegisteredKey};
 use Effect::{Administration, Data, Nothing};
 
+const BACKUPS: &[Row] =
+    &[("SetBackup", Administrator, Administration), ("ListBackups", Operator, Nothing)];
+
 const CHANGES: &[Row] = &[
     ("Watch", Client, Nothing),
     ("SetSlot", Client, Data),
@@ -107,6 +110,18 @@ const COLLECTIONS: &[Row] = &[
     ("ListLeases", Client, Nothing),
 ];
 
+const FILES: &[Row] = &[
+    ("PutFile", Client, Data),
+    ("ReadFile", Client, Nothing),
+    ("ShareFile", Client, Nothing),
+    ("FindChunks", Client, Nothing),
+    ("PutChunks", Client, Data),
+    ("ReadChunks", Client, Nothing),
+    ("SetFileStore", Administrator, Administration),
+    ("DescribeFileStorage", Operator, Nothing),
+    ("CreateS3Key", Administrator, Administration),
+];
+
 const LINKS: &[Row] = &[
     ("SetRemote", Administrator, Administration),
     ("ListRemotes", Administrator, Nothing),
@@ -143,12 +158,14 @@ const SNAPSHOTS: &[Row] = &[
     ("LimitTransfers", Operator, Administration),
 ];
 
-const SERVICES: [(&str, &[Row]); 11] = [
+const SERVICES: [(&str, &[Row]); 13] = [
+    ("ratoon.v1.Backups", BACKUPS),
     ("ratoon.v1.Changes", CHANGES),
     ("ratoon.v1.Clients", CLIENTS),
     ("ratoon.v1.Cluster", CLUSTER),
     ("ratoon.v1.Collections", COLLECTIONS),
     ("ratoon.v1.Enrollment", &[("Join", Anyone, Administration)]),
+    ("ratoon.v1.Files", FILES),
     ("ratoon.v1.Links", LINKS),
     ("ratoon.v1.Records", RECORDS),
     ("ratoon.v1.Snapshots", SNAPSHOTS),
@@ -161,15 +178,18 @@ const SERVICES: [(&str, &[Row]); 11] = [
 const REFLECTION: &[Row] = &[("ServerReflectionInfo", RegisteredKey, Nothing)];
 
 /// Methods that read or write as much as the whole state, or whose requests may arrive slowly.
-const LONG: [&str; 6] =
-    ["PushCollection", "WritePages", "Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
+const LONG: [&str; 5] = ["WritePages", "Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
+
+const UPLOADS: [&str; 3] = ["PushCollection", "PutFile", "PutChunks"];
 
 /// All methods by path, `/package.Service/Method`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
     let mut methods = BTreeMap::new();
     for (service, rows) in SERVICES {
         for (name, access, effect) in rows {
-            let limit_ms = match LONG.contains(name) {
+            let limit_ms = match LONG.contains(name) || UPLOADS.contains(name) {
+                // The service limits the time between two messages.
+                true if *name == "PutFile" => limits::LEASE_TTL_MS_MAX,
                 true => limits::API_LONG_REQUEST_MS_MAX,
                 false => limits::API_REQUEST_MS_MAX,
             };
@@ -177,7 +197,7 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 access: *access,
                 effect: *effect,
                 limit_ms,
-                streams_requests: rows == REFLECTION || *name == "PushCollection",
+                streams_requests: rows == REFLECTION || UPLOADS.contains(name),
                 is_standard: service.starts_with("grpc."),
             };
             methods.insert(format!("/{service}/{name}"), method);

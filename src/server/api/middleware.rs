@@ -25,6 +25,7 @@ use super::methods::{Effect, Method, methods};
 use super::shares::Shares;
 use crate::net::{LogLimit, Validity, shortened};
 use ratoon_client::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status, failure_to_status};
+use ratoon_core::files::User;
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
 
@@ -47,6 +48,12 @@ pub(super) type DataAge = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 pub(super) struct Caller {
     client: Arc<RegisteredClient>,
     pub budget: Arc<Budget>,
+}
+
+impl Caller {
+    pub fn user(&self, namespace: Name) -> User {
+        User { namespace, client: Some(self.client.clone()) }
+    }
 }
 
 impl Deref for Caller {

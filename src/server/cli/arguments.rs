@@ -5,9 +5,9 @@ use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
 use super::{
-    audit, ca, chaos, client, clock, clone, collection, completions, delete, diff, export, fetch,
-    get, history, import, init, join, lease, mirror, namespace, node, patch, profile, put, scan,
-    snapshot, start, status, tag, token, transfer, watch,
+    audit, backup, ca, chaos, client, clock, clone, collection, completions, delete, diff, export,
+    fetch, file, get, history, import, init, join, lease, mirror, namespace, node, patch, profile,
+    put, scan, snapshot, start, status, tag, token, transfer, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -97,6 +97,12 @@ pub enum Verb {
     Export(export::Arguments),
     /// Compare the content of all nodes at one index.
     Digest,
+    /// Files of any size.
+    #[command(subcommand)]
+    File(file::Verb),
+    /// Backups in object stores.
+    #[command(subcommand)]
+    Backup(backup::Verb),
     /// Join tokens.
     #[command(subcommand)]
     Token(token::Verb),
@@ -156,6 +162,7 @@ impl Verb {
                 true
             }
             Verb::Watch(_) | Verb::Diff(_) => true,
+            Verb::File(verb) => verb.reads(),
             Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
             Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
@@ -201,12 +208,14 @@ impl Verb {
             | Verb::Tag(_)
             | Verb::Lease(_)
             | Verb::Slot(_)
+            | Verb::File(_)
             | Verb::Remote(_)
             | Verb::Mirror(_) => !self.reads(),
             // `token create` prints the only copy of its token.
             Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
             Verb::Node(verb) => !matches!(verb, node::Verb::List),
-            Verb::Client(verb) => !matches!(verb, client::Verb::List),
+            Verb::Client(verb) => !matches!(verb, client::Verb::List | client::Verb::S3Key { .. }),
+            Verb::Backup(verb) => !matches!(verb, backup::Verb::List { .. }),
             Verb::Snapshot(verb) => matches!(verb, snapshot::Verb::Create(_)),
             Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List),
             Verb::Profile(verb) => !matches!(verb, profile::Verb::List),

@@ -80,6 +80,12 @@ pub enum Verb {
         #[command(flatten)]
         output: Output,
     },
+    /// Print new credentials of a client for the S3 endpoint. Its earlier ones are refused.
+    S3Key {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+    },
     /// Remove a client.
     Drop {
         /// Name of the client.
@@ -140,7 +146,15 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"client": name.as_str(), "profile_path": path});
             context
                 .output
-                .result(document, &format!("client {name} has a new key\n  profile  {path}"))
+                .result(document, &format!("client {name} has a new key; its old key and any S3 credentials are refused\n  profile  {path}"))
+        }
+        Verb::S3Key { name } => {
+            let secret = client.create_s3_key(&name).await?.secret_access_key;
+            let document = json!({"access_key_id": name.as_str(), "secret_access_key": secret});
+            context.output.result(
+                document,
+                &format!("AWS_ACCESS_KEY_ID={name}\nAWS_SECRET_ACCESS_KEY={secret}"),
+            )
         }
         Verb::Drop { name } => {
             let index = client.drop_client(&name).await?;

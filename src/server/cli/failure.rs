@@ -166,6 +166,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::SlotNotFound
         | Code::RemoteNotFound
         | Code::LinkNotFound
+        | Code::BackupNotFound
         | Code::MergeConflict
         | Code::ClientNotFound
         | Code::NodeNotFound
@@ -189,6 +190,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::LinkRefused
         | Code::Diverged
         | Code::ReadOnly
+        | Code::ChunkMissing
         | Code::LeaseExpired
         | Code::LimitReached
         | Code::SessionExpired
@@ -206,6 +208,7 @@ fn exit_code(failure: &Failure) -> u8 {
         Code::NotCaughtUp
         | Code::MembershipBusy
         | Code::CollectionBusy
+        | Code::StoreFailed
         | Code::MirrorBehind
         | Code::DiskFull
         | Code::Unavailable

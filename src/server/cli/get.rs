@@ -56,7 +56,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if context.output.json {
         return context.output.line(&record_json::encode(&record, true).to_string());
     }
-    context.output.bytes(&record.value)
+    super::file::print(context, client.read_file(collection, &record, &arguments.target.moment)?)
+        .await
 }
 
 /// Prints each record as it arrives, because all of them may not fit into memory.
@@ -73,7 +74,7 @@ async fn get_several(
         let mut line = match context.output.json {
             true => record_json::encode(&record, true).to_string(),
             false => {
-                let mut line = text::printable(&record.value);
+                let mut line = text::value(&record);
                 line.insert_str(0, &format!("{}\t", text::escape(&record.key)));
                 line
             }

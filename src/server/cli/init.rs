@@ -16,13 +16,25 @@ connect to the cluster. --profile sets the name of the profile, --config-dir (or
 directory. A start script may repeat the command: a node that exists stays as it is, and gets a new
 profile only if there is none. Fails if the profile belongs to another cluster.
 
+With --from, the new cluster has the content of a backup. Its clients need new profiles, and its backups
+another URL.
+
 Examples:
   ratoon init --data /var/lib/ratoon
-  ratoon init --data /tmp/one --profile test";
+  ratoon init --data /tmp/one --profile test
+  ratoon init --data /var/lib/ratoon --from s3://company-backups/ratoon --key-file backup.key";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
+    #[command(flatten)]
+    backup: super::backup::BootstrapFlags,
+    /// Restore the last point at or before this log index or time, like 4711 or -2h.
+    #[arg(long, value_name = "MOMENT", requires = "from", value_parser = super::address::bare_moment, allow_hyphen_values = true)]
+    at: Option<ratoon_client::Moment>,
+    /// Restore all files to the disk of this node, also those that were in object stores.
+    #[arg(long, requires = "from")]
+    local_files: bool,
     #[command(flatten)]
     node: NodeFlags,
 }
@@ -33,10 +45,20 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         profile: context.global.profile.clone(),
         config_directory: context.config_directory()?,
     };
-    let made = service::init(&config, &options).await?;
+    let restoring = super::backup::restore_cluster(
+        context,
+        (&config, &options),
+        &arguments.backup,
+        arguments.at,
+        !arguments.local_files,
+    );
+    let (made, point) = match restoring.await? {
+        Some((made, point)) => (made, Some(point)),
+        None => (service::init(&config, &options).await?, None),
+    };
     let data = config.data.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
-    let document = json!({
+    let mut document = json!({
         "cluster_id": made.cluster.to_string(),
         "node": made.node.0,
         "data": data,
@@ -47,15 +69,25 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         "next_command": next,
     });
     let (cluster, node) = (made.cluster, made.node);
-    let done = match made.is_new {
+    let mut done = match made.is_new {
         true => format!("created cluster {cluster} with node {node}"),
         false => {
             note_ignored_settings(context, &arguments.node)?;
             format!("this is already node {node} of cluster {cluster}")
         }
     };
+    let mut steps = "";
+    if let Some(point) = point {
+        steps = "\n\nthis is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, \
+                 and replace each old profile with `ratoon client renew`";
+        document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms});
+        done += &format!(
+            "\n  content  all writes up to {}",
+            super::describe::moment(point.index, point.unix_ms)
+        );
+    }
     let text = format!(
-        "{done}\n  data     {data}\n  profile  {} ({})\n\nstart the node:\n\n  {next}",
+        "{done}\n  data     {data}\n  profile  {} ({})\n\nstart the node:\n\n  {next}{steps}",
         context.global.profile,
         made.profile_path.display(),
     );

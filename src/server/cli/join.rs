@@ -32,6 +32,8 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     join_file: Option<PathBuf>,
     #[command(flatten)]
+    backup: super::backup::BootstrapFlags,
+    #[command(flatten)]
     node: NodeFlags,
 }
 
@@ -68,6 +70,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     })?;
     let token = through(&context.global.endpoints, token);
     let node = service::join(&config, &token).await?;
+    arguments
+        .backup
+        .bootstrap(context, &config)
+        .await
+        .iter()
+        .for_each(|it| context.output.note(it));
     let data = config.data.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
     let document = json!({

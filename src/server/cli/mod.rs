@@ -7,6 +7,7 @@
 mod address;
 mod arguments;
 mod audit;
+mod backup;
 mod ca;
 mod chaos;
 mod client;
@@ -14,6 +15,7 @@ mod clock;
 mod clone;
 mod collection;
 mod completions;
+mod content;
 mod context;
 mod delete;
 mod describe;
@@ -26,6 +28,7 @@ mod failure;
 #[allow(clippy::unwrap_used)]
 mod fake_node;
 mod fetch;
+mod file;
 mod format;
 #[cfg(test)]
 mod fuzz;
@@ -200,7 +203,7 @@ fn usage_report(error: &clap::Error) -> CliError {
 fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
-            "--stale only works with get, scan, history, export, watch, diff, `collection \
+            "--stale only works with get, scan, history, export, watch, diff, reads of files, `collection \
              describe`, and the lists of namespaces, collections, tags, leases, slots and mirrors",
             "run the command without it",
         ));
@@ -217,7 +220,14 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
-    if !matches!(verb, Verb::Start(_) | Verb::Import(_) | Verb::Export(_) | Verb::Diff(_)) {
+    if !matches!(
+        verb,
+        Verb::Start(_)
+            | Verb::Import(_)
+            | Verb::Export(_)
+            | Verb::Diff(_)
+            | Verb::Backup(backup::Verb::Verify(_) | backup::Verb::Restore(_))
+    ) {
         // The first process of a container ignores signals that it does not handle.
         drop(first_signal()?);
     }
@@ -244,6 +254,8 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Mirror(verb) => mirror::run(context, verb).await,
         Verb::Remote(verb) => fetch::run_remote(context, verb).await,
         Verb::Slot(verb) => watch::run_slot(context, verb).await,
+        Verb::File(verb) => file::run(context, verb).await,
+        Verb::Backup(verb) => backup::run(context, verb).await,
         Verb::Digest => digest::run(context).await,
         Verb::Token(verb) => token::run(context, verb).await,
         Verb::Node(verb) => node::run(context, verb).await,

@@ -22,7 +22,13 @@ pub enum Verb {
         after_help = "The node's data cannot be used afterwards. To return, the machine must join \
                       again. Also replaces its endpoint in the profile by those of the other nodes."
     )]
-    Remove(Target),
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Even if it has content of files that no majority of the other voters has.
+        #[arg(long)]
+        force: bool,
+    },
     /// Transfer leadership to a voter.
     TransferLeader(Target),
 }
@@ -47,12 +53,16 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"node": node.0, "index": index});
             output.result(document, &format!("node {node} is a voter"))
         }
-        Verb::Remove(Target { node }) => {
+        Verb::Remove { target: Target { node }, force } => {
             let api = |node: v1::Node| (node.id, node.addresses.unwrap_or_default().api);
             let mut endpoints: BTreeMap<u64, String> =
                 client.list_nodes().await?.into_iter().map(api).collect();
             let clients = client.list_clients().await?;
-            let index = client.remove_node(node).await?;
+            let index = if force {
+                client.remove_node_by_force(node).await?
+            } else {
+                client.remove_node(node).await?
+            };
             let local = RegisteredClient::local_name(node);
             if clients.iter().any(|client| client.name == local.as_str() && !client.disabled) {
                 output.note(&format!(

@@ -26,6 +26,16 @@ pub fn namespace(text: &str) -> Result<Name, String> {
 }
 
 /// The name of a slot or a remote.
+/// An absolute path stands for a directory.
+pub fn store_url(text: &str) -> Result<String, String> {
+    let url = format!(
+        "{}{}",
+        if text.starts_with('/') { "file://" } else { "" },
+        text.trim_end_matches('/')
+    );
+    ratoon_core::state::files::validate_url(&url).map(|()| url).map_err(|failure| failure.hint)
+}
+
 pub fn name(text: &str) -> Result<Name, String> {
     Name::parse("the", text).map_err(|failure| failure.message)
 }

@@ -66,7 +66,7 @@ fn value(file: Option<PathBuf>, value: Option<OsString>) -> Result<Bytes, CliErr
         CliError::refused(
             "value_too_large",
             "the value is larger than 4 MiB",
-            "split it into several records",
+            "`ratoon file put` stores files of any size",
         )
     })
 }

@@ -8,9 +8,10 @@ use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use ratoon_core::files::File;
 use ratoon_core::types::{Record, unescape};
 
-/// The fields of a record, with exactly one variant of the key and of the value. `version` and
+/// The fields of a record, with exactly one variant of the key and of the value. `version`, `file` and
 /// `value_bytes` are ignored when reading.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,6 +28,8 @@ struct Fields {
     _version: Option<u64>,
     #[serde(rename = "value_bytes")]
     _value_bytes: Option<u64>,
+    #[serde(rename = "file")]
+    _file: Option<serde::de::IgnoredAny>,
 }
 
 pub fn encode(record: &Record, with_value: bool) -> Value {
@@ -38,10 +41,33 @@ pub fn encode(record: &Record, with_value: bool) -> Value {
             Err(_) => document["value_base64"] = BASE64.encode(&record.value).into(),
         }
         document["value_bytes"] = record.value.len().into();
+        record.file().iter().for_each(|file| document["file"] = attributes(file));
     }
     if let Some(time) = record.expires_unix_ms {
         document["expires_unix_ms"] = time.into();
     }
+    document
+}
+
+fn attributes(file: &File) -> Value {
+    let File { size, content_type, modified_unix_ms, metadata, .. } = file;
+    json!({
+        "size": size,
+        "blake3": HEXLOWER.encode(&file.blake3),
+        "md5": HEXLOWER.encode(&file.md5),
+        "etag": file.entity_tag(),
+        "content_type": content_type,
+        "modified_unix_ms": modified_unix_ms,
+        "metadata": metadata,
+    })
+}
+
+/// Everything about a file except its content.
+pub fn encode_file(record: &Record, file: &File) -> Value {
+    let mut document = attributes(file);
+    set_key(&mut document, "key", &record.key);
+    document["version"] = record.version.into();
+    record.expires_unix_ms.iter().for_each(|time| document["expires_unix_ms"] = json!(time));
     document
 }
 

@@ -168,13 +168,13 @@ async fn a_file_that_vanishes_stops_neither_the_others_nor_removes_anything() {
     };
     let records = || stage.node.0.lock().unwrap().records.len();
     vanish();
-    assert_eq!(stage.run("import {in} lab/tree --create").await, 6);
+    assert_eq!(stage.run("import {in} lab/tree --values --create").await, 6);
     assert_eq!(records(), 20);
     vanish();
     fs::remove_file(stage.path("in/10")).unwrap();
-    assert_eq!(stage.run("import {in} lab/tree --replace").await, 6);
+    assert_eq!(stage.run("import {in} lab/tree --values --replace").await, 6);
     assert_eq!(records(), 20, "the file that could not be read might be any of them");
-    assert_eq!(stage.run("import {in} lab/tree --replace").await, 0);
+    assert_eq!(stage.run("import {in} lab/tree --values --replace").await, 0);
     assert_eq!(records(), 19);
 }
 
@@ -208,11 +208,11 @@ async fn an_import_that_fails_midway_is_resumed_by_the_same_command() {
         fs::write(big.join(format!("f{at}")), vec![at; 600 << 10]).unwrap();
     }
     stage.node.0.lock().unwrap().batches_left = Some(4);
-    assert_eq!(stage.run("import {in} lab/big --create").await, 3);
+    assert_eq!(stage.run("import {in} lab/big --values --create").await, 3);
     let written = stage.node.0.lock().unwrap().writes;
     assert!((1..12).contains(&written), "{written} were written");
     stage.node.0.lock().unwrap().batches_left = None;
-    assert_eq!(stage.run("import {in} lab/big --create").await, 0);
+    assert_eq!(stage.run("import {in} lab/big --values --create").await, 0);
     assert_eq!(stage.node.0.lock().unwrap().writes, 12, "the first records were not written again");
     assert_eq!(stage.run("export lab/big {out}").await, 0);
     assert_eq!(stage.files("out"), stage.files("in"));

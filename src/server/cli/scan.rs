@@ -136,7 +136,7 @@ fn line(json: bool, record: &Record, keys_only: bool) -> String {
         (true, _) => record_json::encode(record, !keys_only).to_string(),
         (false, true) => key(),
         (false, false) => {
-            let (bytes, version) = (record.value.len(), record.version);
+            let (bytes, version) = (record.content_bytes(), record.version);
             format!(
                 "{}\t{bytes}\t{version}\t{}",
                 key(),

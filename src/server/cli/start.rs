@@ -44,6 +44,8 @@ pub struct Arguments {
     #[arg(long = "peer", value_name = "HOST:PORT", value_parser = parse::endpoint)]
     peers: Vec<String>,
     #[command(flatten)]
+    backup: super::backup::BootstrapFlags,
+    #[command(flatten)]
     node: NodeFlags,
 }
 
@@ -66,6 +68,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             };
             info!(logger, "enrolled"; "node" => joined.0);
         }
+        let Some(news) =
+            shutdown.run_until_cancelled(arguments.backup.bootstrap(context, &config)).await
+        else {
+            return Ok(());
+        };
+        news.iter().for_each(|news| info!(logger, "{news}"));
         Ok::<_, CliError>(service::start(config, arguments.peers, logger, shutdown).await?)
     };
     run.await?;

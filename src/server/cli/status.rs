@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Show only the node that the command connects to.
     #[arg(long)]
     local: bool,
-    /// For monitoring: exit with 1 if there is no leader, or if a node has a problem.
+    /// For monitoring: exit with 1 if there is no leader, or if a node or a backup has a problem.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -74,7 +74,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 fn check(status: &v1::StatusResponse) -> Result<(), CliError> {
     let leader = (status.leader == 0).then(|| "no leader is known".to_owned());
     let nodes = status.nodes.iter().filter_map(problem_text);
-    let problems: Vec<String> = leader.into_iter().chain(nodes).collect();
+    let problems: Vec<String> = leader
+        .into_iter()
+        .chain(nodes)
+        .chain(status.files.iter().filter_map(super::file::damage))
+        .chain(super::backup::warnings(&status.backups))
+        .collect();
     match problems.is_empty() {
         true => Ok(()),
         false => Err(CliError::negative("degraded", problems.join("; "), "")),
@@ -89,6 +94,8 @@ fn status_document(status: &v1::StatusResponse) -> Value {
         "nodes": status.nodes,
         "transfers": transfers_of(status),
         "pins": pins_of(status),
+        "files": status.files,
+        "backups": status.backups,
     })
 }
 
@@ -106,8 +113,12 @@ fn status_text(status: &v1::StatusResponse) -> String {
             text::duration(newest.clock_unconfirmed_ms / 60_000 * 60_000)
         ));
     }
+    let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
+    lines.extend(files.map(|it| format!("files    {}", super::file::storage_text(it))));
     lines.extend([String::new(), nodes_table(status)]);
     lines.extend(status.nodes.iter().filter_map(problem_text));
+    lines.extend(files.into_iter().flat_map(super::file::missing_packs));
+    lines.extend(super::backup::warnings(&status.backups));
     let mut under_way = transfers_of(status);
     under_way.retain(|transfer| transfer.finished_unix_ms == 0);
     if !under_way.is_empty() {
@@ -255,6 +266,7 @@ mod tests {
             cluster_id: "c1".into(),
             leader: 1,
             nodes: vec![node(1, true), node(4, false)],
+            ..Default::default()
         }
     }
 

@@ -7,6 +7,14 @@ use ratoon_core::types::{ShownDuration, ShownTime};
 
 pub use ratoon_core::types::{escape, printable};
 
+/// The value of a record on one line.
+pub fn value(record: &ratoon_core::types::Record) -> String {
+    record.file().map_or_else(
+        || printable(&record.value),
+        |file| format!("(file with the ETag {})", printable(file.entity_tag().as_bytes())),
+    )
+}
+
 /// `12.3 MiB`.
 pub fn size(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()

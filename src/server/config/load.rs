@@ -286,6 +286,15 @@ impl Config {
                 "listen.api and listen.http are both {address}: each needs its own TCP port"
             ));
         }
+        if !self.s3.listen.is_empty() && self.s3.listen.parse::<SocketAddr>().is_err() {
+            return conflict(format!(
+                "s3.listen is {}; write an address like 0.0.0.0:7404",
+                self.s3.listen
+            ));
+        }
+        if self.s3.certificate_file.is_empty() != self.s3.key_file.is_empty() {
+            return conflict("set both s3.certificate_file and s3.key_file, or neither".to_owned());
+        }
         let (rate, least) = (self.bulk.bytes_per_second_max, limits::BULK_RATE_MIN);
         if (1..least).contains(&rate) {
             return conflict(format!(

@@ -17,8 +17,8 @@ use thiserror::Error;
 
 pub use load::{FILE_NAME, unknown_environment};
 pub use settings::{
-    Advertise, Bulk, Config, Listen, Log, LogFormat, LogLevel, Membership, Raft, SETTINGS, Setting,
-    Snapshot, SnapshotMode, Storage,
+    Advertise, Bulk, Config, Files, Listen, Log, LogFormat, LogLevel, Membership, Raft, S3,
+    SETTINGS, Setting, Snapshot, SnapshotMode, Storage,
 };
 
 /// Why a configuration is rejected. The operator must correct it.

@@ -153,6 +153,26 @@ settings! {
         disk_reserve_bytes: u64 = limits::DISK_RESERVE_BYTES_DEFAULT, in MIB as u64..=BYTES_MAX;
     }
 
+    /// The content of files.
+    files: Files {
+        /// Content is deleted this long after its last version has left the history, milliseconds.
+        grace_ms: u64 = 600_000, in 100..=7 * 24 * 3600 * 1000;
+        /// An interrupted upload can be continued for this long, milliseconds.
+        upload_ms: u64 = 24 * 3600 * 1000, in 1_000..=365 * 24 * 3600 * 1000;
+        /// Disk space for a cache of files that are in object stores, bytes.
+        cache_bytes: u64 = 4 * GIB as u64, in 0..=BYTES_MAX;
+    }
+
+    /// The S3 endpoint.
+    s3: S3 {
+        /// TCP address and port; empty: there is no S3 endpoint.
+        listen: String = String::new();
+        /// Certificate chain for HTTPS, a PEM file; empty: plain HTTP, without encryption.
+        certificate_file: String = String::new();
+        /// Private key of that certificate, a PEM file.
+        key_file: String = String::new();
+    }
+
     /// Membership of the cluster.
     membership: Membership {
         /// Promote learners to voters automatically once they have caught up.

@@ -24,7 +24,7 @@ mod stream;
 mod tcp;
 mod tls;
 
-pub use api_tls::{ApiCertificate, ClientCertificate, Validity, api_tls};
+pub use api_tls::{ApiCertificate, ClientCertificate, Validity, api_tls, server_tls};
 pub use authority::CertificateAuthority;
 pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_certificate};
 pub use channel::Channel;

@@ -31,11 +31,17 @@ const QUARANTINED_MAX: usize = 64;
 /// Read size when a whole part is verified.
 const CHECK_BYTES: usize = 1 << 20;
 
+/// The first frame of a stream that concerns a pack instead of a snapshot.
+pub(super) const PACK_STREAM: &[u8] = b"pack";
+
+type PackStream = (SendStream, RecvStream);
+
 /// Handle to the snapshot source, which stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct BulkSender {
     commands: mpsc::Sender<Input>,
     quarantined: watch::Receiver<BTreeSet<SnapshotId>>,
+    pack_streams: Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<PackStream>>>,
 }
 
 impl BulkSender {
@@ -49,7 +55,11 @@ impl BulkSender {
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (messages, message_queue) = mpsc::channel(BULK_QUEUE_MAX);
         let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
+        // QUIC limits the number of streams.
+        let (pack_streams, pack_queue) = mpsc::unbounded_channel();
         let driver = Driver {
+            pack_streams,
+            unused: BTreeSet::new(),
             sender: Sender::new(options),
             clock: BulkClock::new(),
             parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
@@ -62,7 +72,11 @@ impl BulkSender {
             logger,
         };
         tokio::spawn(driver.run(endpoint, command_queue, message_queue));
-        BulkSender { commands, quarantined }
+        BulkSender { commands, quarantined, pack_streams: Arc::new(pack_queue.into()) }
+    }
+
+    pub(super) async fn next_pack_stream(&self) -> Option<PackStream> {
+        self.pack_streams.lock().await.recv().await
     }
 
     /// Damaged snapshots, which must no longer be offered.
@@ -79,6 +93,7 @@ impl BulkSender {
 /// Messages from connection and stream tasks to the driver.
 enum Message {
     Request { connection: u64, stream: SendStream, request: Result<PullRequest, String> },
+    Pack(PackStream),
     Input(Input),
 }
 
@@ -108,6 +123,9 @@ struct Driver {
     parts: Arc<StoredParts>,
     snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
     connections: BTreeMap<u64, Connection>,
+    /// Connections without a request for a snapshot so far. The state machine does not know them.
+    unused: BTreeSet<u64>,
+    pack_streams: mpsc::UnboundedSender<PackStream>,
     writers: BTreeMap<u64, Writer>,
     last_id: u64,
     messages: mpsc::Sender<Message>,
@@ -137,6 +155,8 @@ impl Driver {
                     Message::Request { connection, stream, request } => {
                         self.handle_request(connection, stream, request);
                     }
+                    // This fails only if the node is shutting down.
+                    Message::Pack(stream) => drop(self.pack_streams.send(stream)),
                     Message::Input(input) => self.handle(input),
                 },
                 accepted = endpoint.accept() => match accepted {
@@ -158,6 +178,9 @@ impl Driver {
             }
             Input::Closed { connection } => {
                 self.connections.remove(connection);
+                if self.unused.remove(connection) {
+                    return;
+                }
             }
             Input::StreamClosed { stream } => {
                 self.writers.remove(stream);
@@ -179,10 +202,9 @@ impl Driver {
 
     fn handle_accepted(&mut self, connection: Connection) {
         let id = self.next_id();
-        let receiver = connection.peer();
         self.connections.insert(id, connection.clone());
         tokio::spawn(accept_streams(connection, id, self.messages.clone()));
-        self.handle(Input::Connected { connection: id, receiver });
+        self.unused.insert(id);
     }
 
     fn handle_request(
@@ -191,9 +213,14 @@ impl Driver {
         send: SendStream,
         request: Result<PullRequest, String>,
     ) {
-        let Some(link) = self.connections.get(&connection) else { return };
+        let Some(receiver) = self.connections.get(&connection).map(Connection::peer) else {
+            return;
+        };
+        if self.unused.remove(&connection) {
+            self.handle(Input::Connected { connection, receiver });
+        }
         if let Err(problem) = &request {
-            warn!(self.logger, "refused a malformed request"; "receiver" => link.peer().0,
+            warn!(self.logger, "refused a malformed request"; "receiver" => receiver.0,
                 "error" => problem);
         }
         let stream = self.next_id();
@@ -330,9 +357,16 @@ async fn receive_request(
 ) {
     // Without a request there is nothing to answer; dropping the stream resets it.
     let Ok(Some(frame)) = recv.read_frame(BULK_FRAME_BYTES_MAX).await else { return };
-    let request = decode_pull_request(&frame).map_err(|error| error.to_string());
+    let message = match frame == PACK_STREAM {
+        true => Message::Pack((stream, recv)),
+        false => Message::Request {
+            connection,
+            stream,
+            request: decode_pull_request(&frame).map_err(|it| it.to_string()),
+        },
+    };
     // This fails only if the driver has stopped, because the node is shutting down.
-    let _ = messages.send(Message::Request { connection, stream, request }).await;
+    let _ = messages.send(message).await;
 }
 
 struct StreamWriter {

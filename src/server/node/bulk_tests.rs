@@ -196,9 +196,11 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
     assert!(sink.offer(source.reference(&[(1, &source)])));
     for cuts in 1..=2 {
         sink.until(|status| status.done_bytes > cuts * 4 * MIB as u64).await;
-        // When a receiver opens a second connection, the source closes the older one.
+        // When a receiver uses a second connection, the source closes the older one.
         let address = source.endpoint.local_address().to_string();
         let connection = sink.endpoint.connect(NodeId(1), &address).await.unwrap();
+        let mut stream = connection.open_bi().await.unwrap();
+        stream.0.write_frame(b"request").await.unwrap();
         sink.until(|status| status.resumes >= cuts).await;
         drop(connection);
     }
@@ -313,6 +315,8 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
         received = sink.receiver.status().unwrap().received_bytes;
         let address = source.endpoint.local_address().to_string();
         let connection = sink.endpoint.connect(NodeId(1), &address).await.unwrap();
+        let mut stream = connection.open_bi().await.unwrap();
+        stream.0.write_frame(b"request").await.unwrap();
         sink.until(|status| status.resumes >= cuts).await;
         drop(connection);
     }

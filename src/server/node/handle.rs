@@ -15,7 +15,7 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::Readiness;
-use ratoon_core::state::{links, read};
+use ratoon_core::state::{backups, files, links, read};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
@@ -178,7 +178,20 @@ impl Handle {
 
     /// Status of this node, or of all reachable nodes.
     pub async fn status(&self, local: bool) -> Result<v1::StatusResponse, Failure> {
-        Ok(status::cluster(&self.shared, local).await)
+        let (files, backups) = self.files_and_backups();
+        Ok(v1::StatusResponse {
+            files: Some(files),
+            backups,
+            ..status::cluster(&self.shared, local).await
+        })
+    }
+
+    /// A node without a state has none.
+    fn files_and_backups(&self) -> (v1::FileStorage, Vec<v1::Backup>) {
+        let read = |it: StateView| {
+            Ok((files::describe_storage(&*it.view)?, backups::list(&*it.view, it.now)?))
+        };
+        self.current_view(Consistency::Stale { min_index: 0 }).and_then(read).unwrap_or_default()
     }
 
     /// The enrolled nodes, as far as this node knows them. Calls no other node.
@@ -307,7 +320,12 @@ impl Handle {
         // A node without a state has no links and slots.
         let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
         let links = state.as_ref().and_then(|it| links::list_links(&*it.view, it.now).ok());
+        let (files, backups) = self.files_and_backups();
         metrics::render(&metrics::Sources {
+            files,
+            backups,
+            now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),
+            repaired_packs: self.shared.files.repaired.load(std::sync::atomic::Ordering::Relaxed),
             links: links.into_iter().flatten().map(|(_, link)| link).collect(),
             slots: state
                 .and_then(|it| read::list_slots(&*it.view, |_| true).ok())

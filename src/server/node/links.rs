@@ -13,7 +13,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::shared::Shared;
 use super::{Handle, StateView};
-use ratoon_client::{Client, Profile};
+use crate::objects::{blocking, ended};
+use ratoon_client::{Client, Profile, RemoteChunks};
+use ratoon_core::files::{FILE_TYPE, Upload, User, chunks_of_pages};
 use ratoon_core::limits::{LINK_HEARTBEAT_MS, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use ratoon_core::proto::internal::v1::{Page, PageRequest, Pages};
 use ratoon_core::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
@@ -29,6 +31,8 @@ const HERE: Consistency = Consistency::Stale { min_index: 0 };
 const CHECK_EVERY: Duration = Duration::from_millis(LINK_HEARTBEAT_MS / 2);
 /// Time limit for short calls to a remote.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval of the entries that show the progress of a link while it copies files.
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 const ZSTD_LEVEL: i32 = 1;
 
 /// What the links of a node share.
@@ -49,7 +53,7 @@ impl Links {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
 }
 
@@ -113,16 +117,6 @@ fn of_remote(name: &str) -> impl Fn(Failure) -> Failure {
     move |failure| Failure { message: format!("remote {name}: {}", failure.message), ..failure }
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(ended)?
-}
-
-fn ended(error: tokio::task::JoinError) -> Failure {
-    Failure::new(Code::ShuttingDown, error.to_string())
-}
-
 /// Runs a task for each active link while this node leads.
 pub(super) async fn supervise(shared: Arc<Shared>) {
     let (handle, mut started) = (Handle { shared: shared.clone() }, shared.started.subscribe());
@@ -179,7 +173,7 @@ impl Connection {
 }
 
 impl Handle {
-    async fn inspect<T: Send + 'static>(
+    pub async fn inspect<T: Send + 'static>(
         &self,
         consistency: Consistency,
         reading: impl FnOnce(&StateView) -> Result<T, Failure> + Send + 'static,
@@ -233,6 +227,7 @@ impl Handle {
                 let start = |request| Call::start(client.clone(), link.remote.clone(), request);
                 let answer = call.unwrap_or_else(|| start(request.clone())).answer;
                 let answer = answer.await.map_err(ended)??;
+                self.fetch_files(&client, &link, step, &answer).await?;
                 let following = links::following_request(request, &answer.pages);
                 Ok::<_, Failure>((answer, following.filter(|_| link.rate == 0).map(start)))
             };
@@ -270,6 +265,44 @@ impl Handle {
                 }
             };
             let _or_due = timeout(Duration::from_millis(pause_ms), started.changed()).await;
+        }
+    }
+
+    /// Copies the content of the files in these pages, which this cluster needs before it applies them.
+    async fn fetch_files(
+        &self,
+        client: &Client,
+        link: &v1::Link,
+        step: Index,
+        answer: &Answer,
+    ) -> Result<(), Failure> {
+        let pages = answer
+            .pages
+            .iter()
+            .filter(|page| memchr::memmem::find(page, FILE_TYPE.as_bytes()).is_some());
+        let roots = chunks_of_pages(
+            &pages.map(|it| decode_bounded("page", it.clone())).collect::<Result<Vec<_>, _>>()?,
+        )?;
+        if roots.is_empty() {
+            return Ok(());
+        }
+        let (scope, source): (Scope, Scope) = (link.scope.parse()?, link.source.parse()?);
+        let upload =
+            self.chunks(User { namespace: scope.namespace.clone(), client: None }).upload();
+        let source = RemoteChunks::new(client, &source.namespace, link.rate);
+        let reader = source.clone();
+        let mut copying = super::spawn(async move { upload.copy(&reader, &roots).await });
+        loop {
+            let ended = timeout(PROGRESS_EVERY, &mut copying).await;
+            if let wire_bytes @ 1.. = source.take_moved_bytes() {
+                self.execute(
+                    Command::Link(scope.clone(), LinkCommand::Progress { step, wire_bytes }).into(),
+                )
+                .await?;
+            }
+            if let Ok(result) = ended {
+                return result;
+            }
         }
     }
 
@@ -438,8 +471,10 @@ impl Push {
             v1::WritePagesRequest { scope: self.options.scope.clone(), ..Default::default() };
         if let Some(request) = self.request.take() {
             write.step = request.step;
-            write.pages = match self.read(request).await {
-                Err(failure) if failure.retry == Retry::Never => {
+            write.pages = match self.read(&receiver, request).await {
+                Err(failure)
+                    if failure.retry == Retry::Never && failure.code != Code::ChunkMissing =>
+                {
                     // The target must not stay read-only. The first failure is the one to report.
                     let _dropped =
                         receiver.change_link(&write.scope.parse()?, LinkAction::Drop).await;
@@ -459,12 +494,26 @@ impl Push {
         Ok(())
     }
 
-    async fn read(&mut self, request: PageRequest) -> Result<Bytes, Failure> {
+    async fn read(&mut self, receiver: &Client, request: PageRequest) -> Result<Bytes, Failure> {
         let mut request = links::restrict_to_push(request, &self.options);
         request.slot = self.slot.get_or_insert(request.slot).clone();
         self.pacer.size(&mut request, self.options.rate);
         self.handle.prepare_pages(&self.client, &mut request).await?;
-        self.handle.inspect(HERE, move |it| pack(&it.read_pages(&request)?)).await
+        let reading = move |it: &StateView| {
+            it.read_pages(&request).and_then(|it| Ok((pack(&it)?, chunks_of_pages(&it)?)))
+        };
+        let (pages, roots) = self.handle.inspect(HERE, reading).await?;
+        let rates = [self.options.rate, self.handle.shared.links.rate.load(Ordering::Relaxed)];
+        let rate = rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0);
+        let (sink, packs) = (
+            RemoteChunks::new(receiver, &self.options.scope.parse::<Scope>()?.namespace, rate),
+            self.handle.packs(),
+        );
+        if !roots.is_empty() {
+            super::spawn(async move { Upload::new(Arc::new(sink), 1).copy(&*packs, &roots).await })
+                .await?;
+        }
+        Ok(pages)
     }
 }
 

@@ -15,6 +15,7 @@ use ratoon_core::proto::v1;
 const PREFIX: &str = "ratoon";
 
 /// Inputs of the metrics.
+#[derive(Default)]
 pub(super) struct Sources {
     pub status: v1::NodeStatus,
     /// Whether the node knows a leader.
@@ -31,6 +32,10 @@ pub(super) struct Sources {
     pub collected: CollectedFigures,
     pub links: Vec<v1::Link>,
     pub slots: Vec<v1::Slot>,
+    pub files: v1::FileStorage,
+    pub repaired_packs: u64,
+    pub backups: Vec<v1::Backup>,
+    pub now_unix_ms: u64,
 }
 
 /// A metric: full name, description, value. The suffix determines the type: `_total` is a counter,
@@ -44,6 +49,7 @@ pub(super) fn render(sources: &Sources) -> String {
         sizes(sources),
         collected(&sources.collected),
         links(sources),
+        files(sources),
         pull(&sources.status),
     ];
     for metric in all.into_iter().flatten() {
@@ -145,6 +151,41 @@ fn collected(figures: &CollectedFigures) -> Vec<Metric> {
 }
 
 /// Sums and maxima, because the metrics need no authentication and must not name collections.
+fn files(sources: &Sources) -> Vec<Metric> {
+    let Sources { files, backups, status, now_unix_ms, .. } = sources;
+    let scheduled = || backups.iter().filter(|it| it.every_ms > 0);
+    let oldest =
+        scheduled().map(|it| it.progress.as_ref().map_or(0, |it| it.current_unix_ms)).min();
+    let warnings = backups.iter().filter(|it| !it.warning.is_empty()).count() as u64;
+    let missing = files.lacking(ratoon_core::types::NodeId(status.id));
+    vec![
+        ("ratoon_packs_bytes", "Content of files on each node.", files.bytes),
+        ("ratoon_packs_in_stores_bytes", "Content of files in object stores.", files.store_bytes),
+        ("ratoon_packs_missing", "Packs that this node lacks.", missing),
+        ("ratoon_packs_damaged", "Packs without an intact copy.", files.damaged_packs),
+        (
+            "ratoon_packs_repaired_total",
+            "Damaged or missing packs that were replaced.",
+            sources.repaired_packs,
+        ),
+        (
+            "ratoon_backups_scheduled",
+            "Destinations of backups with a schedule.",
+            scheduled().count() as u64,
+        ),
+        (
+            "ratoon_backups_with_warning",
+            "Destinations that fail, are late, or are unproved.",
+            warnings,
+        ),
+        (
+            "ratoon_backup_age_seconds",
+            "Time since all scheduled backups were up to date.",
+            oldest.map_or(0, |it| now_unix_ms.saturating_sub(it) / 1000),
+        ),
+    ]
+}
+
 fn links(Sources { links, slots, .. }: &Sources) -> Vec<Metric> {
     use v1::LinkState::{Degraded, Disconnected, Diverged, Fenced, Following, Promoted};
     let count = |is: fn(&v1::Link) -> bool| links.iter().filter(|link| is(link)).count() as u64;
@@ -242,6 +283,7 @@ mod tests {
             links: Vec::new(),
             slots: Vec::new(),
             collected: CollectedFigures { rows: 6, bytes: 7, passes: 8, superseded: 9 },
+            ..Default::default()
         };
         let text = render(&sources);
         let all = [

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod administrators;
+mod backups;
 mod bulk_clock;
 mod bulk_disk;
 mod bulk_receiver;
@@ -18,12 +19,14 @@ mod digests;
 mod disk;
 mod dispatch;
 mod enroll;
+mod files;
 mod handle;
 mod inbound;
 mod inbox;
 mod keys;
 mod links;
 mod metrics;
+mod pack_transport;
 mod peers;
 mod pending;
 mod process;
@@ -39,8 +42,11 @@ mod worker;
 pub use bulk_receiver::BulkReceiver;
 pub use bulk_sender::BulkSender;
 pub use enroll::Joining;
+pub use files::{LocalChunks, spawn};
 pub use handle::{Handle, Health, StateView};
 pub use links::{Answer, Push, pack};
 pub use peers::{CallError, Class, Inbound, Peers};
 pub use snapshots::Options as SnapshotOptions;
-pub use start::{Node, NodeError, Options, RaftOptions, create_first, create_joiner, read_state};
+pub use start::{
+    Node, NodeError, Options, RaftOptions, create_first, create_joiner, make_first, read_state,
+};

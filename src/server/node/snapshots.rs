@@ -25,6 +25,7 @@ use crate::snapshot_store::{
     StagingOptions, build_manifest, link_parts,
 };
 use crate::storage::StateDb;
+use ratoon_core::backup::OpenParts;
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::limits::BULK_RATE_MIN;
@@ -33,6 +34,7 @@ use ratoon_core::proto::internal::v1::Envelope;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Input, Offer};
 use ratoon_core::replica::{self, Live, PrepareError};
+use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::State;
 use ratoon_core::storage::{StateStorage, StorageError};
 use ratoon_core::transfer::receiver::{self, Event, ReceiverOptions};
@@ -67,7 +69,7 @@ pub(super) struct Snapshots {
     staging: Staging,
     endpoint: Endpoint,
     receiver: BulkReceiver,
-    sender: BulkSender,
+    pub sender: BulkSender,
     /// Taken by `run`, once.
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     memory: Mutex<Memory>,
@@ -267,6 +269,20 @@ impl Snapshots {
     /// All stored snapshots, newest first.
     pub fn list(&self) -> Vec<v1::Snapshot> {
         self.store.list().iter().map(snapshot_to_proto).collect()
+    }
+
+    pub fn open_parts(&self, id: SnapshotId) -> Result<OpenParts, StoreError> {
+        let manifest = self.store.manifest(id)?.manifest;
+        let parts = manifest
+            .parts
+            .iter()
+            .zip(0..)
+            .map(|(part, at)| self.store.open_part(id, at).map(|it| (part.clone(), it)));
+        Ok(OpenParts {
+            index: manifest.index,
+            chunk_bytes: manifest.chunk_bytes.into(),
+            parts: parts.collect::<Result<_, _>>()?,
+        })
     }
 
     /// Reads and verifies every byte of a stored snapshot.

@@ -63,6 +63,9 @@ pub struct Options {
     pub raft: RaftOptions,
     pub storage: storage::Options,
     pub snapshots: super::snapshots::Options,
+    pub files: ratoon_core::files::FileOptions,
+    /// Disk space for chunks from object stores.
+    pub cache_bytes: u64,
 }
 
 /// Timeouts and budgets of consensus; see `raft::Config`.
@@ -156,14 +159,27 @@ pub fn create_first(
     let directory = data.generation(generation);
     let db = StateDb::create(&directory, &databases, options)?;
     db.write(&state::genesis(genesis))?;
+    make_first(data, generation, db, options)?;
+    slog::info!(logger, "created the first node"; "generation" => generation);
+    Ok(())
+}
+
+/// Makes a generation the live state of a new node, with a log that starts after it.
+pub fn make_first(
+    data: &DataDir,
+    generation: u64,
+    db: StateDb,
+    options: &storage::Options,
+) -> Result<(), NodeError> {
+    let (index, term) = State::load(&*db.view()).map(|it| (it.applied(), it.applied_term()))?;
     db.flush()?;
     db.close()?;
     fault::point(Point::GenesisFlushed);
     data.set_first_generation(generation)?;
-    let start = LogStart { index: 1, term: 1 };
-    let hard_state = HardState { term: 1, vote: 0, commit: 1 };
-    RaftLog::create(&data.raft(), &databases, options, start, hard_state)?;
-    slog::info!(logger, "created the first node"; "generation" => generation);
+    let databases = storage::Shared::new(options, Logger::root(slog::Discard, slog::o!()));
+    databases.stop_waiting();
+    let hard_state = HardState { term, vote: 0, commit: index };
+    RaftLog::create(&data.raft(), &databases, options, LogStart { index, term }, hard_state)?;
     Ok(())
 }
 
@@ -258,7 +274,7 @@ impl Node {
         let live = Arc::new(Live::new(disk.generation.zip(disk.db.clone()), register));
         let peers = Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
-        let channel = Bulk { endpoint: bulk_endpoint, runtime: bulk_runtime };
+        let channel = Bulk { endpoint: bulk_endpoint.clone(), runtime: bulk_runtime };
         let storage = NodeStorage { data, log: disk.log.clone() };
         let (snapshots, offer) =
             Snapshots::start(&options, &storage, &live, &identity, channel, &logger)?;
@@ -274,6 +290,7 @@ impl Node {
             keyring,
             api_certificate: Mutex::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
+            files: super::files::Files::open(&options, bulk_endpoint)?,
             links: super::links::Links::new(options.snapshots.bytes_per_second),
             started: watch::Sender::new(()),
             collected: Arc::new(Collected::default()),
@@ -432,6 +449,9 @@ impl Node {
         until_stopped(Box::pin(administrators::register(shared.clone())));
         until_stopped(Box::pin(collector::collect(shared.clone(), clock)));
         until_stopped(Box::pin(super::links::supervise(shared.clone())));
+        until_stopped(Box::pin(super::pack_transport::serve(self.handle())));
+        until_stopped(Box::pin(self.handle().keep_packs()));
+        until_stopped(Box::pin(super::backups::supervise(self.handle())));
         until_stopped(Box::pin(collector::flush_deletions(shared.clone())));
     }
 }

@@ -118,6 +118,7 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
         cluster_id: shared.identity.cluster().to_string(),
         leader: published.raft_status.leader.map_or(0, |leader| leader.0),
         nodes: statuses,
+        ..Default::default()
     }
 }
 

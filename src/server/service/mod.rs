@@ -4,6 +4,7 @@
 
 mod failure;
 mod profile;
+mod restore;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::failure::{of_api, of_http, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
+pub use self::restore::BackupReader;
 use crate::config::{Config, FILE_NAME, SnapshotMode};
 use crate::net::{
     CertificateAuthority, Identity, NetError, PrivateKey, advertised, api_tls, encryption_key,
@@ -78,6 +80,19 @@ pub async fn init(config: &Config, options: &InitOptions) -> Result<Initialized,
     if config.data.join("identity").exists() {
         return init_again(config, options);
     }
+    let empty = async |data: &DataDir, genesis: &Genesis| {
+        create_first(data, &storage_options(config), genesis, &Logger::root(Discard, o!()))
+            .map_err(of_node)
+    };
+    create_cluster(config, options, empty).await
+}
+
+/// `fill` creates the state and the log.
+async fn create_cluster(
+    config: &Config,
+    options: &InitOptions,
+    fill: impl AsyncFnOnce(&DataDir, &Genesis) -> Result<(), Failure>,
+) -> Result<Initialized, Failure> {
     // Check this before creating anything: without a profile nobody could use the cluster.
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
     let data = open_data(config)?;
@@ -102,7 +117,7 @@ pub async fn init(config: &Config, options: &InitOptions) -> Result<Initialized,
     let profile = profile::issue(&authority, cluster, endpoints, &client.name, &key)?;
     let genesis = Genesis {
         cluster,
-        node: EnrolledNode { id: node, addresses, learner: false },
+        node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false },
         keyring: authority.keyring().clone(),
         created_unix_ms: unix_ms(),
         client,
@@ -110,8 +125,7 @@ pub async fn init(config: &Config, options: &InitOptions) -> Result<Initialized,
     // Write the profile first, so that there is never a cluster without a usable key.
     profile.stage_in(&options.config_directory, cluster)?;
     save_settings(&data, config)?;
-    let logger = Logger::root(Discard, o!());
-    create_first(&data, &storage_options(config), &genesis, &logger).map_err(of_node)?;
+    fill(&data, &genesis).await?;
     data.end_init().map_err(of_storage)?;
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
@@ -190,7 +204,12 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
         .filter(|node| node.id != answer.node_id)
         .filter_map(|node| {
             let addresses = node.addresses?;
-            Some(EnrolledNode { id: NodeId(node.id), addresses, learner: false })
+            Some(EnrolledNode {
+                id: NodeId(node.id),
+                addresses,
+                learner: false,
+                lacks_packs: false,
+            })
         })
         .collect();
     data.save_seeds(&seeds, &keys).map_err(of_storage)?;
@@ -325,6 +344,7 @@ async fn serve(
     let http = http::serve(config.listen.http, node.handle(), logger.clone(), listeners.clone())
         .await
         .map_err(of_http)?;
+    let s3 = crate::s3::serve(&config.s3, node.handle(), logger.clone()).await?;
     info!(logger, "serving"; "api" => %api.address, "http" => %http.address);
     let (mut api_task, mut http_task) = (api.task, http.task);
     let ended = |listener: &str, result: String| {
@@ -337,6 +357,7 @@ async fn serve(
         result = &mut http_task => Some(ended("HTTP", format!("{result:?}"))),
     };
     listeners.cancel();
+    drop(s3);
     match failure {
         // After a failure, exit without an orderly shutdown, which could write more to the disk.
         Some(failure) => Err(failure),
@@ -375,6 +396,11 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             promote: config.membership.promote,
         },
         storage: storage_options(config),
+        files: ratoon_core::files::FileOptions {
+            upload_ms: config.files.upload_ms,
+            grace_ms: config.files.grace_ms,
+        },
+        cache_bytes: config.files.cache_bytes,
         snapshots: SnapshotOptions {
             embedded: config.snapshot.mode == SnapshotMode::Embedded,
             chunk_bytes: config.snapshot.chunk_bytes,

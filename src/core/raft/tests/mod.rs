@@ -91,7 +91,12 @@ fn config(node: u64) -> Config {
 }
 
 fn boot(hard_state: HardState, applied: Index) -> Boot {
-    let node = |id| Node { id: NodeId(id), addresses: Addresses::default(), learner: false };
+    let node = |id| Node {
+        id: NodeId(id),
+        addresses: Addresses::default(),
+        learner: false,
+        lacks_packs: false,
+    };
     Boot {
         hard_state,
         applied,

@@ -94,7 +94,7 @@ impl Execution<'_> {
                 content_type: original.content_type,
                 value: original.value,
             };
-            copies.push((row, stored::encode(&copy)));
+            copies.push((row, stored::encode(&copy), crate::state::files::references(&copy)?));
         }
         drop(originals);
         layer.stored.versions += copies.len() as u64;
@@ -104,7 +104,8 @@ impl Execution<'_> {
         progress.bytes += bytes;
         progress.last_from = step.from.to_vec();
         progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
-        for (row, copy) in copies {
+        for (row, copy, chunks) in copies {
+            self.count_references(&chunks, 1)?;
             self.transaction.put_bytes(Family::Records, row, copy);
         }
         self.transaction.put(&Key::Layer(step.layer), &layer);

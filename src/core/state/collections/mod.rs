@@ -58,6 +58,7 @@ impl Execution<'_> {
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
         self.unlink_namespace(name)?;
+        self.set_file_store(name, "")?;
         self.remove_slots(|namespace, _| namespace == name)?;
         self.transaction.delete(&Key::Namespace(name.clone()));
         decrement("namespaces", &mut self.state.counters.namespaces)?;

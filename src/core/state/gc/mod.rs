@@ -164,6 +164,7 @@ impl Execution<'_> {
                 GcDecision::Delete => {
                     let row = version_row(&versions_prefix, version.index);
                     self.transaction.single_delete(Family::Records, row);
+                    self.count_references(&version.chunks, -1)?;
                     removed.add(version.bytes);
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;

@@ -14,7 +14,9 @@
 use bytes::Bytes;
 
 use crate::codec::stored::{Commit, Record, RunningTime};
+use crate::files::ChunkRef;
 use crate::kv::View;
+use crate::limits::REFERENCE_COST_BYTES;
 use crate::types::Index;
 
 use crate::state::error::StateError;
@@ -38,6 +40,8 @@ pub struct Version {
     pub bytes: u64,
     pub is_tombstone: bool,
     pub expires: Option<RunningTime>,
+    /// What it names if it is a file.
+    pub chunks: Vec<ChunkRef>,
 }
 
 /// Versions of one key: all of them, or those in one step.
@@ -73,14 +77,16 @@ pub fn versions<'a>(
 }
 
 fn version_row(row: &[u8], value: &[u8]) -> Result<VersionRow, StateError> {
-    let row_bytes = (row.len() + value.len()) as u64;
+    let record = rows::decode_record(value)?;
+    let chunks = crate::state::files::references(&record)?;
+    let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
     let (key, index) = record_key(row)?;
-    let (value_bytes, is_tombstone, expires) = match rows::decode_record(value)? {
+    let (value_bytes, is_tombstone, expires) = match record {
         Record::Tombstone => (0, true, None),
         Record::Value { expires, value, .. } => (value.len(), false, expires),
     };
     let bytes = (key.len() + value_bytes) as u64;
-    let version = Version { index, bytes, is_tombstone, expires };
+    let version = Version { index, bytes, is_tombstone, expires, chunks };
     Ok(VersionRow { key, version, row_bytes })
 }
 

@@ -199,6 +199,14 @@ impl Execution<'_> {
                 self.put_link(scope, link)?;
                 return Ok(Reply::Done);
             }
+            LinkCommand::Progress { step, wire_bytes } => {
+                let mut link = self.link_at(scope, *step)?;
+                (link.failure, link.contact_ms) = (None, self.time().assumed_ms);
+                let received = link.received.get_or_insert_default();
+                received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
+                self.transaction.put_message(&Key::Link(scope.clone()), &link);
+                return Ok(Reply::Done);
+            }
             LinkCommand::Fail { step, failure } => {
                 self.fail_link(scope, self.link_at(scope, *step)?, failure)?;
                 return Ok(Reply::Done);
@@ -331,7 +339,7 @@ impl Execution<'_> {
     }
 
     /// Whether records or collections of a scope may have changed after an index.
-    fn has_changed(&self, scope: &Scope, index: Index) -> Result<bool, RequestError> {
+    pub fn has_changed(&self, scope: &Scope, index: Index) -> Result<bool, RequestError> {
         let cursor = cursor_after(&self.transaction, scope, index)?;
         let size = ScanBudget { rows: LINK_COLLECTIONS_MAX, bytes: 0 };
         match feed(&self.transaction, scope, &cursor, true, size) {

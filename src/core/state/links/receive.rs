@@ -318,6 +318,9 @@ impl Execution<'_> {
         let (offset, mut values) =
             (link.offset.unwrap_or_default(), BTreeMap::<LayerId, Values>::new());
         for row in &page.rows {
+            row.value
+                .iter()
+                .try_for_each(|value| self.require_content(&row.content_type, value))?;
             let expires = row.expires.map(|expires| offset.to_local(expires));
             let content_type = row.content_type.clone();
             let value =

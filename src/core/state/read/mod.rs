@@ -37,7 +37,9 @@ use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use read_view::{ReadView, resolve};
 
+pub use super::catalog::require_namespace;
 pub use super::collections::describe_merge;
+pub use super::commits::known_time_of;
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use describe::{
@@ -145,6 +147,14 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
         created_unix_ms: row.created_unix_ms,
     };
     rows::namespaces().rows(view).map(|row| row.map(info)).collect()
+}
+
+pub fn collection_names(
+    view: &dyn View,
+    namespace: &Name,
+) -> Result<Vec<CollectionName>, RequestError> {
+    require_namespace(view, namespace)?;
+    rows::collections(Some(namespace)).rows(view).map(|row| Ok(row?.0)).collect()
 }
 
 /// The record of a key at a moment; None if the key was absent, deleted or expired.

@@ -249,7 +249,7 @@ proptest! {
             index += gap;
             let expires = expires.filter(|_| *is_value);
             let expires = expires.map(|ms| RunningTime { ms, assumed_ahead_ms: 0 });
-            Version { index, bytes: 1, is_tombstone: !is_value, expires }
+            Version { index, bytes: 1, is_tombstone: !is_value, expires, chunks: Vec::new() }
         }).collect();
         versions.reverse();
         let taken: Vec<u64> = versions.iter().map(|version| version.index).collect();

@@ -168,6 +168,9 @@ impl Execution<'_> {
             );
             return Err(Failure::new(Code::ValueTooLarge, message).into());
         }
+        if let Effect::Put { content_type, value, .. } = &effect {
+            self.require_content(content_type, value)?;
+        }
         // A batch must not keep thousands of old values in memory.
         if let Some(old) = &mut old {
             old.taken.document = None;
@@ -272,6 +275,7 @@ impl Execution<'_> {
             stored.next_expiry = earliest(stored.next_expiry, expires);
             stored.has_expiry |= expires.is_some();
         }
+        self.count_references(&super::files::references(&record)?, 1)?;
         let version = version_row(&versions_of(layer, key), index);
         self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
         // No watch reads the changes of a collection from before it had a name.

@@ -147,7 +147,14 @@ impl Cluster for ClusterService {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let client = client_of(&request)?;
-        let index = self.change(&client, request.into_inner().id, MembershipChange::Remove).await?;
+        let RemoveNodeRequest { id, force } = request.into_inner();
+        if !force {
+            let check = move |it: &StateView| {
+                Ok(ratoon_core::state::files::require_removable(&*it.view, NodeId(id))?)
+            };
+            self.handle.inspect(types::Consistency::Linearizable, check).await.map_err(refuse)?;
+        }
+        let index = self.change(&client, id, MembershipChange::Remove).await?;
         Ok(Response::new(RemoveNodeResponse { index }))
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use prost::Message;
+use ratoon_core::files::chunks_of_pages;
 use ratoon_core::limits::{API_REQUEST_MS_MAX, LINK_HEARTBEAT_MS};
 use ratoon_core::proto::internal::v1::PageRequest;
 use ratoon_core::proto::v1::*;
@@ -39,7 +40,8 @@ impl LinksService {
     ) -> Result<ReadPagesResponse, Failure> {
         let arrived = Instant::now();
         let mut request: PageRequest = decode_bounded("request", request.request)?;
-        client.require(&request.scope.parse::<Scope>()?.namespace, Right::Read)?;
+        let namespace = request.scope.parse::<Scope>()?.namespace;
+        client.require(&namespace, Right::Read)?;
         self.handle.prepare_pages(&client, &mut request).await?;
         let mut poll = Poll::new(Duration::from_millis(LINK_HEARTBEAT_MS));
         let (mut consistency, mut waited_ms, mut is_due) = (HERE, 0, false);
@@ -47,10 +49,13 @@ impl LinksService {
             let request = request.clone();
             let reading = move |state: &StateView, _: &RegisteredClient| {
                 let pages = state.read_pages(&request)?;
-                (is_due || !links::is_idle(&request, &pages)).then(|| pack(&pages)).transpose()
+                (is_due || !links::is_idle(&request, &pages))
+                    .then(|| Ok((pack(&pages)?, chunks_of_pages(&pages)?)))
+                    .transpose()
             };
             let (pages, index) = self.reads.read(client.clone(), consistency, reading).await?;
-            if let Some(pages) = pages {
+            if let Some((pages, roots)) = pages {
+                self.handle.chunks(client.user(namespace)).share(roots).await?;
                 self.handle.throttle(pages.len()).await;
                 return Ok(ReadPagesResponse { pages, waited_ms });
             }
@@ -241,12 +246,21 @@ impl Links for LinksService {
         let client = RegisteredClient::clone(&*client_of(&request)?);
         let push =
             Push::start(self.handle.clone(), client, request.into_inner()).await.map_err(refuse)?;
-        Ok(Response::new(self.reads.until_shutdown(stream::try_unfold(Some(push), async |push| {
+        let steps = stream::try_unfold(Some(push), async |push| {
             let Some(mut push) = push else { return Ok(None) };
             let link = push.step().await.map_err(refuse)?;
             let push = (link.state() != LinkState::Copied).then_some(push);
             Ok(Some((link, push)))
-        }))))
+        });
+        // A step with large files takes longer than a client waits for a message.
+        let heartbeats = tokio::time::interval(Duration::from_millis(10 * LINK_HEARTBEAT_MS));
+        let mut last = Ok(Link::default());
+        let steps =
+            tokio_stream::StreamExt::timeout_repeating(steps, heartbeats).map(move |step| {
+                last = step.unwrap_or(last.clone());
+                last.clone()
+            });
+        Ok(Response::new(self.reads.until_shutdown(steps)))
     }
 
     async fn pull_collection(

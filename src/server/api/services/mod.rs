@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod collections;
 mod enrollment;
+mod files;
 #[cfg(test)]
 mod fuzz;
 mod links;
@@ -28,17 +29,20 @@ use self::clients::ClientsService;
 use self::cluster::ClusterService;
 use self::collections::CollectionsService;
 use self::enrollment::EnrollmentService;
+use self::files::FilesService;
 use self::links::LinksService;
 use self::reads::Reads;
 use self::records::RecordsService;
 use self::snapshots::SnapshotsService;
 use super::ApiError;
 use super::middleware::Caller;
+use crate::api::grpc::backups_server::BackupsServer;
 use crate::api::grpc::changes_server::ChangesServer;
 use crate::api::grpc::clients_server::ClientsServer;
 use crate::api::grpc::cluster_server::ClusterServer;
 use crate::api::grpc::collections_server::CollectionsServer;
 use crate::api::grpc::enrollment_server::EnrollmentServer;
+use crate::api::grpc::files_server::FilesServer;
 use crate::api::grpc::links_server::LinksServer;
 use crate::api::grpc::records_server::RecordsServer;
 use crate::api::grpc::snapshots_server::SnapshotsServer;
@@ -52,6 +56,7 @@ pub(super) fn routes(
 ) -> Result<Routes, ApiError> {
     let reads = Reads::new(handle.clone(), logger.clone(), shutdown);
     let changes = ChangesService { handle: handle.clone(), reads: reads.clone() };
+    let files = FilesService { handle: handle.clone(), reads: reads.clone() };
     let links = LinksService { handle: handle.clone(), reads: reads.clone() };
     let collections = CollectionsService { handle: handle.clone(), reads: reads.clone() };
     let clients = ClientsService { handle: handle.clone(), reads: reads.clone() };
@@ -70,6 +75,8 @@ pub(super) fn routes(
         .add_service(sized!(RecordsServer::new(records)))
         .add_service(sized!(ChangesServer::new(changes)))
         .add_service(sized!(LinksServer::new(links)))
+        .add_service(FilesServer::new(files.clone()))
+        .add_service(BackupsServer::new(files))
         .add_service(sized!(ClientsServer::new(clients)))
         .add_service(sized!(ClusterServer::new(cluster)))
         .add_service(sized!(SnapshotsServer::new(snapshots)))

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use self::path::PathChecker;
-use self::sink::Sink;
+use self::sink::{RemoteFile, Sink};
 use super::address::{self, Address};
 use super::context::Context;
 use super::end::interrupted;
@@ -86,6 +86,7 @@ struct Counts {
     index: u64,
 }
 
+#[derive(Clone)]
 struct Source {
     client: Client,
     collection: CollectionName,
@@ -194,8 +195,10 @@ async fn copy(
     progress: Progress,
 ) -> Result<Counts, CliError> {
     let (sender, mut receiver) = mpsc::channel(EXPORT_PAGES_AHEAD);
-    let prefix = source.prefix.clone();
-    let writing = tokio::task::spawn_blocking(move || -> Result<Counts, CliError> {
+    let (Source { client, collection, prefix, moment }, stop) =
+        (source.clone(), tokio_util::sync::CancellationToken::new());
+    let stopped = stop.clone();
+    let mut writing = tokio::task::spawn_blocking(move || -> Result<Counts, CliError> {
         let mut counts = Counts::default();
         let mut sink = open()?;
         // None marks the end. If the sender is dropped without it, the scan has failed and the
@@ -208,10 +211,16 @@ async fn copy(
             };
             counts.index = page.index;
             for mut record in page.records {
-                let bytes = (record.key.len() + record.value.len()) as u64;
+                let bytes = record.key.len() as u64 + record.content_bytes();
+                let file = record
+                    .file()
+                    .map(|_| client.read_file(&collection, &record, &moment))
+                    .transpose()?;
                 strip(&record.key, &prefix)?;
                 record.key = record.key.slice(prefix.len()..);
-                counts.unchanged += u64::from(!sink.write(&record)?);
+                counts.unchanged += u64::from(
+                    !sink.write(&record, file.map(|it| RemoteFile(it, stopped.clone())))?,
+                );
                 counts.records += 1;
                 counts.expiring += u64::from(record.expires_unix_ms.is_some());
                 counts.bytes += bytes;
@@ -227,12 +236,17 @@ async fn copy(
                 written again";
     // It lives until the writer has ended: otherwise, a signal would leave the temporary file.
     let mut interrupted = pin!(interrupted(hint));
-    let read = tokio::select! {
+    let (read, written) = tokio::select! {
         biased;
-        error = &mut interrupted => Err(error),
-        read = send_pages(source, sender) => read,
+        error = &mut interrupted => {
+            stop.cancel();
+            // Its error is only a consequence.
+            let _stopped = writing.await;
+            return Err(error);
+        }
+        both = async { (send_pages(source, sender).await, (&mut writing).await) } => both,
     };
-    let written = writing.await.map_err(CliError::defect)?;
+    let written = written.map_err(CliError::defect)?;
     match (read, written) {
         (Ok(()), written) => written,
         (Err(error), Ok(_)) => Err(error),

@@ -8,12 +8,43 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use super::path::PathChecker;
-use super::tree::{TreeWriter, check_root};
+use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::cli::failure::CliError;
 use crate::cli::format::Format;
 use crate::cli::output::output_error;
 use crate::cli::{record_json, text};
-use ratoon_core::types::Record;
+use ratoon_client::Download;
+use ratoon_core::types::{Code, Record};
+use tokio_util::sync::CancellationToken;
+
+/// The content of a record that is a file, and what stops its download.
+pub struct RemoteFile(pub Download, pub CancellationToken);
+
+impl Content for RemoteFile {
+    fn is_at(&self, path: &Path) -> bool {
+        let digest = |file| Ok(blake3::Hasher::new().update_reader(file)?.finalize());
+        has_size(path, self.0.file.size)
+            && File::open(path)
+                .and_then(digest)
+                .is_ok_and(|it| self.0.file.blake3 == it.as_bytes()[..])
+    }
+
+    fn write_to(mut self, file: &mut File) -> io::Result<()> {
+        loop {
+            match tokio::runtime::Handle::current()
+                .block_on(self.1.run_until_cancelled(self.0.next()))
+            {
+                Some(Ok(Some(data))) => file.write_all(&data)?,
+                Some(Ok(None)) => return Ok(()),
+                Some(Err(it)) if matches!(it.code, Code::Corrupt | Code::ChunkMissing) => {
+                    return Err(io::Error::other(it));
+                }
+                Some(Err(failure)) => return Err(io::Error::other(CliError::from(failure))),
+                None => return Err(io::Error::other(CliError::defect("the export was stopped"))),
+            }
+        }
+    }
+}
 
 pub enum Sink {
     Tree(TreeWriter, PathChecker),
@@ -84,7 +115,7 @@ impl Sink {
 
     /// Writes one record; returns false if the target already had it, or if `finish` will list it
     /// as missing. Records must be passed in key order.
-    pub fn write(&mut self, record: &Record) -> Result<bool, CliError> {
+    pub fn write(&mut self, record: &Record, file: Option<RemoteFile>) -> Result<bool, CliError> {
         match self {
             Sink::Tree(tree, checker) => {
                 if let Err(problem) = checker.check(&record.key) {
@@ -92,7 +123,10 @@ impl Sink {
                     tree.skip(&record.key, problem);
                     return Ok(false);
                 }
-                tree.write(&record.key, &record.value)
+                match file {
+                    Some(file) => tree.write(&record.key, file),
+                    None => tree.write(&record.key, &record.value),
+                }
             }
             Sink::File(file, path, format) => {
                 let failed = CliError::file(format!("could not write {}", path.display()));
@@ -134,6 +168,17 @@ fn stream_failed() -> impl FnOnce(io::Error) -> CliError {
 
 /// Encodes a record as one line.
 fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
+    if record.file().is_some_and(|file| format == Format::Lines || !file.chunks.is_empty()) {
+        let message = format!(
+            "{} is a file, whose content does not fit into a line",
+            text::escape(&record.key)
+        );
+        return Err(CliError::refused(
+            "not_a_line",
+            message,
+            "export a tree, or use `ratoon backup`",
+        ));
+    }
     let mut line = match format {
         Format::Jsonl => record_json::encode(record, true).to_string().into_bytes(),
         Format::Lines | Format::Tree => {
@@ -175,13 +220,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("out");
         let mut open = Sink::open(&path, Format::Lines).unwrap();
-        open.write(&record("a", "{1}")).unwrap();
+        open.write(&record("a", "{1}"), None).unwrap();
         drop(open);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "no temporary file remains");
 
         let mut open = Sink::open(&path, Format::Lines).unwrap();
-        open.write(&record("a", "{1}")).unwrap();
-        open.write(&record("b", "{2}\r")).unwrap();
+        open.write(&record("a", "{1}"), None).unwrap();
+        open.write(&record("b", "{2}\r"), None).unwrap();
         assert!(!path.exists());
         open.finish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"{1}\n{2}\r\n");
@@ -217,9 +262,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("out");
         let mut open = Sink::open(&root, Format::Tree).unwrap();
-        open.write(&record("a", "1")).unwrap();
-        assert!(!open.write(&record("a/b", "1")).unwrap());
-        assert!(open.write(&record("b", "1")).unwrap());
+        open.write(&record("a", "1"), None).unwrap();
+        assert!(!open.write(&record("a/b", "1"), None).unwrap());
+        assert!(open.write(&record("b", "1"), None).unwrap());
         let error = open.finish().unwrap_err();
         assert!(error.exit == 6 && error.message.contains("a/b (is below"), "{error}");
     }

@@ -24,6 +24,25 @@ use crate::cli::text::{self, Listing};
 /// The names of temporary files begin with it.
 const TEMPORARY: &[u8] = b".ratoon-";
 
+/// What a file of the tree is to contain.
+pub trait Content {
+    /// Whether `path` is a regular file with exactly this content; false if that is not known.
+    fn is_at(&self, path: &Path) -> bool;
+    /// An error with a `CliError` inside ends the export.
+    fn write_to(self, file: &mut File) -> io::Result<()>;
+}
+
+impl<T: AsRef<[u8]> + ?Sized> Content for &T {
+    fn is_at(&self, path: &Path) -> bool {
+        has_size(path, self.as_ref().len() as u64)
+            && fs::read(path).is_ok_and(|bytes| bytes == self.as_ref())
+    }
+
+    fn write_to(self, file: &mut File) -> io::Result<()> {
+        file.write_all(self.as_ref())
+    }
+}
+
 /// Writes below one directory, in the order of the keys.
 #[derive(Debug)]
 pub struct TreeWriter {
@@ -86,7 +105,7 @@ impl TreeWriter {
 
     /// Stores `value` as the file `key`; returns false if the file already had this content, or if
     /// it was skipped.
-    pub fn write(&mut self, key: &[u8], value: &[u8]) -> Result<bool, CliError> {
+    pub fn write(&mut self, key: &[u8], value: impl Content) -> Result<bool, CliError> {
         assert!(unsafe_path(key).is_none(), "keys are checked before they are written");
         let relative = Path::new(OsStr::from_bytes(key));
         let (Some(parent), Some(name)) = (relative.parent(), relative.file_name()) else {
@@ -95,13 +114,14 @@ impl TreeWriter {
         while let Some(left) = self.open.pop_if(|directory| !parent.starts_with(&directory.path)) {
             self.check(left)?;
         }
-        match self.store(parent, name, value) {
+        match self.store(parent, name, value).map_err(io::Error::downcast::<CliError>) {
             Ok(is_written) => Ok(is_written),
-            Err(error) if concerns_all_files(&error) => {
+            Err(Ok(error)) => Err(error),
+            Err(Err(error)) if concerns_all_files(&error) => {
                 let path = self.root.join(relative);
                 Err(CliError::file(format!("could not write {}", path.display()))(error))
             }
-            Err(error) => {
+            Err(Err(error)) => {
                 self.skip(key, &error.to_string());
                 Ok(false)
             }
@@ -141,7 +161,7 @@ impl TreeWriter {
     }
 
     /// Returns false if the file already had this content.
-    fn store(&mut self, parent: &Path, name: &OsStr, value: &[u8]) -> io::Result<bool> {
+    fn store(&mut self, parent: &Path, name: &OsStr, value: impl Content) -> io::Result<bool> {
         self.enter(parent)?;
         let parent = self.root.join(parent);
         let path = parent.join(name);
@@ -149,13 +169,13 @@ impl TreeWriter {
         if exists(&path) && !directory.has(name) {
             return Err(self.clash());
         }
-        let differs = !holds(&path, value);
+        let differs = !value.is_at(&path);
         if differs {
             let mut file = tempfile::Builder::new()
                 .prefix(OsStr::from_bytes(TEMPORARY))
                 .permissions(Permissions::from_mode(0o600))
                 .tempfile_in(parent)?;
-            file.write_all(value)?;
+            value.write_to(file.as_file_mut())?;
             file.persist(&path)?;
         }
         directory.written.insert(name.to_owned());
@@ -238,12 +258,8 @@ fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Whether `path` is a regular file with exactly this content. On errors it returns false, so that
-/// the file is written.
-fn holds(path: &Path, value: &[u8]) -> bool {
-    let same_size = fs::symlink_metadata(path)
-        .is_ok_and(|metadata| metadata.is_file() && metadata.len() == value.len() as u64);
-    same_size && fs::read(path).is_ok_and(|bytes| bytes == value)
+pub fn has_size(path: &Path, bytes: u64) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() == bytes)
 }
 
 #[cfg(test)]

@@ -18,8 +18,9 @@ pub struct Batcher {
 }
 
 /// Bytes that a record adds to a batch.
-pub fn record_bytes(record: &Record) -> usize {
-    record.key.len() + record.value.len()
+fn record_bytes(record: &Record) -> usize {
+    // The content of files counts a little, so that their records follow it within about 256 MiB.
+    record.key.len() + record.value.len() + record.file().map_or(0, |file| file.size / 256) as usize
 }
 
 impl Batcher {

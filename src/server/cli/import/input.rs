@@ -45,9 +45,15 @@ pub struct Skip {
     pub bad_lines: bool,
     /// The limit for values, if the collection has a lower one than others.
     pub value_bytes_max: Option<u64>,
+    /// Large files of a tree become files, to which that limit does not apply.
+    pub with_files: bool,
 }
 
 impl Skip {
+    fn is_file(self, bytes: u64) -> bool {
+        self.with_files && bytes > ratoon_core::limits::FILE_INLINE_BYTES_MAX as u64
+    }
+
     fn value_bytes_max(&self) -> usize {
         let own = self.value_bytes_max.map_or(VALUE_BYTES_MAX, |bytes| bytes as usize);
         own.min(VALUE_BYTES_MAX)
@@ -74,6 +80,8 @@ pub struct Plan {
 /// Something that the input contains.
 pub enum Item {
     Record(Record),
+    /// The key and the path of a large file.
+    File(Bytes, PathBuf),
     /// The key of something that is not imported, for example of a pipe.
     Skipped(Bytes),
     /// The key of a link, which may lead to a directory.
@@ -250,7 +258,9 @@ fn plan_tree(roots: &[Root], skip: Skip, seen: &mut dyn FnMut(u64)) -> Plan {
 /// Why a regular file is over the limits.
 fn problem(entry: &TreeEntry, skip: Skip) -> Option<String> {
     match entry.kind {
-        TreeKind::File(bytes) if bytes > skip.value_bytes_max() as u64 => Some(text::size(bytes)),
+        TreeKind::File(bytes) if bytes > skip.value_bytes_max() as u64 && !skip.is_file(bytes) => {
+            Some(text::size(bytes))
+        }
         _ if entry.key.len() > KEY_BYTES_MAX => Some("its path is too long for a key".to_owned()),
         _ => None,
     }
@@ -263,6 +273,9 @@ fn read_tree(roots: &[Root], skip: Skip, each: &mut dyn FnMut(Item) -> bool, unr
             let value = match (entry.kind, problem(&entry, skip)) {
                 (TreeKind::Special(tree::LINK), _) => return Ok(Item::Link(entry.key.into())),
                 (TreeKind::Special(_), _) => return Ok(Item::Skipped(entry.key.into())),
+                (TreeKind::File(bytes), None) if skip.is_file(bytes) => {
+                    return Ok(Item::File(entry.key.into(), entry.path));
+                }
                 (TreeKind::File(_), None) => read_file(&entry.path)?,
                 (TreeKind::File(_), Some(_)) => None,
             };

@@ -9,6 +9,7 @@ mod changes;
 mod documents;
 mod duplicates;
 pub(super) mod elements;
+mod files;
 mod input;
 pub(super) mod lines;
 mod rows;
@@ -41,7 +42,7 @@ use super::format::Format;
 use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
-use super::{parse, text};
+use super::{content, parse, text};
 use ratoon_client::Client;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, CollectionName, Failure, Name, OnConflict, Retry};
@@ -50,7 +51,8 @@ const EXAMPLES: &str = "\
 Directories: one record per file. The key is the relative path, the value is the content. With
 several directories, the key starts with the name of the directory. Modes, times and empty
 directories are not imported. Pipes, sockets, devices and (without --follow-links) symbolic links
-are skipped and listed.
+are skipped and listed. Files of more than 64 KiB are stored as by `ratoon file put`, and may have
+any size.
 
 Files, or `-` for stdin: one record per document. These may be JSON lines, a JSON array, or CSV with
 a header, whose rows become JSON objects. The key is the string or integer in the field or column
@@ -80,7 +82,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// Directories; or files of JSON or CSV, and `-` for stdin.
+    /// Directories; or files or URLs of JSON or CSV, and `-` for stdin.
     #[arg(value_name = "PATH", required = true, num_args = 1..)]
     pub paths: Vec<PathBuf>,
     /// The collection.
@@ -112,6 +114,12 @@ pub struct Arguments {
     /// In directories, import what symbolic links lead to instead of skipping them.
     #[arg(long)]
     follow_links: bool,
+    /// In directories, store files of more than 64 KiB as plain values, too. These end at 4 MiB.
+    #[arg(long)]
+    values: bool,
+    /// Write nothing unless the file or URL has this digest: sha256:HEX or blake3:HEX.
+    #[arg(long, value_parser = content::expected_digest)]
+    digest: Option<content::ExpectedDigest>,
     /// Only count what would be written and removed.
     #[arg(long)]
     pub dry_run: bool,
@@ -126,13 +134,7 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let prefix = parse::key_bound(&arguments.prefix, false)?;
-    let input = Input::choose(Wanted {
-        paths: &arguments.paths,
-        format: arguments.format,
-        key: arguments.key.as_ref(),
-        prefix: &prefix,
-        follow_links: arguments.follow_links,
-    })?;
+    let (input, _downloads) = open(&arguments, &prefix).await?;
     if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
         return Err(CliError::usage(
             "--replace cannot skip lines: it would remove their records",
@@ -148,6 +150,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let skip = Skip {
         too_large: arguments.skip_too_large,
         bad_lines: arguments.skip_bad_lines,
+        with_files: !arguments.values,
         value_bytes_max: settings.value_bytes_max,
     };
     let checked = check(context, input, skip).await?;
@@ -167,6 +170,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         compare: before.as_ref().is_some_and(|found| found.inexact || found.records > 0),
         content_type: settings.content_type.unwrap_or_default(),
         with_keys: arguments.replace,
+        is_dry_run: arguments.dry_run,
         clock: Clock::new(now_unix_ms),
         progress: Progress::bytes(context.output, "importing", checked.plan.bytes),
         interruption: interrupted("").boxed().shared(),
@@ -190,6 +194,32 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     };
     context.output.result(report.document(arguments.dry_run), &text)?;
     require_all(collection, &unread)
+}
+
+/// Also returns the temporary copies that the input reads.
+async fn open(
+    arguments: &Arguments,
+    prefix: &[u8],
+) -> Result<(Input, Vec<tempfile::NamedTempFile>), CliError> {
+    let (mut paths, mut copies) = (arguments.paths.clone(), Vec::new());
+    for path in
+        paths.iter_mut().filter(|it| content::as_url(it).is_some() || arguments.digest.is_some())
+    {
+        let copy = content::spool(path, arguments.digest.clone()).await?;
+        *path = copy.path().to_owned();
+        copies.push(copy);
+    }
+    let Arguments { format, follow_links, .. } = *arguments;
+    Ok((
+        Input::choose(Wanted {
+            paths: &paths,
+            format,
+            key: arguments.key.as_ref(),
+            prefix,
+            follow_links,
+        })?,
+        copies,
+    ))
 }
 
 fn require_all(collection: &CollectionName, unread: &Listing) -> Result<(), CliError> {

@@ -13,13 +13,15 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::batch::{Batcher, record_bytes};
+use super::batch::Batcher;
 use super::changes::{Changes, KeySet};
+use super::files;
 use super::input::{Input, Item, Plan, Skip};
 use crate::cli::failure::CliError;
 use crate::cli::progress::Progress;
 use crate::cli::text::Listing;
 use ratoon_client::Client;
+use ratoon_client::Upload;
 use ratoon_core::limits::IMPORT_BATCHES_IN_FLIGHT;
 use ratoon_core::types::{
     Action, Code, CollectionName, Condition, Expiry, Failure, Moment, Record, Write,
@@ -103,6 +105,8 @@ pub struct Importer {
     pub content_type: String,
     /// Whether to collect the keys of the input.
     pub with_keys: bool,
+    /// Otherwise even a comparison uploads the content of files.
+    pub is_dry_run: bool,
     pub clock: Clock,
     pub progress: Progress,
     /// Ends when a signal arrives.
@@ -147,8 +151,17 @@ impl Importer {
         self.progress.restart(if write { "importing" } else { "comparing" });
         let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
         let (with_keys, now_unix_ms) = (self.with_keys, self.clock.unix_ms());
+        let upload = if self.is_dry_run {
+            files::dry_run()
+        } else {
+            self.client.upload(&self.collection.namespace)
+        };
         let reading = tokio::task::spawn_blocking(move || {
-            read(&checked, with_keys.then_some(now_unix_ms), &sender)
+            read(
+                &checked,
+                with_keys.then_some(now_unix_ms),
+                Feeder { upload, sender, batcher: Batcher::default() },
+            )
         });
         let handled = self.unless_interrupted(async {
             let mut batches = ReceiverStream::new(receiver)
@@ -163,7 +176,7 @@ impl Importer {
         let handled = handled.await;
         // The channel is closed, so the reader stops by itself if it has not ended.
         let found = reading.await.map_err(CliError::defect)?;
-        handled.map(|()| found)
+        handled.and(found.map_err(CliError::from))
     }
 
     /// Runs `work` until it ends or a signal arrives.
@@ -211,7 +224,7 @@ impl Importer {
                 counts.expired_records += 1;
                 continue;
             }
-            let bytes = record_bytes(&record) as u64;
+            let bytes = record.key.len() as u64 + record.content_bytes();
             let condition = match existing {
                 Some(existing) if self.is_equal(&record, &existing) => {
                     counts.unchanged_records += 1;
@@ -280,38 +293,81 @@ fn with_resume_hint(mut error: CliError) -> CliError {
     error
 }
 
-/// Reads the input. Stops if the receiver has ended. With the present time, also collects the keys.
+/// Passes records to the writer in batches, each after the content of its files is stored.
+struct Feeder {
+    upload: Upload,
+    batcher: Batcher,
+    sender: mpsc::Sender<Vec<Record>>,
+}
+
+impl Feeder {
+    /// Blocks. Fails as soon as the writer has ended, which reports its own error.
+    fn wait<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Feeder) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let sender = self.sender.clone();
+        tokio::runtime::Handle::current().block_on(async {
+            tokio::select! {
+                biased;
+                () = sender.closed() => Err(Failure::new(Code::ShuttingDown, "the import has ended")),
+                result = work(self) => result,
+            }
+        })
+    }
+
+    fn send(&mut self, batch: Option<Vec<Record>>) -> Result<(), Failure> {
+        let Some(batch) = batch else { return Ok(()) };
+        self.wait(async |feeder| {
+            feeder.upload.flush().await?;
+            // If the writer has ended, the next call notices that.
+            let _ended = feeder.sender.send(batch).await;
+            Ok(())
+        })
+    }
+
+    fn add(&mut self, item: Item, unread: &mut Vec<String>) -> Result<(), Failure> {
+        let record = match item {
+            Item::Record(record) => Some(record),
+            Item::File(key, path) => {
+                let read =
+                    self.wait(async |feeder| files::read(&mut feeder.upload, key, &path).await)?;
+                read.map_err(|error| unread.push(error.to_string())).ok()
+            }
+            Item::Skipped(_) | Item::Link(_) => None,
+        };
+        let batch = record.and_then(|record| self.batcher.push(record));
+        self.send(batch)
+    }
+}
+
+/// Reads the input. With the present time, also collects the keys.
 fn read(
     checked: &Checked,
     keys_at_unix_ms: Option<u64>,
-    sender: &mpsc::Sender<Vec<Record>>,
-) -> Found {
+    mut feeder: Feeder,
+) -> Result<Found, Failure> {
     let Checked { input, plan, skip } = checked;
-    let mut batcher = Batcher::default();
-    let mut keys = KeySet::default();
-    let mut wanted = true;
-    let unread = input.read(plan, *skip, &mut |item| {
+    let (mut keys, mut unread_files, mut result) = (KeySet::default(), Vec::new(), Ok(()));
+    let mut unread = input.read(plan, *skip, &mut |item| {
         if let Some(now_unix_ms) = keys_at_unix_ms {
             match &item {
                 // An expired record is gone from the input.
                 Item::Record(record) if is_expiring(record, now_unix_ms) => {}
-                Item::Record(Record { key, .. }) | Item::Skipped(key) => keys.add(key),
+                Item::Record(Record { key, .. }) | Item::File(key, _) | Item::Skipped(key) => {
+                    keys.add(key)
+                }
                 Item::Link(key) => keys.add_tree(key),
             }
         }
-        if let Item::Record(record) = item
-            && let Some(batch) = batcher.push(record)
-        {
-            wanted = sender.blocking_send(batch).is_ok();
-        }
-        wanted
+        result = feeder.add(item, &mut unread_files);
+        result.is_ok()
     });
-    if let (true, Some(batch)) = (wanted, batcher.finish()) {
-        // This fails only if the receiver has ended, which reports its own error.
-        let _ended = sender.blocking_send(batch);
-    }
+    let last = result.map(|()| feeder.batcher.finish())?;
+    feeder.send(last)?;
+    unread_files.into_iter().for_each(|problem| unread.push(|| problem));
     keys.sort();
-    Found { unread, keys }
+    Ok(Found { unread, keys })
 }
 
 #[cfg(test)]

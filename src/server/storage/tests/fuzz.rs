@@ -58,7 +58,7 @@ fn files_of_the_data_directory() {
     };
     let seed = |id: u64, raft: &str| {
         let (raft, bulk, api) = (raft.to_owned(), "a:7401".to_owned(), "a:7402".to_owned());
-        (id, stored::Node { raft, bulk, api, version: 3, learner: false })
+        (id, stored::Node { raft, bulk, api, version: 3, learner: false, lacks_packs: false })
     };
     let seeds = vec![seed(1, "a:7400"), seed(2, "b:7400")];
     let examples = vec![

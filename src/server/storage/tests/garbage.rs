@@ -39,7 +39,12 @@ impl Replica {
             || Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
         db.write(&genesis(&Genesis {
             cluster: ClusterId([7; 16]),
-            node: Node { id: NodeId(1), addresses: addresses(), learner: false },
+            node: Node {
+                id: NodeId(1),
+                addresses: addresses(),
+                learner: false,
+                lacks_packs: false,
+            },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: 1_000,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),

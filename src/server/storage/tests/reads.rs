@@ -69,7 +69,12 @@ fn commands() -> Vec<Command> {
 fn apply_commands(store: &impl StateStorage) {
     let genesis = genesis(&Genesis {
         cluster: ClusterId([7; 16]),
-        node: Node { id: NodeId(1), addresses: Addresses::default(), learner: false },
+        node: Node {
+            id: NodeId(1),
+            addresses: Addresses::default(),
+            learner: false,
+            lacks_packs: false,
+        },
         keyring: Keyring::of_node((NodeId(1), [0; 32])),
         created_unix_ms: FOUNDED_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),

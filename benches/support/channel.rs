@@ -1,8 +1,8 @@
 //! Measures the throughput of the bulk channel without disks. One endpoint sends data from memory
-//! to another endpoint in this process, which discards it. The amount is the size of the snapshot.
+//! to another endpoint in this process, which discards it.
 //! Each endpoint has its own runtime, as in a node.
 //!
-//! The result is an upper bound for the transfer of a snapshot.
+//! The result is an upper bound for the transfer of a snapshot or a file.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use slog::{Discard, Logger, o};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use super::support::Failed;
+use super::Failed;
 
 /// As many as the bulk runtime of a node has.
 const THREADS: usize = 2;

@@ -1,0 +1,176 @@
+//! Files of any size, their storage, and backups.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
+use ratoon_core::files::{File, FileReader, FileWriter, Upload};
+use ratoon_core::proto::v1;
+use ratoon_core::types::{
+    Action, Code, CollectionName, Failure, Index, Moment, Name, Record, Write,
+};
+
+use super::call::{Kind, backups, files, method, missing};
+use super::{Client, RemoteChunks};
+
+/// Concurrent streams of an upload.
+const STREAMS: usize = 3;
+
+/// A file that is being read, from [`Client::read_file`]. It verifies every chunk, and continues at another
+/// node if its connection breaks.
+pub struct Download {
+    /// Size, digests and metadata.
+    pub file: File,
+    reader: FileReader,
+    chunks: RemoteChunks,
+    /// Sent once if the client may not use the chunks yet.
+    share: Option<(Client, v1::GetRequest)>,
+}
+
+impl Download {
+    /// Reads only these bytes from now on. A range that exceeds the file ends with it.
+    pub fn seek(&mut self, range: Range<u64>) {
+        self.reader = FileReader::new(&self.file, range);
+    }
+
+    /// The next bytes, at most 1 MiB; `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ChunkMissing`] if this version of the file has left the history meanwhile. A tag prevents that.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let next = self.reader.next(&self.chunks).await;
+        let is_hidden = next.as_ref().is_err_and(|failure| failure.code == Code::ChunkMissing);
+        let Some((client, request)) = self.share.take_if(|_| is_hidden) else { return next };
+        client.call(Kind::Read, request, method!(files.share_file)).await?;
+        self.reader.next(&self.chunks).await
+    }
+}
+
+fn get_request(collection: &CollectionName, key: Bytes, moment: &Moment) -> v1::GetRequest {
+    v1::GetRequest {
+        collection: Some(collection.into()),
+        key,
+        consistency: None,
+        moment: moment.into(),
+    }
+}
+
+impl Client {
+    /// Stores a file, replacing an existing record. Returns its version.
+    pub async fn put_file<E: From<Failure>>(
+        &self,
+        collection: &CollectionName,
+        key: impl Into<Bytes>,
+        content: impl Stream<Item = Result<Bytes, E>>,
+    ) -> Result<Index, E> {
+        let file = self.upload_file(&collection.namespace, File::default(), content).await?;
+        Ok(self.write([Write::new(collection, key, file.put())]).await?.version)
+    }
+
+    /// Sends the content of a file, and returns `attributes` with its size, digests and chunks. The file
+    /// exists once [`File::put`] is [written](Client::write), which should happen within minutes.
+    ///
+    /// Only chunks that the cluster lacks are sent, so the same call resumes an interrupted one. It needs
+    /// about 40 MiB of memory, and hashes the content in the calling task.
+    pub async fn upload_file<E: From<Failure>>(
+        &self,
+        namespace: &Name,
+        attributes: File,
+        content: impl Stream<Item = Result<Bytes, E>>,
+    ) -> Result<File, E> {
+        attributes.validate()?;
+        let (mut upload, mut writer) = (self.upload(namespace), FileWriter::default());
+        let mut content = std::pin::pin!(content);
+        while let Some(data) = content.try_next().await? {
+            writer.write(&mut upload, &data).await?;
+        }
+        let file = writer.finish(&mut upload, attributes).await?;
+        upload.flush().await?;
+        Ok(file)
+    }
+
+    /// An upload that the [`FileWriter`]s of many files can share, which is faster for small ones.
+    pub fn upload(&self, namespace: &Name) -> Upload {
+        Upload::new(Arc::new(RemoteChunks::new(self, namespace, 0)), STREAMS)
+    }
+
+    /// Opens a file, or the value of a plain record; `None` if it does not exist.
+    pub async fn get_file(
+        &self,
+        collection: &CollectionName,
+        key: impl Into<Bytes>,
+    ) -> Result<Option<Download>, Failure> {
+        self.get(collection, key)
+            .await?
+            .map(|record| self.read_file(collection, &record, &Moment::Now))
+            .transpose()
+    }
+
+    /// Opens a record that was read from this collection at this moment, for example by a scan.
+    pub fn read_file(
+        &self,
+        collection: &CollectionName,
+        record: &Record,
+        moment: &Moment,
+    ) -> Result<Download, Failure> {
+        let (file, chunks) = (File::of(record)?, RemoteChunks::new(self, &collection.namespace, 0));
+        let share = Some((self.clone(), get_request(collection, record.key.clone(), moment)));
+        Ok(Download { reader: FileReader::new(&file, 0..file.size), file, chunks, share })
+    }
+
+    /// The action that copies a file to any key of the cluster without moving its content, and the version
+    /// of the original. The copy does not expire.
+    pub async fn copy_of_file(
+        &self,
+        collection: &CollectionName,
+        key: impl Into<Bytes>,
+        moment: &Moment,
+    ) -> Result<(Action, Index), Failure> {
+        let answer = self
+            .call(
+                Kind::Read,
+                get_request(collection, key.into(), moment),
+                method!(files.share_file),
+            )
+            .await?;
+        let Record { value, content_type, version, .. } =
+            answer.record.ok_or_else(|| missing("record"))?;
+        Ok((Action::put(value, content_type), version))
+    }
+
+    /// Stores the new files of a namespace in an object store, or on the nodes if `url` is empty.
+    pub async fn set_file_store(&self, namespace: &Name, url: &str) -> Result<Index, Failure> {
+        let request =
+            v1::SetFileStoreRequest { namespace: namespace.to_string(), url: url.to_owned() };
+        Ok(self.call_long(Kind::Session, request, method!(files.set_file_store)).await?.index)
+    }
+
+    /// How much space files take, and where.
+    pub async fn file_storage(&self) -> Result<v1::FileStorage, Failure> {
+        let request = v1::DescribeFileStorageRequest { consistency: Some(self.consistency.into()) };
+        self.call(Kind::Read, request, method!(files.describe_file_storage)).await
+    }
+
+    /// New credentials of a client for the S3 endpoint. Its earlier ones become invalid.
+    pub async fn create_s3_key(&self, client: &Name) -> Result<v1::CreateS3KeyResponse, Failure> {
+        self.call(
+            Kind::Once,
+            v1::CreateS3KeyRequest { client: client.to_string() },
+            method!(files.create_s3_key),
+        )
+        .await
+    }
+
+    /// Adds or changes a destination of backups, or requests a backup. Returns the log index.
+    pub async fn set_backup(&self, request: v1::SetBackupRequest) -> Result<Index, Failure> {
+        Ok(self.call(Kind::Session, request, method!(backups.set_backup)).await?.index)
+    }
+
+    /// The destinations of backups, with their progress and warnings.
+    pub async fn list_backups(&self) -> Result<Vec<v1::Backup>, Failure> {
+        let request = v1::ListBackupsRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, method!(backups.list_backups)).await?.backups)
+    }
+}

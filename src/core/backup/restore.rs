@@ -1,0 +1,201 @@
+//! Rebuilds the state of a restore point: its snapshot, and then the log entries after that.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::lock::Mutex;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+
+use super::chain::{Chain, restore_points};
+use super::store::{ObjectSnapshotStore, damaged};
+use crate::codec::{decode_entry, decode_request};
+use crate::fault::{self, Point};
+use crate::files::{Chunk, ChunkRef, ChunkSource, PackId};
+use crate::kv::{Batch, View};
+use crate::limits::MIB;
+use crate::proto::internal::v1::{
+    BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
+};
+use crate::state::{State, StateError, backups, files};
+use crate::storage::StateStorage;
+use crate::types::{Code, Command, Committed, Failure, Moment, Payload};
+
+/// Concurrent reads of large objects.
+const READS: usize = 4;
+/// Packs that `RestoredChunks` keeps in memory.
+const CACHED_PACKS: usize = 4;
+
+/// The plan for one restore point. It is made from a manifest, and never from a listing.
+pub struct Restore {
+    pub point: BackupPoint,
+    pub store: ObjectSnapshotStore,
+    /// Up to the point.
+    chain: Chain,
+}
+
+impl Restore {
+    /// Chooses the newest restore point at or before an index or a time.
+    pub async fn plan(
+        store: &ObjectSnapshotStore,
+        manifest: &BackupManifest,
+        moment: &Moment,
+    ) -> Result<Restore, Failure> {
+        let fitting =
+            restore_points(&manifest.points).into_iter().rfind(|(_, point)| match moment {
+                Moment::Index(index) => point.index <= *index,
+                Moment::Time(unix_ms) => point.unix_ms <= *unix_ms,
+                other => *other == Moment::Now,
+            });
+        let (at, point) = fitting.ok_or_else(|| {
+            Failure::new(Code::BackupNotFound, "no complete backup has this moment")
+        })?;
+        let chain = store.load(manifest.points[..=at].to_vec()).await?;
+        Ok(Restore { point: point.clone(), store: store.clone(), chain })
+    }
+
+    /// The files of the snapshot.
+    pub fn parts(&self) -> &[StoredPart] {
+        &self.chain.since_snapshot()[0].contents.snapshot
+    }
+
+    /// All objects of this point and of the earlier ones.
+    pub fn objects(&self) -> Vec<ObjectRef> {
+        let by_id: BTreeMap<_, _> =
+            self.chain.objects().into_iter().map(|it| (it.id(), it)).collect();
+        by_id.into_values().collect()
+    }
+
+    /// Reads and verifies objects, in order.
+    pub fn read(
+        &self,
+        objects: Vec<ObjectRef>,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {
+        stream::iter(objects)
+            .map(move |object| async move { self.store.read(&object).await })
+            .buffered(READS)
+    }
+
+    /// Brings a state up to the point: that of the snapshot, or of an earlier point.
+    pub async fn replay(&self, db: &impl StateStorage) -> Result<(), Failure> {
+        let mut state = State::load(&*db.view())?;
+        let later = self.chain.0.iter().filter(|link| link.point.index > state.applied());
+        let segments: Vec<_> = later.flat_map(|link| link.contents.log.clone()).collect();
+        let mut segments =
+            stream::iter(segments).map(|it| self.store.decode::<LogSegment>(it)).buffered(READS);
+        while let Some(LogSegment { entries }) = segments.try_next().await? {
+            apply(&mut state, db, entries)?;
+            fault::point(Point::RestoreReplayed);
+        }
+        match backups::fingerprint(&*db.view())? == self.point.fingerprint {
+            true => Ok(()),
+            false => Err(damaged("its log does not lead to the state that the cluster had")),
+        }
+    }
+
+    /// The packs of the restored state with their objects, and the number that the cluster had lost.
+    pub fn packs(&self, view: &dyn View) -> Result<(Vec<RestoredPack>, u64), Failure> {
+        let (mut stored, mut packs, mut lost) = (self.chain.packs(), Vec::new(), 0);
+        for (id, row) in files::packs(view, |_, _| true)? {
+            match stored.remove(&id.to_bytes()) {
+                Some(object) => packs.push((id, row, object)),
+                None if row.is_damaged => lost += 1,
+                None => return Err(damaged(format!("it lacks the pack {id}"))),
+            }
+        }
+        Ok((packs, lost))
+    }
+
+    /// The content of the files in the restored state.
+    pub fn chunks(&self, view: Arc<dyn View>) -> RestoredChunks {
+        RestoredChunks {
+            view,
+            store: self.store.clone(),
+            packs: self.chain.packs(),
+            cached: Mutex::default(),
+        }
+    }
+}
+
+pub type RestoredPack = (PackId, PackRow, ObjectRef);
+
+fn apply(
+    state: &mut State,
+    db: &impl StateStorage,
+    entries: Vec<LoggedEntry>,
+) -> Result<(), StateError> {
+    let (mut batch, applied) = (Batch::default(), state.applied());
+    for entry in entries.into_iter().filter(|entry| entry.index > applied) {
+        state.apply(&db.latest(), &mut batch, &entry.committed(state))?;
+        if batch.bytes() > 4 * MIB {
+            db.write(&std::mem::take(&mut batch))?;
+        }
+    }
+    Ok(db.write(&batch)?)
+}
+
+impl LoggedEntry {
+    /// The entry as it follows this state. Each membership change concerns the one node that its command names.
+    pub fn committed(self, state: &State) -> Committed {
+        let payload = if self.is_conf_change {
+            let mut conf_state = state.conf_state().clone();
+            let request =
+                decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
+            if let Ok(
+                command @ (Command::AddLearner(node)
+                | Command::PromoteNode(node)
+                | Command::RemoveNode(node)),
+            ) = &request.map(|it| it.command)
+            {
+                conf_state.voters.retain(|it| *it != node.0);
+                conf_state.learners.retain(|it| *it != node.0);
+                conf_state
+                    .voters
+                    .extend(matches!(command, Command::PromoteNode(_)).then_some(node.0));
+                conf_state
+                    .learners
+                    .extend(matches!(command, Command::AddLearner(_)).then_some(node.0));
+            }
+            Payload::ConfChange { context: self.data, conf_state }
+        } else if self.data.is_empty() {
+            Payload::Empty
+        } else {
+            Payload::Command(self.data)
+        };
+        Committed { index: self.index, term: self.term, payload }
+    }
+}
+
+pub struct RestoredChunks {
+    view: Arc<dyn View>,
+    store: ObjectSnapshotStore,
+    packs: BTreeMap<Bytes, ObjectRef>,
+    /// The most recently used first.
+    cached: Mutex<VecDeque<(PackId, Bytes)>>,
+}
+
+#[async_trait]
+impl ChunkSource for RestoredChunks {
+    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        if wanted[0].is_list() {
+            return Ok(vec![files::list(&*self.view, &wanted[0])?]);
+        }
+        let (id, _, run) = files::locate(&*self.view, wanted)?;
+        let (mut cached, lacks) =
+            (self.cached.lock().await, || damaged(format!("it lacks the pack {id}")));
+        let at = cached.iter().position(|it| it.0 == id);
+        let pack = match at.and_then(|at| cached.remove(at)) {
+            Some((_, pack)) => pack,
+            None => self.store.read(self.packs.get(&id.to_bytes()).ok_or_else(lacks)?).await?,
+        };
+        cached.push_front((id, pack.clone()));
+        cached.truncate(CACHED_PACKS);
+        let chunks = run.iter().map(|(offset, chunk)| {
+            chunk.verify(Bytes::copy_from_slice(
+                pack.get(*offset as usize..(offset + chunk.size) as usize)?,
+            ))
+        });
+        chunks.collect::<Option<_>>().ok_or_else(lacks)
+    }
+}

@@ -1,0 +1,427 @@
+//! How a node stores and reads chunks. A pack is durable on a majority of the voters before an entry names
+//! it. Every read is verified, and goes to other nodes if this one lacks the right bytes.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use futures::stream::{self, FuturesUnordered};
+use futures::{StreamExt, TryStreamExt};
+
+use super::pack::{Pack, PackId, index_bytes, parse_index};
+use super::{Chunk, ChunkRef, ChunkSource, first_chunks};
+use crate::fault::{self, Point};
+use crate::kv::View;
+use crate::limits::{
+    CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, FILE_CHUNK_BYTES_MAX, PACK_ADD_MS_MIN,
+};
+use crate::objects::{Objects, PutMode};
+use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack, PackRow};
+use crate::state::{files, read};
+use crate::types::{
+    Code, Command, CommitTime, Digest, Failure, FileCommand, Index, Name, NodeId, RegisteredClient,
+    Reply, Request,
+};
+
+/// Added to the time for which a writer waits for the other nodes, once a majority has its pack.
+const LINGER_MS: u64 = 20;
+/// Concurrent reads while a whole pack is fetched, their attempts, and the pause between these.
+const FETCH_READS: usize = 2;
+const FETCH_ATTEMPTS: usize = 3;
+const FETCH_PAUSE_MS: u64 = 1_000;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Place {
+    /// The packs on the disk of this node, or of another.
+    Node(NodeId),
+    /// An object store, by its URL.
+    Store(String),
+    /// This node's copies of chunks from object stores. It may forget any.
+    Cache,
+}
+
+/// What the work on files and backups needs of its node.
+#[async_trait]
+pub trait Host: Send + Sync {
+    fn id(&self) -> NodeId;
+    fn leads(&self) -> bool;
+    /// The state of this node, which may be stale.
+    fn state(&self) -> Result<Arc<dyn View>, Failure>;
+    /// An estimate of the commit time.
+    fn now(&self) -> CommitTime;
+    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure>;
+    /// Returns once this node has applied the request.
+    async fn commit(&self, request: Request) -> Result<(Index, Reply), Failure>;
+    /// Returns once this node has applied everything that was committed before the call.
+    async fn catch_up(&self) -> Result<(), Failure>;
+    async fn sleep(&self, ms: u64);
+}
+
+/// How long chunks without references are kept.
+#[derive(Clone, Copy, Debug)]
+pub struct FileOptions {
+    /// After they were uploaded.
+    pub upload_ms: u64,
+    /// After their last reference was removed.
+    pub grace_ms: u64,
+}
+
+/// For whom chunks are stored.
+#[derive(Clone, Debug)]
+pub struct User {
+    pub namespace: Name,
+    /// None: a node.
+    pub client: Option<Arc<RegisteredClient>>,
+}
+
+impl User {
+    /// A node copies for another cluster, which must not learn the chunks of other namespaces.
+    fn has(&self, chunk: &ChunkRow) -> bool {
+        match &self.client {
+            Some(client) => chunk.is_visible(Some(client)),
+            None => chunk.namespaces.iter().any(|it| it == self.namespace.as_str()),
+        }
+    }
+
+    /// Empty: the nodes.
+    fn store(&self, view: &dyn View) -> Result<String, Failure> {
+        Ok(files::stores(view)?.current.remove(self.namespace.as_str()).unwrap_or_default())
+    }
+}
+
+fn reusable(view: &dyn View, chunk: &ChunkRef, store: &str) -> Result<Option<ChunkRow>, Failure> {
+    let Some(row) = files::chunk(view, chunk)? else { return Ok(None) };
+    Ok(files::is_reusable(view, &row, store)?.then_some(row))
+}
+
+pub struct Packs {
+    pub host: Arc<dyn Host>,
+    pub options: FileOptions,
+    pub suspects: Suspects,
+}
+
+/// Packs that this node could not read from its own disk, or from anywhere.
+pub type Suspects = Arc<Mutex<BTreeSet<PackId>>>;
+
+/// Chunks that follow each other in a pack, with their offsets.
+type Run = [(u64, ChunkRef)];
+
+impl Packs {
+    pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<PackId>> {
+        self.suspects.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// See `ChunkSink::missing`.
+    pub async fn missing(&self, user: &User, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
+        let (view, mut known, mut missing) = (self.host.state()?, Vec::new(), Vec::new());
+        let (store, storage) = (user.store(&*view)?, files::storage(&*view)?);
+        // Then a copy must look at the chunks below each list.
+        let opens_lists =
+            storage.damaged_packs > 0 || (store.is_empty() && storage.store_packs > 0);
+        for chunk in chunks {
+            let row = reusable(&*view, chunk, &store)?.filter(|row| user.has(row));
+            missing.push(row.is_none() || (opens_lists && chunk.is_list()));
+            known.extend(row.filter(|row| self.is_expiring(row)).map(|_| chunk.digest.clone()));
+        }
+        self.add(user, AddChunks { known, ..AddChunks::default() }).await.map(|()| missing)
+    }
+
+    fn is_expiring(&self, row: &ChunkRow) -> bool {
+        let is_recent = row.since_ms + self.options.upload_ms / 4 > self.host.now().monotonic_ms;
+        row.references == 0 && !(row.is_uploaded && is_recent)
+    }
+
+    /// Lets a client use chunks that it has found in a record or list of its namespace. They are not
+    /// visible yet if the collection is a clone from another namespace.
+    pub async fn share(&self, user: &User, chunks: &[ChunkRef]) -> Result<(), Failure> {
+        for chunks in chunks.chunks(CHUNKS_PER_CALL_MAX) {
+            let (view, mut known) = (self.host.state()?, Vec::new());
+            for chunk in chunks {
+                let hidden = files::chunk(&*view, chunk)?
+                    .filter(|row| !row.is_visible(user.client.as_deref()));
+                known.extend(hidden.map(|_| chunk.digest.clone()));
+            }
+            self.add(
+                &User { client: None, ..user.clone() },
+                AddChunks { known, ..AddChunks::default() },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// See `ChunkSink::store`.
+    pub async fn store(&self, user: &User, chunks: Vec<Chunk>) -> Result<(), Failure> {
+        let (view, mut add, mut new) = (self.host.state()?, AddChunks::default(), Vec::new());
+        let store = user.store(&*view)?;
+        for chunk in chunks {
+            match reusable(&*view, &chunk.reference, &store)? {
+                Some(row) if user.has(&row) && !self.is_expiring(&row) => {}
+                // A list alone does not prove that the client has the content.
+                _ if chunk.reference.is_list() => add.lists.push(chunk.bytes),
+                Some(_) => add.known.push(chunk.reference.digest),
+                None => new.push(chunk),
+            }
+        }
+        if !new.is_empty() {
+            add.pack = Some(self.write_pack(store, new).await?);
+        }
+        self.add(user, add).await
+    }
+
+    async fn add(&self, user: &User, add: AddChunks) -> Result<(), Failure> {
+        if add == AddChunks::default() {
+            return Ok(());
+        }
+        let command = Command::File(
+            FileCommand::Add(AddChunks { namespace: user.namespace.to_string(), ..add }).into(),
+        );
+        let client = user.client.as_ref().map(|client| client.principal());
+        self.host.commit(Request { session: None, client, command }).await?;
+        fault::point(Point::ChunksAdded);
+        Ok(())
+    }
+
+    /// Makes a pack durable in an object store, or on the nodes if `store` is empty.
+    pub(super) async fn write_pack(
+        &self,
+        store: String,
+        chunks: Vec<Chunk>,
+    ) -> Result<NewPack, Failure> {
+        let deadline_ms = self.host.now().monotonic_ms + self.options.grace_ms.max(PACK_ADD_MS_MIN);
+        let (pack, mut holders) = (Pack::new(deadline_ms, chunks), Vec::new());
+        match store.is_empty() {
+            true => holders = self.replicate(&pack).await?,
+            false => self.put(self.store_place(&store)?, &pack).await?,
+        }
+        fault::point(Point::PackReplicated);
+        Ok(NewPack { deadline_ms, index: pack.pieces[0].clone(), holders, store })
+    }
+
+    pub fn store_place(&self, url: &str) -> Result<Place, Failure> {
+        Ok(Place::Store(files::packs_url(url, read::cluster(&*self.host.state()?)?.0)))
+    }
+
+    pub(super) async fn put(&self, place: Place, pack: &Pack) -> Result<(), Failure> {
+        self.host
+            .objects(&place)?
+            .put(&pack.id.to_string(), pack.pieces.clone(), PutMode::Overwrite)
+            .await
+    }
+
+    /// Returns the nodes that have the pack. Those that are much slower than the majority fetch it later.
+    async fn replicate(&self, pack: &Pack) -> Result<Vec<u64>, Failure> {
+        let (members, began) = (read::conf_state(&*self.host.state()?)?, self.host.now());
+        let put = |node: u64| async move {
+            self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
+        };
+        let mut puts: FuturesUnordered<_> = members.voters.iter().copied().map(put).collect();
+        let (mut holders, mut failure) =
+            (Vec::new(), Failure::new(Code::Unavailable, "there are no voters"));
+        while !files::is_majority(&members.voters, &holders) {
+            match puts.next().await {
+                Some(Ok(node)) => holders.push(node),
+                Some(Err(last)) => failure = last,
+                None => {
+                    let message = format!(
+                        "no majority of the voters has stored the content: {}",
+                        failure.message
+                    );
+                    return Err(Failure { message, ..failure });
+                }
+            }
+        }
+        let mut others =
+            puts.take_until(self.host.sleep(self.host.now().since(began).ms + LINGER_MS));
+        while let Some(result) = others.next().await {
+            holders.extend(result);
+        }
+        Ok(holders)
+    }
+
+    /// Reads chunks that a client names by their digests.
+    pub async fn read_for(&self, user: &User, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        let wanted = first_chunks(wanted, CHUNKS_READ_BYTES_MAX);
+        let check = || {
+            Ok::<_, Failure>(files::require_chunks(
+                &*self.host.state()?,
+                user.client.as_deref(),
+                wanted,
+            )?)
+        };
+        if check().is_err() {
+            self.host.catch_up().await?;
+            check()?;
+        }
+        let chunks = self.read(wanted).await?;
+        let children: Vec<_> = chunks.iter().flat_map(Chunk::children).collect();
+        self.share(user, &children).await.map(|()| chunks)
+    }
+
+    /// Reads the first chunks, as long as they follow each other in one pack.
+    async fn read_next(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        let view = self.host.state()?;
+        if wanted[0].is_list() {
+            return Ok(vec![files::list(&*view, &wanted[0])?]);
+        }
+        let (id, row, run) = files::locate(&*view, wanted)?;
+        if row.store.is_empty() {
+            return self.read_run(id, &row, &run).await;
+        }
+        let cache = self.host.objects(&Place::Cache)?;
+        if let Ok(Some(bytes)) = cache.get(&HEXLOWER.encode(&wanted[0].digest), None).await
+            && let Some(chunk) = wanted[0].verify(bytes)
+        {
+            return Ok(vec![chunk]);
+        }
+        let chunks = self.read_run(id, &row, &run).await?;
+        for Chunk { reference, bytes } in &chunks {
+            // Without the copy, the next read is only slower.
+            let _cached = cache
+                .put(&HEXLOWER.encode(&reference.digest), vec![bytes.clone()], PutMode::Overwrite)
+                .await;
+        }
+        Ok(chunks)
+    }
+
+    /// Takes each chunk from the first place that has it intact.
+    async fn read_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
+        let (start, mut chunks) = (run[0].0, vec![None; run.len()]);
+        let end = start + run.iter().map(|(_, it)| it.size).sum::<u64>();
+        self.read_range(id, row, start..end, |bytes| {
+            for ((offset, wanted), chunk) in run.iter().zip(&mut chunks).filter(|it| it.1.is_none())
+            {
+                let at = (offset - start) as usize;
+                *chunk = wanted.verify(bytes.slice(at..at + wanted.size as usize));
+            }
+            chunks.iter().cloned().collect()
+        })
+        .await
+    }
+
+    /// Tries one place after the other, until `verify` accepts the bytes.
+    async fn read_range<T>(
+        &self,
+        id: PackId,
+        row: &PackRow,
+        range: Range<u64>,
+        mut verify: impl FnMut(Bytes) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let mut failure =
+            Failure::new(Code::Corrupt, format!("no intact copy of the pack {id} is left"))
+                .hint("upload the file again, or restore it from a backup");
+        for place in self.places(id, row)? {
+            match self.host.objects(&place)?.get(&id.to_string(), Some(range.clone())).await {
+                Ok(bytes) => {
+                    let bytes = bytes.filter(|it| it.len() as u64 == range.end - range.start);
+                    if let Some(verified) = bytes.and_then(&mut verify) {
+                        return Ok(verified);
+                    }
+                }
+                Err(unknown) => failure = unknown,
+            }
+            if place == Place::Node(self.host.id()) && row.holders.contains(&self.host.id().0) {
+                self.suspects().insert(id);
+            }
+        }
+        if failure.code == Code::Corrupt {
+            // The state of this node may be too old to know that the pack was replaced.
+            self.host.catch_up().await?;
+            if files::pack(&*self.host.state()?, id)?.as_ref() != Some(row) {
+                return Err(Failure::new(
+                    Code::Unavailable,
+                    format!("the pack {id} has just been moved"),
+                ));
+            }
+            self.suspects().extend((!row.is_damaged).then_some(id));
+        }
+        Err(failure)
+    }
+
+    /// This node, the holders, and then the other members. Different packs begin with different holders.
+    fn places(&self, id: PackId, row: &PackRow) -> Result<Vec<Place>, Failure> {
+        if !row.store.is_empty() {
+            return Ok(vec![self.store_place(&row.store)?; FETCH_ATTEMPTS]);
+        }
+        let members = read::conf_state(&*self.host.state()?)?;
+        let mut nodes = [members.voters, members.learners].concat();
+        nodes.sort_by_key(|it| {
+            (*it != self.host.id().0, !row.holders.contains(it), id.digest.0[*it as usize % 32])
+        });
+        Ok(nodes.into_iter().map(|node| Place::Node(NodeId(node))).collect())
+    }
+
+    async fn fetch_index(
+        &self,
+        id: PackId,
+        row: &PackRow,
+    ) -> Result<Vec<(u64, ChunkRef)>, Failure> {
+        let verify = |index: Bytes| parse_index(&index).filter(|_| Digest::of(&index) == id.digest);
+        self.read_range(id, row, 0..index_bytes(row.chunks), verify).await
+    }
+
+    /// Like `fetch_chunks`, but omits the chunks that cannot be read.
+    pub(super) async fn salvage(
+        &self,
+        id: PackId,
+        row: &PackRow,
+        is_wanted: impl Fn(&ChunkRef) -> bool,
+    ) -> Vec<Chunk> {
+        let mut chunks = Vec::new();
+        for entry in self.fetch_index(id, row).await.unwrap_or_default() {
+            if is_wanted(&entry.1) {
+                chunks.extend(self.read_run(id, row, &[entry]).await.unwrap_or_default());
+            }
+        }
+        chunks
+    }
+
+    /// The chunks of a pack for which `is_wanted` holds. An interrupted read loses about one chunk.
+    pub(super) async fn fetch_chunks(
+        &self,
+        id: PackId,
+        row: &PackRow,
+        is_wanted: impl Fn(&ChunkRef) -> bool,
+    ) -> Result<Vec<Chunk>, Failure> {
+        let mut index = self.fetch_index(id, row).await?;
+        index.retain(|(_, chunk)| is_wanted(chunk));
+        let block = |offset: u64| {
+            if row.store.is_empty() { offset / FILE_CHUNK_BYTES_MAX as u64 } else { 0 }
+        };
+        let runs = index
+            .chunk_by(|one, next| one.0 + one.1.size == next.0 && block(one.0) == block(next.0));
+        let reads: Vec<_> = runs.map(|run| self.fetch_run(id, row, run)).collect();
+        stream::iter(reads).buffered(FETCH_READS).try_concat().await
+    }
+
+    async fn fetch_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
+        for _ in 1..FETCH_ATTEMPTS {
+            match self.read_run(id, row, run).await {
+                Err(failure) if failure.code != Code::Corrupt => {
+                    self.host.sleep(FETCH_PAUSE_MS).await
+                }
+                result => return result,
+            }
+        }
+        self.read_run(id, row, run).await
+    }
+
+    /// Reads and verifies a whole pack.
+    pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
+        Ok(Pack::new(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
+    }
+}
+
+#[async_trait]
+impl ChunkSource for Packs {
+    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        let (wanted, mut chunks) = (first_chunks(wanted, CHUNKS_READ_BYTES_MAX), Vec::new());
+        while chunks.len() < wanted.len() {
+            chunks.extend(self.read_next(&wanted[chunks.len()..]).await?);
+        }
+        Ok(chunks)
+    }
+}

@@ -1,0 +1,116 @@
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use proptest::prelude::*;
+
+use super::*;
+
+/// Like a cluster, it refuses a list whose chunks it lacks.
+#[derive(Default)]
+struct Memory(Mutex<BTreeMap<Bytes, Chunk>>);
+
+#[async_trait]
+impl ChunkSource for Memory {
+    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        Ok(wanted.iter().take(3).map(|it| self.0.lock().unwrap()[&it.digest].clone()).collect())
+    }
+}
+
+#[async_trait]
+impl ChunkSink for Memory {
+    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
+        Ok(chunks.iter().map(|it| !self.0.lock().unwrap().contains_key(&it.digest)).collect())
+    }
+
+    fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
+        let mut stored = self.0.lock().unwrap();
+        for chunk in chunks {
+            assert!(chunk.children().iter().all(|it| stored.contains_key(&it.digest)));
+            stored.insert(chunk.reference.digest.clone(), chunk);
+        }
+        Box::pin(async { Ok(()) })
+    }
+}
+
+fn now<T>(work: impl Future<Output = Result<T, Failure>>) -> T {
+    work.now_or_never().unwrap().unwrap()
+}
+
+fn random(length: usize) -> Vec<u8> {
+    let mut content = vec![0; length];
+    blake3::Hasher::new().finalize_xof().fill(&mut content);
+    content
+}
+
+fn write(memory: &Arc<Memory>, content: &[u8], piece: usize, chunk_bytes: usize) -> File {
+    let (mut upload, mut writer) = (Upload::new(memory.clone(), 2), FileWriter::default());
+    upload.chunk_bytes = chunk_bytes;
+    content.chunks(piece).for_each(|data| now(writer.write(&mut upload, data)));
+    let file = now(writer.finish(&mut upload, File::default()));
+    now(upload.flush());
+    File::parse(&file.encode_to_vec()).unwrap()
+}
+
+proptest! {
+    #[test]
+    fn any_range_of_a_copy_has_the_written_bytes(
+        length in 0..60_000_usize, repeats in 1..4_usize, piece in 1..5_000_usize, start in 0..70_000_usize, count in 0..200_000_usize
+    ) {
+        let (content, original, copy) = (random(length).repeat(repeats), Arc::default(), Arc::<Memory>::default());
+        let file = write(&original, &content, piece, 256);
+        prop_assert_eq!(&file, &write(&original, &content, usize::MAX, 256));
+        now(Upload::new(copy.clone(), 2).copy(&*original, &file.chunks));
+        let mut reader = FileReader::new(&file, start as u64..(start + count) as u64);
+        let read = std::iter::from_fn(|| now(reader.next(&*copy))).flatten();
+        prop_assert!(read.eq(content.into_iter().skip(start).take(count)));
+    }
+
+    #[test]
+    fn a_pack_with_any_flipped_bit_is_not_intact(piece in 0..4_usize, bit: usize) {
+        let chunks = random(300).chunks(100).map(|it| Chunk::new(it.to_vec().into(), false).unwrap()).collect();
+        let mut pack = Pack::new(7, chunks);
+        prop_assert!(pack.is_intact());
+        let (mut bytes, index) = (pack.pieces[piece].to_vec(), parse_index(&pack.pieces[0]));
+        bytes[bit / 8 % pack.pieces[piece].len()] ^= 1 << (bit % 8);
+        pack.pieces[piece] = bytes.into();
+        prop_assert!(!pack.is_intact() && (piece > 0 || parse_index(&pack.pieces[0]) != index));
+    }
+}
+
+#[test]
+fn an_inserted_byte_changes_at_most_two_chunks() {
+    let (memory, mut content) = (Arc::<Memory>::default(), random(8 << 20));
+    let stored = |content: &[u8]| {
+        write(&memory, content, 1 << 20, crate::limits::FILE_CHUNK_BYTES);
+        memory.0.lock().unwrap().values().filter(|it| !it.reference.is_list()).count()
+    };
+    let mut before = stored(&content);
+    for at in (0..content.len()).step_by(400_001) {
+        content.insert(at, 1);
+        let after = stored(&content);
+        assert!((1..=2).contains(&(after - std::mem::replace(&mut before, after))), "at {at}");
+    }
+}
+
+#[test]
+fn a_file_whose_size_is_not_that_of_its_chunks_is_refused() {
+    let file = write(&Arc::default(), &[0; 5_000_000], 999, 256);
+    assert!(File { size: file.size + 1, ..file.clone() }.validate().is_err());
+    assert!(File { size: file.size + 1, inline: "x".into(), ..file }.validate().is_err());
+}
+
+#[test]
+fn a_copy_opens_each_list_once() {
+    let (original, copy) = (Memory::default(), Arc::<Memory>::default());
+    let mut row: Vec<_> = (0..4).map(|it| Chunk::new(vec![it].into(), false).unwrap()).collect();
+    let mut chunks = Vec::new();
+    for _ in 0..20 {
+        chunks = row.iter().map(|it| it.reference.clone()).collect();
+        now(original.store(row));
+        let lists = (0..4).map(|at| ChunkList { chunks: [&chunks[at..], &chunks[..at]].concat() });
+        row = lists.map(|it| Chunk::new(it.encode_to_vec().into(), true).unwrap()).collect();
+    }
+    now(Upload::new(copy.clone(), 2).copy(&original, &chunks));
+    assert_eq!(copy.0.lock().unwrap().len(), 80);
+}

@@ -1,0 +1,265 @@
+//! Background work on packs. Every node fetches the packs that it lacks, repairs damaged ones, and deletes
+//! those that no state can name again. The leader deletes unreferenced chunks, and rewrites their packs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+
+use super::{ChunkRef, PackId, Packs, Place};
+use crate::fault::{self, Point};
+use crate::limits::{CHUNKS_PER_CALL_MAX, MIB};
+use crate::proto::internal::v1::{AddChunks, HoldPacks, PackRow, SweepChunks};
+use crate::state::{files, read};
+use crate::types::{Code, Command, Failure, FileCommand, Reply};
+
+/// Packs that are fetched at a time, and that one entry reports.
+const FETCHES: usize = 2;
+const REPORTED_MAX: usize = 16;
+/// The live chunks of sparse packs are gathered up to this size.
+const REPACKED_BYTES: u64 = 8 * MIB as u64;
+/// Rewriting yields to the other work after this time.
+const REPACK_MS_MAX: u64 = 10_000;
+/// Listings of an object store cost money, so they happen once in this many grace times.
+const STORE_LISTING_GRACES: u64 = 6;
+
+pub struct Upkeep {
+    packs: Arc<Packs>,
+    /// When the disk, the chunks, and the object stores are inspected next.
+    disk_due_ms: u64,
+    sweep_due_ms: u64,
+    stores_due_ms: u64,
+    /// Packs of which no intact copy was found. They are tried again when the disk is inspected.
+    lost: BTreeSet<PackId>,
+    /// Own copies that were damaged or missing, and were replaced.
+    pub repaired: u64,
+}
+
+/// Whether a time has come. If so, it is moved ahead.
+fn is_due(due_ms: &mut u64, now_ms: u64, every_ms: u64) -> bool {
+    let is_due = *due_ms <= now_ms;
+    if is_due {
+        *due_ms = now_ms + every_ms;
+    }
+    is_due
+}
+
+impl Upkeep {
+    pub fn new(packs: Arc<Packs>) -> Upkeep {
+        Upkeep {
+            packs,
+            disk_due_ms: 0,
+            sweep_due_ms: 0,
+            stores_due_ms: 0,
+            lost: BTreeSet::new(),
+            repaired: 0,
+        }
+    }
+
+    /// Call it about once a second. A failure of one part does not stop the others.
+    pub async fn step(&mut self) -> Result<(), Failure> {
+        let (now_ms, grace_ms) = (self.packs.host.now().monotonic_ms, self.packs.options.grace_ms);
+        let mut result = Ok(());
+        if is_due(&mut self.disk_due_ms, now_ms, grace_ms / 4) {
+            result = self.inspect_disk().await;
+        }
+        result = result.and(self.fetch_packs().await);
+        if self.packs.host.leads() && is_due(&mut self.sweep_due_ms, now_ms, grace_ms / 10) {
+            result = result.and(self.sweep().await).and(self.repack().await);
+        }
+        if self.packs.host.leads()
+            && is_due(&mut self.stores_due_ms, now_ms, STORE_LISTING_GRACES * grace_ms)
+        {
+            for url in files::stores(&*self.packs.host.state()?)?.used {
+                result =
+                    result.and(self.delete_unused(self.packs.store_place(&url)?).await.map(drop));
+            }
+        }
+        result
+    }
+
+    async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
+        Ok(self.packs.host.commit(Command::File(command.into()).into()).await?.1)
+    }
+
+    /// Returns the packs that were there.
+    async fn delete_unused(&self, place: Place) -> Result<BTreeSet<PackId>, Failure> {
+        let objects = self.packs.host.objects(&place)?;
+        let found: BTreeSet<_> =
+            objects.list("").await?.iter().filter_map(|it| PackId::from_name(it)).collect();
+        let view = self.packs.host.state()?;
+        let applied_ms = read::time(&*view)?.monotonic_ms;
+        let (now_ms, mut is_idle) = (self.packs.host.now().monotonic_ms, false);
+        for id in &found {
+            if files::pack(&*view, *id)?.is_some() {
+                continue;
+            }
+            is_idle |= (applied_ms..now_ms).contains(&id.deadline_ms);
+            if id.deadline_ms < applied_ms {
+                fault::point(Point::PackDoomed);
+                objects.delete(&id.to_string()).await?;
+            }
+        }
+        if is_idle {
+            // Only an entry advances the commit time beyond the deadline.
+            self.commit(FileCommand::Hold(HoldPacks {
+                node: self.packs.host.id().0,
+                ..HoldPacks::default()
+            }))
+            .await?;
+        }
+        Ok(found)
+    }
+
+    async fn inspect_disk(&mut self) -> Result<(), Failure> {
+        self.lost.clear();
+        let (node, view) = (self.packs.host.id(), self.packs.host.state()?);
+        let found = self.delete_unused(Place::Node(node)).await?;
+        let gone =
+            files::packs(&*view, |id, row| row.holders.contains(&node.0) && !found.contains(&id))?;
+        self.packs.suspects().extend(gone.into_iter().map(|(id, _)| id));
+        Ok(())
+    }
+
+    async fn fetch_packs(&mut self) -> Result<(), Failure> {
+        let packs = self.packs.clone();
+        let (node, view, mut suspects) =
+            (packs.host.id(), packs.host.state()?, packs.suspects().clone());
+        let is_joining = read::nodes(&*view)?.iter().any(|it| it.id == node && it.lacks_packs);
+        let storage = files::storage(&*view)?;
+        if suspects.is_empty() && !is_joining && storage.lacking(node) + storage.damaged_packs == 0
+        {
+            return Ok(());
+        }
+        let wanted = files::packs(&*view, |id, row| {
+            let is_lacking =
+                row.is_damaged || (row.store.is_empty() && !row.holders.contains(&node.0));
+            suspects.contains(&id) || (is_lacking && !self.lost.contains(&id))
+        })?;
+        drop(view);
+        let mut fetched = stream::iter(wanted)
+            .map(|(id, row)| fetch(&packs, id, row))
+            .buffer_unordered(FETCHES)
+            .chunks(REPORTED_MAX);
+        let (mut result, mut is_complete) = (Ok(()), is_joining);
+        while let Some(results) = fetched.next().await {
+            let mut hold = HoldPacks { node: node.0, ..HoldPacks::default() };
+            for (id, outcome) in results {
+                let Err(failure) = outcome else {
+                    self.repaired += u64::from(suspects.contains(&id));
+                    hold.held.push(id.to_bytes());
+                    continue;
+                };
+                let Some(row) = files::pack(&*packs.host.state()?, id)? else { continue };
+                if failure.code == Code::Corrupt {
+                    self.lost.insert(id);
+                    hold.damaged.extend((!row.is_damaged).then(|| id.to_bytes()));
+                } else if suspects.remove(&id)
+                    && row.holders.contains(&node.0)
+                    && row.holders.len() > 1
+                {
+                    // It stays a suspect, and does not count as a copy meanwhile.
+                    hold.lost.push(id.to_bytes());
+                }
+                is_complete &= failure.code == Code::Corrupt;
+                result = Err(failure);
+            }
+            if hold.held.len() + hold.lost.len() + hold.damaged.len() > 0 {
+                fault::point(Point::PackFetched);
+                self.commit(FileCommand::Hold(hold)).await?;
+            } else if result.as_ref().is_err_and(|it| it.code == Code::DiskFull) {
+                return result;
+            }
+        }
+        packs.suspects().retain(|id| !suspects.contains(id));
+        if is_complete {
+            self.commit(FileCommand::Hold(HoldPacks {
+                node: node.0,
+                is_complete,
+                ..HoldPacks::default()
+            }))
+            .await?;
+        }
+        result
+    }
+
+    async fn sweep(&self) -> Result<(), Failure> {
+        let Packs { host, options, .. } = &*self.packs;
+        let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
+        while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty() {
+            let began = host.now();
+            if let Reply::Purged { done: true, .. } = self.commit(FileCommand::Sweep(sweep)).await?
+            {
+                break;
+            }
+            host.sleep(host.now().since(began).ms).await;
+        }
+        Ok(())
+    }
+
+    /// Rewrites a pack at once if it is damaged or a quarter of it is dead, else after the time of an upload.
+    async fn repack(&mut self) -> Result<(), Failure> {
+        let (view, began) = (self.packs.host.state()?, self.packs.host.now());
+        if files::storage(&*view).map(|it| it.dead_bytes + it.damaged_packs)? == 0 {
+            return Ok(());
+        }
+        let mut sparse = files::packs(&*view, |_, row| {
+            let is_old = row.sparse_ms + self.packs.options.upload_ms <= began.monotonic_ms;
+            row.is_damaged
+                || (row.live_bytes < row.bytes && (is_old || 4 * row.live_bytes <= 3 * row.bytes))
+        })?;
+        drop(view);
+        sparse.sort_by(|one, other| one.1.store.cmp(&other.1.store));
+        let mut result = Ok(());
+        while !sparse.is_empty() {
+            if self.packs.host.now().since(began).ms > REPACK_MS_MAX && result.is_ok() {
+                self.sweep_due_ms = 0;
+                break;
+            }
+            result = result.and(self.rewrite_last(&mut sparse).await);
+        }
+        result
+    }
+
+    /// Moves the live chunks of the last packs into a new one. A pack that cannot be read is skipped.
+    async fn rewrite_last(&self, sparse: &mut Vec<(PackId, PackRow)>) -> Result<(), Failure> {
+        let (view, store) = (self.packs.host.state()?, sparse[sparse.len() - 1].1.store.clone());
+        let (mut chunks, mut replaces, mut bytes, mut result) = (Vec::new(), Vec::new(), 0, Ok(()));
+        while let Some((id, row)) = sparse.pop_if(|(_, row)| {
+            let fits = bytes + row.live_bytes <= REPACKED_BYTES
+                && chunks.len() + row.chunks as usize <= CHUNKS_PER_CALL_MAX;
+            row.store == store && (fits || bytes == 0)
+        }) {
+            // A chunk whose row cannot be read stays where it is.
+            let is_live = |it: &ChunkRef| matches!(files::chunk(&*view, it), Ok(Some(it)) if it.pack == id.to_bytes());
+            let live = match row.is_damaged {
+                true => Ok(self.packs.salvage(id, &row, is_live).await),
+                false => self.packs.fetch_chunks(id, &row, is_live).await,
+            };
+            result = result.and(live.map(|live| chunks.extend(live)));
+            replaces.push(id.to_bytes());
+            bytes += row.live_bytes;
+        }
+        let mut seen = BTreeSet::new();
+        chunks.retain(|chunk| seen.insert(chunk.reference.digest.clone()));
+        if !chunks.is_empty() {
+            let pack = Some(self.packs.write_pack(store, chunks).await?);
+            self.commit(FileCommand::Add(AddChunks { pack, replaces, ..AddChunks::default() }))
+                .await?;
+        }
+        result
+    }
+}
+
+/// A pack in an object store is only verified.
+async fn fetch(packs: &Packs, id: PackId, row: PackRow) -> (PackId, Result<(), Failure>) {
+    let stored = async {
+        let pack = packs.fetch(id, &row).await?;
+        if row.store.is_empty() {
+            packs.put(Place::Node(packs.host.id()), &pack).await
+        } else {
+            Ok(())
+        }
+    };
+    (id, stored.await)
+}

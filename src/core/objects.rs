@@ -1,0 +1,32 @@
+//! Named, immutable objects: in an object store, in a directory, or on another node.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::types::Failure;
+
+/// A call that fails may still take effect, even later.
+#[async_trait]
+pub trait Objects: Send + Sync {
+    /// Stores the pieces as one object, durably and atomically.
+    async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure>;
+
+    /// None: there is no such object. The caller verifies the bytes.
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure>;
+
+    /// The names in a directory, without that of the directory. The list may be out of date.
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Failure>;
+
+    /// Succeeds if there is no such object.
+    async fn delete(&self, name: &str) -> Result<(), Failure>;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PutMode {
+    Overwrite,
+    /// Fail with `already_exists` instead. Stores also answer so when they have stored nothing, or when
+    /// the object is that of an earlier attempt.
+    Create,
+}

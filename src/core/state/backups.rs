@@ -1,0 +1,211 @@
+//! The destinations of backups, and the change that makes a restored state that of a new cluster.
+
+use bytes::Bytes;
+
+use super::apply::Execution;
+use super::collections::limit_reached;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::transaction::Transaction;
+use super::{Genesis, files, rows};
+use crate::codec::stored::Counters;
+use crate::kv::{Batch, Family, View};
+use crate::limits::{
+    BACKUP_EVERY_MS_MIN, BACKUP_KEEP_MS_DEFAULT, BACKUP_LATE_MS, BACKUP_PROOF_MS_MAX, BACKUPS_MAX,
+    BULK_RATE_MIN, TTL_MS_MAX,
+};
+use crate::proto::internal::v1::BackupRow;
+use crate::proto::v1::{Backup, BackupAction, FileStorage, SetBackupRequest};
+use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, Reply, ShownTime};
+
+pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
+    let row = rows::message(view, &Key::Backup(url.to_owned()))?;
+    row.ok_or_else(|| {
+        Failure::new(Code::BackupNotFound, format!("the cluster writes no backups to {url}")).into()
+    })
+}
+
+/// All destinations, without their keys.
+pub fn list(view: &dyn View, now: CommitTime) -> Result<Vec<Backup>, StateError> {
+    let all = rows::backups().rows(view).map(|row| {
+        let backup = rows::decode_message::<BackupRow>(row?.1)?.status.unwrap_or_default();
+        Ok(Backup { warning: warning(&backup, now), ..backup })
+    });
+    all.collect()
+}
+
+fn warning(backup: &Backup, now: CommitTime) -> String {
+    let progress = backup.progress.clone().unwrap_or_default();
+    let is_older =
+        |age_ms: u64, limit_ms| backup.every_ms > 0 && age_ms > 2 * backup.every_ms + limit_ms;
+    if let Some(failure) = progress.failure {
+        format!("the last attempt failed: {}", failure.message)
+    } else if !progress.missing_object.is_empty() {
+        format!("the store has lost {}; begin again with another URL", progress.missing_object)
+    } else if progress.index == 0 {
+        "the first backup is not complete yet".to_owned()
+    } else if is_older(now.monotonic_ms.saturating_sub(progress.current_ms), BACKUP_LATE_MS) {
+        format!("it is late: writes since {} are in no backup", ShownTime(progress.current_unix_ms))
+    } else if is_older(now.unix_ms.saturating_sub(progress.proved_unix_ms), BACKUP_PROOF_MS_MAX) {
+        format!("it is unproved since {}", ShownTime(progress.proved_unix_ms))
+    } else {
+        String::new()
+    }
+}
+
+/// The entries after this index are needed to continue a backup. The log begins after `log_start`.
+pub fn needed_log(backups: &[Backup], log_start: Index) -> Index {
+    let needed = backups.iter().filter_map(|backup| {
+        let progress = backup.progress.clone().unwrap_or_default();
+        let is_active = backup.every_ms > 0 || backup.requested > progress.served;
+        (is_active || progress.logged_index >= log_start).then_some(progress.logged_index)
+    });
+    needed.min().unwrap_or(Index::MAX)
+}
+
+/// A digest of rows that depend on nearly every entry. It shows whether a restore has reached this state.
+pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
+    let mut hasher = blake3::Hasher::new();
+    for key in [Key::Applied, Key::ConfState, Key::Counters, Key::FileStorage] {
+        hasher.update(&view.get(Family::Meta, &key.encode())?.unwrap_or_default());
+    }
+    Ok(hasher.finalize().as_bytes()[..16].to_vec().into())
+}
+
+/// The changes that give a restored state to the only node of a new cluster, which holds all packs. Unless
+/// `keeps_stores`, these include the packs that were in object stores.
+///
+/// The old cluster may still run, so the new one continues none of its backups.
+pub fn refound(
+    view: &dyn View,
+    genesis: &Genesis,
+    keeps_stores: bool,
+) -> Result<Batch, StateError> {
+    let mut batch = Batch::default();
+    for table in [
+        rows::nodes().range,
+        rows::removed_nodes().range,
+        rows::pins().range,
+        rows::tokens().range,
+        rows::backups().range,
+    ] {
+        for row in table.rows(view) {
+            batch.delete(Family::Meta, row?.0);
+        }
+    }
+    let mut transaction = Transaction::new(view, &mut batch);
+    for (key, row) in &super::genesis(genesis).family(Family::Meta).puts {
+        if let Key::Cluster | Key::ConfState | Key::Node(_) | Key::Client(_) =
+            Key::decode(Family::Meta, key)?
+        {
+            transaction.put_bytes(Family::Meta, key.clone(), row.clone());
+        }
+    }
+    // No mirror follows the new cluster, so none could ever permit its writes.
+    transaction.put(
+        &Key::Counters,
+        &Counters { lag_guards: Vec::new(), ..rows::required(view, &Key::Counters)? },
+    );
+    let mut totals = FileStorage::default();
+    for (id, mut row) in files::packs(view, |_, _| true)? {
+        if !keeps_stores {
+            row.store.clear();
+        }
+        row.holders =
+            Vec::from_iter((row.store.is_empty() && !row.is_damaged).then_some(genesis.node.id.0));
+        totals.count(&row, 1);
+        transaction.put_message(&Key::Pack(id), &row);
+    }
+    transaction.put_message(&Key::FileStorage, &totals);
+    if !keeps_stores {
+        transaction.delete(&Key::FileStores);
+    }
+    Ok(batch)
+}
+
+impl Execution<'_> {
+    pub fn backup_command(&mut self, command: &BackupCommand) -> Result<Reply, RequestError> {
+        let (url, row) = match command {
+            BackupCommand::Set(set) => return self.set_backup(set).map(|()| Reply::Started),
+            BackupCommand::Start(url) => {
+                (url, BackupRow { job: self.index(), ..destination(&self.transaction, url)? })
+            }
+            BackupCommand::Report(report) => {
+                let mut row = destination(&self.transaction, &report.url)?;
+                if row.job != report.job {
+                    return Err(Failure::new(
+                        Code::ConditionFailed,
+                        "a newer job writes this backup",
+                    )
+                    .into());
+                }
+                let stored = row.status.get_or_insert_default().progress.get_or_insert_default();
+                // A report that was delayed must not undo a later one.
+                if let Some(new) = report
+                    .progress
+                    .clone()
+                    .filter(|it| it.manifest >= stored.manifest && it.served >= stored.served)
+                {
+                    *stored = new;
+                }
+                (&report.url, row)
+            }
+        };
+        self.transaction.put_message(&Key::Backup(url.clone()), &row);
+        Ok(Reply::Done)
+    }
+
+    fn set_backup(&mut self, set: &SetBackupRequest) -> Result<(), RequestError> {
+        files::validate_url(&set.url)?;
+        let (key, invalid) = (Key::Backup(set.url.clone()), |it: &str| {
+            Err(Failure::new(Code::InvalidArgument, it).into())
+        });
+        let mut row = match destination(&self.transaction, &set.url) {
+            Err(RequestError::Refused(_)) if !set.key.is_empty() => {
+                if rows::backups().rows(&self.transaction).count() >= BACKUPS_MAX {
+                    return Err(limit_reached("destinations of backups", BACKUPS_MAX as u64).into());
+                }
+                let status = Backup {
+                    url: set.url.clone(),
+                    keep_ms: BACKUP_KEEP_MS_DEFAULT,
+                    ..Backup::default()
+                };
+                BackupRow { status: Some(status), ..BackupRow::default() }
+            }
+            row => row?,
+        };
+        let backup = row.status.get_or_insert_default();
+        if !set.key.is_empty() && set.key != row.key {
+            if set.key.len() != 32 || backup.progress.as_ref().is_some_and(|it| it.manifest > 0) {
+                return invalid(
+                    "this is not the key of the backups at this URL; a new key needs a new URL",
+                );
+            }
+            (row.key, row.job) = (set.key.clone(), 0);
+        }
+        backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
+        backup.keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
+        backup.rate = set.rate.unwrap_or(backup.rate);
+        if (1..BACKUP_EVERY_MS_MIN).contains(&backup.every_ms)
+            || (1..BULK_RATE_MIN).contains(&backup.rate)
+        {
+            return invalid(
+                "the interval of backups is at least 1 s, and their rate at least 16 KiB/s",
+            );
+        }
+        match set.action() {
+            BackupAction::Unspecified => {}
+            BackupAction::Create => backup.requested = self.index(),
+            BackupAction::Prune => {
+                (backup.requested, row.prune_requested) = (self.index(), self.index())
+            }
+            BackupAction::NoteVerified => backup.verified_unix_ms = self.time().unix_ms,
+            BackupAction::Forget => {
+                self.transaction.delete(&key);
+                return Ok(());
+            }
+        }
+        self.transaction.put_message(&key, &row);
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! Reads of chunks, packs, and the settings for files.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{miscounted, references};
+use crate::codec::stored::Encoded;
+use crate::files::{Chunk, ChunkRef, PackId};
+use crate::kv::View;
+use crate::limits::URL_BYTES_MAX;
+use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, S3Key, SweepChunks};
+use crate::proto::v1::FileStorage;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::{read, rows};
+use crate::types::{ClusterId, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, Right};
+
+/// A pack, and chunks that follow each other in it, with their offsets.
+pub type Location = (PackId, PackRow, Vec<(u64, ChunkRef)>);
+
+impl ChunkRow {
+    /// Knowing a digest must reveal neither the content, nor that somebody else has stored it.
+    pub fn is_visible(&self, client: Option<&RegisteredClient>) -> bool {
+        let mut namespaces = self.namespaces.iter().flat_map(|it| Name::parse("namespace", it));
+        client.is_none_or(|client| namespaces.any(|it| client.has(&it, Right::Read)))
+    }
+}
+
+impl FileStorage {
+    /// The number of packs that a node has yet to fetch.
+    pub fn lacking(&self, node: NodeId) -> u64 {
+        self.packs.saturating_sub(self.held_packs.get(&node.0).copied().unwrap_or(0))
+    }
+
+    pub(in crate::state) fn count(&mut self, pack: &PackRow, sign: i64) {
+        let add =
+            |total: &mut u64, count: u64| *total = total.saturating_add_signed(sign * count as i64);
+        let (packs, bytes) = match pack.store.is_empty() {
+            true => (&mut self.packs, &mut self.bytes),
+            false => (&mut self.store_packs, &mut self.store_bytes),
+        };
+        add(packs, 1);
+        add(bytes, pack.bytes);
+        add(&mut self.damaged_packs, pack.is_damaged.into());
+        add(&mut self.dead_bytes, pack.bytes.saturating_sub(pack.live_bytes));
+        pack.holders.iter().for_each(|node| add(self.held_packs.entry(*node).or_default(), 1));
+    }
+}
+
+pub fn is_majority(voters: &[u64], holders: &[u64]) -> bool {
+    2 * voters.iter().filter(|voter| holders.contains(voter)).count() > voters.len()
+}
+
+/// Only one spelling of each place is valid, and none that could contain a secret.
+pub fn validate_url(url: &str) -> Result<(), Failure> {
+    let path =
+        ["s3://", "gs://", "az://", "file:///"].iter().find_map(|scheme| url.strip_prefix(scheme));
+    let is_plain = |part: &str| {
+        !matches!(part, "" | "." | "..")
+            && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=+".contains(it))
+    };
+    if url.len() <= URL_BYTES_MAX && path.is_some_and(|path| path.split('/').all(is_plain)) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::InvalidArgument, "this is not the URL of an object store").hint(
+        "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY, with \
+         letters, digits and -_.=+",
+    ))
+}
+
+/// Each cluster has its own directory, because it deletes the packs there that it does not know.
+pub fn packs_url(store: &str, cluster: ClusterId) -> String {
+    format!("{store}/packs/{cluster}")
+}
+
+/// Without the stores of the namespaces.
+pub fn storage(view: &dyn View) -> Result<FileStorage, StateError> {
+    Ok(rows::message(view, &Key::FileStorage)?.unwrap_or_default())
+}
+
+pub fn describe_storage(view: &dyn View) -> Result<FileStorage, StateError> {
+    let totals = storage(view)?;
+    let held =
+        read::nodes(view)?.into_iter().map(|it| (it.id.0, totals.packs - totals.lacking(it.id)));
+    Ok(FileStorage { stores: stores(view)?.current, held_packs: held.collect(), ..totals })
+}
+
+pub fn stores(view: &dyn View) -> Result<FileStores, StateError> {
+    Ok(rows::message(view, &Key::FileStores)?.unwrap_or_default())
+}
+
+/// An enabled client, with the secret for its S3 requests.
+pub fn s3_client(
+    view: &dyn View,
+    name: &Name,
+) -> Result<Option<(RegisteredClient, String)>, StateError> {
+    let found =
+        read::client(view, name)?.zip(rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))?);
+    let valid = found.filter(|(client, key)| !client.disabled && key.client_key == client.key[..]);
+    Ok(valid.map(|(client, key)| (client, key.secret)))
+}
+
+pub fn pack(view: &dyn View, id: PackId) -> Result<Option<PackRow>, StateError> {
+    rows::message(view, &Key::Pack(id))
+}
+
+pub(super) fn pack_of(view: &dyn View, chunk: &ChunkRow) -> Result<(PackId, PackRow), StateError> {
+    let id = PackId::from_bytes(&chunk.pack).ok_or_else(miscounted)?;
+    Ok((id, pack(view, id)?.ok_or_else(miscounted)?))
+}
+
+/// The oldest first.
+pub fn packs(
+    view: &dyn View,
+    is_wanted: impl Fn(PackId, &PackRow) -> bool,
+) -> Result<Vec<(PackId, PackRow)>, StateError> {
+    let all = rows::packs()
+        .rows(view)
+        .map(|row| row.and_then(|(id, row)| Ok((id, rows::decode_message(row)?))));
+    all.filter(|row| row.as_ref().map_or(true, |(id, row)| is_wanted(*id, row))).collect()
+}
+
+pub fn chunk(view: &dyn View, wanted: &ChunkRef) -> Result<Option<ChunkRow>, StateError> {
+    let row: Option<ChunkRow> = rows::message(view, &Key::Chunk(wanted.digest.clone()))?;
+    Ok(row.filter(|row| (row.size, row.level) == (wanted.size, wanted.level)))
+}
+
+/// Whether an upload to `store` may use a stored chunk instead of replacing it. Another upload repairs all
+/// files with a damaged chunk, and a namespace on the nodes does not depend on the object store of another.
+pub fn is_reusable(view: &dyn View, chunk: &ChunkRow, store: &str) -> Result<bool, StateError> {
+    if chunk.level > 0 {
+        return Ok(true);
+    }
+    let (_, pack) = pack_of(view, chunk)?;
+    Ok(!pack.is_damaged
+        && match pack.store.is_empty() {
+            true => read::conf_state(view)
+                .map(|members| pack.holders.iter().any(|it| members.contains(NodeId(*it))))?,
+            false => !store.is_empty(),
+        })
+}
+
+fn chunk_missing() -> RequestError {
+    Failure::new(Code::ChunkMissing, "a chunk of the file was never uploaded, or has been deleted")
+        .into()
+}
+
+pub fn require_chunks(
+    view: &dyn View,
+    client: Option<&RegisteredClient>,
+    chunks: &[ChunkRef],
+) -> Result<(), RequestError> {
+    for wanted in chunks {
+        chunk(view, wanted)?.filter(|row| row.is_visible(client)).ok_or_else(chunk_missing)?;
+    }
+    Ok(())
+}
+
+pub fn list(view: &dyn View, wanted: &ChunkRef) -> Result<Chunk, RequestError> {
+    let Encoded(bytes) =
+        rows::find(view, &Key::ChunkList(wanted.digest.clone()))?.ok_or_else(chunk_missing)?;
+    Ok(wanted
+        .verify(bytes.into())
+        .ok_or_else(|| StateError::corrupt("a list of chunks is damaged"))?)
+}
+
+/// Where the first of these chunks are. The very first must not be a list.
+pub fn locate(view: &dyn View, wanted: &[ChunkRef]) -> Result<Location, RequestError> {
+    let first = chunk(view, &wanted[0])?.ok_or_else(chunk_missing)?;
+    let (mut run, mut offset) = (Vec::new(), first.offset);
+    for next in wanted {
+        if !chunk(view, next)?.is_some_and(|row| row.pack == first.pack && row.offset == offset) {
+            break;
+        }
+        run.push((offset, next.clone()));
+        offset += next.size;
+    }
+    let (id, row) = pack_of(view, &first)?;
+    Ok((id, row, run))
+}
+
+/// Up to `count_max` chunks from each of the two queues.
+pub fn expired_chunks(
+    view: &dyn View,
+    sweep: SweepChunks,
+    now: CommitTime,
+    count_max: usize,
+) -> Result<Vec<Bytes>, StateError> {
+    let mut expired = Vec::new();
+    for (is_uploaded, kept_ms) in [(false, sweep.grace_ms), (true, sweep.upload_ms)] {
+        for row in rows::unreferenced(is_uploaded).rows(view).take(count_max) {
+            match row?.0 {
+                (since_ms, digest) if since_ms.saturating_add(kept_ms) <= now.monotonic_ms => {
+                    expired.push(digest)
+                }
+                _ => break,
+            }
+        }
+    }
+    Ok(expired)
+}
+
+/// Fails if a node holds packs that no majority of the other voters has.
+pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestError> {
+    let mut others = read::conf_state(view)?.voters;
+    others.retain(|voter| *voter != node.0);
+    let needed =
+        packs(view, |_, row| row.holders.contains(&node.0) && !is_majority(&others, &row.holders))?;
+    if needed.is_empty() || others.is_empty() {
+        return Ok(());
+    }
+    let only = needed.iter().filter(|(_, row)| !others.iter().any(|it| row.holders.contains(it)));
+    let (count, lost_bytes) = (needed.len(), only.map(|(_, row)| row.live_bytes).sum::<u64>());
+    let message = format!(
+        "node {node} has {count} packs of files that no majority of the other voters has yet"
+    );
+    let hint = format!(
+        "wait until `ratoon status` shows no missing packs; with --force, {lost_bytes} bytes of files \
+        are lost at once, and these packs have too few copies"
+    );
+    Err(Failure::new(Code::MembershipRefused, message).hint(hint).into())
+}
+
+/// Counts all references again, and fails if a stored number differs. Reads every record.
+pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
+    let (mut counts, mut live) = (BTreeMap::<Bytes, i64>::new(), BTreeMap::<Bytes, u64>::new());
+    let mut count = |chunks: Vec<ChunkRef>, by| {
+        chunks
+            .iter()
+            .for_each(|it| *counts.entry(Bytes::copy_from_slice(&it.digest)).or_default() += by)
+    };
+    for (layer, _) in rows::layers().all(view)? {
+        for chunks in
+            rows::records(layer).map(view, |_, row| references(&rows::decode_record(row)?))
+        {
+            count(chunks?, 1);
+        }
+    }
+    let mut is_right = true;
+    for row in rows::chunks().rows(view) {
+        let (digest, row): (_, ChunkRow) =
+            row.and_then(|it| Ok((it.0, rows::decode_message(it.1)?)))?;
+        if let Some(key) = row.queued(&digest) {
+            is_right &= rows::find::<Encoded>(view, &key)?.is_some();
+        }
+        let chunk = ChunkRef { digest, size: row.size, level: row.level };
+        match chunk.is_list() {
+            true => count(list(view, &chunk)?.children(), 1),
+            false => *live.entry(row.pack).or_default() += row.size,
+        }
+        count(vec![chunk], -row.references.cast_signed());
+    }
+    let stored =
+        packs(view, |_, _| true)?.into_iter().map(|(id, row)| (id.to_bytes(), row.live_bytes));
+    match is_right && stored.eq(live) && counts.values().all(|count| *count == 0) {
+        true => Ok(()),
+        false => Err(miscounted().into()),
+    }
+}

@@ -1,0 +1,402 @@
+//! Files, their chunks and storage, and the destinations of backups.
+
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use prost::Message;
+use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, FileReader, Host, chunks_of};
+use ratoon_core::limits::{
+    API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX,
+    PACK_BYTES_MAX, PACK_OPEN_MS_MAX,
+};
+use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::proto::internal::v1::S3Key;
+use ratoon_core::proto::v1::*;
+use ratoon_core::proto::{collection_from, consistency_from, moment_from};
+use ratoon_core::state::{backups, files, read, validate_key};
+use ratoon_core::types::{
+    self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, RegisteredClient, Right,
+};
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::reads::Reads;
+use super::{client_of, refuse};
+use crate::api::grpc::backups_server::Backups;
+use crate::api::grpc::files_server::Files;
+use crate::api::middleware::Caller;
+use crate::node::{Handle, LocalChunks, StateView, spawn};
+use crate::objects::{Store, ended};
+use ratoon_client::status::failure_in_status;
+
+/// Time limit for the next message of a stream. Several streams may share a slow connection.
+const MESSAGE_TIME_MAX: Duration = Duration::from_millis(5 * API_REQUEST_MS_MAX);
+
+#[derive(Clone)]
+pub(super) struct FilesService {
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
+}
+
+fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(refuse)
+}
+
+async fn next<T>(messages: &mut Streaming<T>) -> Result<Option<T>, Failure> {
+    let broken = |problem: &str| {
+        Failure::new(Code::Unavailable, format!("the upload was interrupted: {problem}"))
+    };
+    let message = timeout(MESSAGE_TIME_MAX, messages.message())
+        .await
+        .map_err(|_| broken("nothing arrives"))?;
+    message.map_err(|status| match (failure_in_status(&status), status.code()) {
+        (Some(failure), _) => failure,
+        (None, tonic::Code::OutOfRange) => Failure::new(Code::BatchTooLarge, status.message()),
+        (None, _) => broken(status.message()),
+    })
+}
+
+fn too_many() -> Failure {
+    let message = format!(
+        "a call has at most {CHUNKS_PER_CALL_MAX} chunks, and sends at most {PACK_BYTES_MAX} bytes"
+    );
+    Failure::new(Code::BatchTooLarge, message)
+}
+
+impl FilesService {
+    fn chunks(
+        &self,
+        client: &Caller,
+        namespace: &str,
+        right: Right,
+    ) -> Result<LocalChunks, Failure> {
+        let namespace = Name::parse("namespace", namespace)?;
+        client.require(&namespace, right)?;
+        Ok(self.handle.chunks(client.user(namespace)))
+    }
+
+    fn requested(
+        &self,
+        client: &Caller,
+        request: &ChunksRequest,
+        right: Right,
+    ) -> Result<LocalChunks, Failure> {
+        let chunks = self.chunks(client, &request.namespace, right)?;
+        let is_small = request.chunks.len() <= CHUNKS_PER_CALL_MAX
+            && request.chunks.iter().all(|it| it.digest.len() <= 32);
+        is_small.then_some(chunks).ok_or_else(too_many)
+    }
+
+    async fn execute(&self, client: &Caller, command: Command) -> Result<Index, Failure> {
+        Ok(self
+            .handle
+            .execute(types::Request { session: None, client: Some(client.principal()), command })
+            .await?
+            .0)
+    }
+
+    async fn record(
+        &self,
+        client: &Caller,
+        request: GetRequest,
+    ) -> Result<(LocalChunks, Record, Index), Failure> {
+        let (name, consistency) =
+            (collection_from(request.collection)?, consistency_from(request.consistency)?);
+        let chunks = self.chunks(client, name.namespace.as_str(), Right::Read)?;
+        let reading = move |state: &StateView, _: &RegisteredClient| {
+            let found = read::get(
+                &*state.view,
+                &name,
+                &request.key,
+                &state.resolve(moment_from(request.moment)?),
+            )?;
+            found.ok_or_else(|| {
+                Failure::new(Code::RecordNotFound, format!("{name} has no such key"))
+            })
+        };
+        let (record, index) = self.reads.read(client.clone(), consistency, reading).await?;
+        Ok((chunks, record, index))
+    }
+
+    async fn receive_file(
+        self,
+        client: Caller,
+        mut messages: Streaming<PutFileRequest>,
+    ) -> Result<PutFileResponse, Failure> {
+        let incomplete = || {
+            Failure::new(
+                Code::InvalidArgument,
+                "the stream has no message with `last`, so nothing was written",
+            )
+        };
+        let PutFileRequest {
+            collection,
+            key,
+            content_type,
+            metadata,
+            condition,
+            expiry,
+            data,
+            last,
+        } = next(&mut messages).await?.ok_or_else(incomplete)?;
+        let name = collection_from(collection.clone())?;
+        let chunks = self.chunks(&client, name.namespace.as_str(), Right::Write)?;
+        validate_key(&key)?;
+        self.handle.catch_up().await?;
+        read::describe(&*self.handle.state()?, &name)?;
+        let (bytes_max, budget) = (if last { data.len() as u64 } else { u64::MAX }, &client.budget);
+        let rest = stream::try_unfold((messages, last), |(mut messages, has_ended)| async move {
+            if has_ended {
+                return Ok::<_, Failure>(None);
+            }
+            budget.release_request();
+            budget.reserve_window()?;
+            let PutFileRequest { data, last, .. } =
+                next(&mut messages).await?.ok_or_else(incomplete)?;
+            Ok(Some((data, (messages, last))))
+        });
+        let attributes = File { content_type, metadata, ..File::default() };
+        let file =
+            chunks.write(attributes, bytes_max, stream::iter([Ok(data)]).chain(rest)).await?;
+        let (value, content_type) = (file.encode_to_vec().into(), FILE_TYPE.to_owned());
+        let put =
+            PutRequest { collection, key, value, content_type, condition, expiry, session: None };
+        let version = self.execute(&client, BatchRequest::from(put).try_into()?).await?;
+        Ok(PutFileResponse { version, file: Some(file.without_content()) })
+    }
+
+    /// Chunks wait in memory for at most a second, so a client that returns need not send them again.
+    async fn receive_chunks(
+        self,
+        client: Caller,
+        mut messages: Streaming<PutChunksRequest>,
+    ) -> Result<(), Failure> {
+        let mut message = next(&mut messages).await;
+        let sink =
+            self.chunks(&client, &message.clone()?.unwrap_or_default().namespace, Right::Write)?;
+        self.handle.catch_up().await?;
+        let (mut waiting, mut due, mut count, mut bytes) =
+            (Vec::<Chunk>::new(), Instant::now(), 0, 0);
+        while let Ok(Some(PutChunksRequest { data, is_list, .. })) = message {
+            (count, bytes) = (count + 1, bytes + data.len());
+            if count > CHUNKS_PER_CALL_MAX || bytes > PACK_BYTES_MAX {
+                return Err(too_many());
+            }
+            if waiting.is_empty() {
+                due = Instant::now() + Duration::from_millis(PACK_OPEN_MS_MAX);
+            }
+            // The message may be a small part of a large buffer.
+            waiting.push(Chunk::new(data.to_vec().into(), is_list)?);
+            drop(data);
+            let is_full = is_list && waiting.len() >= LISTS_PER_ENTRY_MAX;
+            let soon = if is_full { None } else { timeout_at(due, next(&mut messages)).await.ok() };
+            message = match soon {
+                Some(message) => message,
+                None => {
+                    sink.store(std::mem::take(&mut waiting)).await?;
+                    next(&mut messages).await
+                }
+            };
+        }
+        sink.store(waiting).await.and(message.map(drop))
+    }
+
+    /// A stream of content holds the chunks of one read for as long as it is open.
+    fn download<T: Send + 'static>(
+        &self,
+        client: &Caller,
+        bytes: u64,
+        messages: impl futures::Stream<Item = Result<T, Failure>> + Send + 'static,
+    ) -> Result<Response<BoxStream<'static, Result<T, Status>>>, Status> {
+        client.budget.release_read();
+        let memory =
+            client.budget.hold(bytes.min(CHUNKS_READ_BYTES_MAX) as usize).map_err(refuse)?;
+        let messages = messages.map_err(move |failure| {
+            let _held = &memory;
+            refuse(failure)
+        });
+        Ok(Response::new(self.reads.until_shutdown(messages)))
+    }
+}
+
+#[tonic::async_trait]
+impl Files for FilesService {
+    type ReadFileStream = BoxStream<'static, Result<ReadFileResponse, Status>>;
+    type ReadChunksStream = BoxStream<'static, Result<ReadChunksResponse, Status>>;
+
+    async fn put_file(
+        &self,
+        request: Request<Streaming<PutFileRequest>>,
+    ) -> Result<Response<PutFileResponse>, Status> {
+        respond(spawn(self.clone().receive_file(client_of(&request)?, request.into_inner())).await)
+    }
+
+    async fn read_file(
+        &self,
+        request: Request<ReadFileRequest>,
+    ) -> Result<Response<Self::ReadFileStream>, Status> {
+        let (client, ReadFileRequest { record, offset, length }) =
+            (client_of(&request)?, request.into_inner());
+        let (chunks, record, index) =
+            self.record(&client, record.unwrap_or_default()).await.map_err(refuse)?;
+        let (version, file) =
+            (record.version, spawn(async move { File::of(&record) }).await.map_err(refuse)?);
+        let (size, reader) = (
+            file.size,
+            FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX))),
+        );
+        let first = ReadFileResponse {
+            file: Some(file.without_content()),
+            version,
+            index,
+            ..Default::default()
+        };
+        let content =
+            chunks.stream(reader).map_ok(|data| ReadFileResponse { data, ..Default::default() });
+        self.download(&client, size, stream::iter([Ok(first)]).chain(content))
+    }
+
+    async fn share_file(
+        &self,
+        request: Request<GetRequest>,
+    ) -> Result<Response<GetResponse>, Status> {
+        let (chunks, record, index) =
+            self.record(&client_of(&request)?, request.into_inner()).await.map_err(refuse)?;
+        let shared =
+            chunks.share(chunks_of(&record.content_type, &record.value).map_err(refuse)?).await;
+        respond(shared.map(|()| GetResponse { record: Some(record), index }))
+    }
+
+    async fn find_chunks(
+        &self,
+        request: Request<ChunksRequest>,
+    ) -> Result<Response<FindChunksResponse>, Status> {
+        let chunks = self
+            .requested(&client_of(&request)?, request.get_ref(), Right::Write)
+            .map_err(refuse)?;
+        self.handle.catch_up().await.map_err(refuse)?;
+        respond(
+            chunks
+                .missing(&request.get_ref().chunks)
+                .await
+                .map(|missing| FindChunksResponse { missing }),
+        )
+    }
+
+    async fn put_chunks(
+        &self,
+        request: Request<Streaming<PutChunksRequest>>,
+    ) -> Result<Response<PutChunksResponse>, Status> {
+        // The task goes on when the client disconnects.
+        let task = tokio::spawn(spawn(
+            self.clone().receive_chunks(client_of(&request)?, request.into_inner()),
+        ));
+        respond(task.await.map_err(ended).flatten().map(|()| PutChunksResponse {}))
+    }
+
+    async fn read_chunks(
+        &self,
+        request: Request<ChunksRequest>,
+    ) -> Result<Response<Self::ReadChunksStream>, Status> {
+        let (client, request) = (client_of(&request)?, request.into_inner());
+        let source = self.requested(&client, &request, Right::Read).map_err(refuse)?;
+        let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
+        let reads = stream::try_unfold((source, request.chunks), |(source, mut wanted)| {
+            spawn(async move {
+                if wanted.is_empty() {
+                    return Ok(None);
+                }
+                source
+                    .user
+                    .client
+                    .iter()
+                    .try_for_each(|client| source.handle.confirm_client(client))?;
+                let chunks = source.handle.packs().read_for(&source.user, &wanted).await?;
+                wanted.drain(..chunks.len());
+                let messages: Vec<_> = chunks
+                    .into_iter()
+                    .map(|chunk| Ok(ReadChunksResponse { data: chunk.bytes }))
+                    .collect();
+                Ok(Some((stream::iter(messages), (source, wanted))))
+            })
+        });
+        self.download(&client, bytes, reads.try_flatten())
+    }
+
+    async fn set_file_store(
+        &self,
+        request: Request<SetFileStoreRequest>,
+    ) -> Result<Response<SetFileStoreResponse>, Status> {
+        let (client, request) = (client_of(&request)?, request.into_inner());
+        if !request.url.is_empty() {
+            files::validate_url(&request.url).map_err(refuse)?;
+            let url = files::packs_url(&request.url, self.handle.cluster());
+            let probing = spawn(async move {
+                let store = Store::open(&url)?;
+                store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
+                store.delete("probe").await
+            });
+            let hint = Code::StoreFailed.usual_hint();
+            probing
+                .await
+                .map_err(|it| refuse(Failure::new(Code::InvalidArgument, it.message).hint(hint)))?;
+        }
+        let index =
+            self.execute(&client, Command::File(FileCommand::SetStore(request).into())).await;
+        respond(index.map(|index| SetFileStoreResponse { index }))
+    }
+
+    async fn describe_file_storage(
+        &self,
+        request: Request<DescribeFileStorageRequest>,
+    ) -> Result<Response<FileStorage>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, _| Ok(files::describe_storage(&*state.view)?))
+            .await
+    }
+
+    async fn create_s3_key(
+        &self,
+        request: Request<CreateS3KeyRequest>,
+    ) -> Result<Response<CreateS3KeyResponse>, Status> {
+        let (caller, client) = (client_of(&request)?, request.into_inner().client);
+        let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 24]>());
+        let response = CreateS3KeyResponse {
+            access_key_id: client.clone(),
+            secret_access_key: secret.clone(),
+        };
+        let command = FileCommand::SetS3Key(S3Key { client, secret, ..S3Key::default() });
+        respond(self.execute(&caller, Command::File(command.into())).await.map(|_| response))
+    }
+}
+
+#[tonic::async_trait]
+impl Backups for FilesService {
+    async fn set_backup(
+        &self,
+        request: Request<SetBackupRequest>,
+    ) -> Result<Response<SetBackupResponse>, Status> {
+        // A URL with a password must not reach the log.
+        files::validate_url(&request.get_ref().url).map_err(refuse)?;
+        let (client, command) = (client_of(&request)?, BackupCommand::Set(request.into_inner()));
+        respond(
+            self.execute(&client, Command::Backup(command.into()))
+                .await
+                .map(|index| SetBackupResponse { index }),
+        )
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, _| {
+                Ok(ListBackupsResponse { backups: backups::list(&*state.view, state.now)? })
+            })
+            .await
+    }
+}
