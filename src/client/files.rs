@@ -73,7 +73,7 @@ impl Client {
     /// exists once [`File::put`] is [written](Client::write), which should happen within minutes.
     ///
     /// Only chunks that the cluster lacks are sent, so the same call resumes an interrupted one. It needs
-    /// about 40 MiB of memory, and hashes the content in the calling task.
+    /// about 40 MiB of buffers, and hashes the content in the calling task.
     pub async fn upload_file<E: From<Failure>>(
         &self,
         namespace: &Name,

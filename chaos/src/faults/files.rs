@@ -90,8 +90,8 @@ pub async fn upload(test: &mut TestCluster, failpoint: &str) -> Result<String> {
 }
 
 pub async fn fetch_pack(test: &mut TestCluster, failpoint: &str) -> Result<String> {
-    let number = test.kill_follower().await?;
-    let file = TestFile::new(test)?.put(test.cluster.client.clone()).await?;
+    let (file, number) = (TestFile::new(test)?, test.kill_follower().await?);
+    let file = file.put(test.cluster.client.clone()).await?;
     test.crash_at(number, failpoint).await?;
     test.restart_and_check(number).await?;
     file.check_and_delete(test).await?;
@@ -150,7 +150,8 @@ pub async fn backup(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     test.cluster.make_leader(number).await?;
     test.write_batch().await?;
     // The next leader completes it.
-    run(&test.cluster.launcher, &format!("backup prune {to} --keep 0s"))?;
+    let endpoints = test.cluster.endpoints().join(" --endpoint ");
+    run(&test.cluster.launcher, &format!("backup prune {to} --keep 0s --endpoint {endpoints}"))?;
     wait_for_crash(test.node(number), failpoint).await?;
     test.restart_and_check(number).await?;
     check_backup(test, &to, file, None).await

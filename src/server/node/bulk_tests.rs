@@ -185,6 +185,17 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
     timeout(PATIENCE, gone).await.unwrap();
 }
 
+/// When a receiver sends a request on a second connection, the source closes the one that it has used.
+async fn disconnect(sink: &Sink, source: &Source, cuts: u64) {
+    let received = sink.receiver.status().map_or(0, |status| status.received_bytes);
+    sink.until(|status| status.received_bytes > received && status.done_bytes > 0).await;
+    let address = source.endpoint.local_address().to_string();
+    let connection = sink.endpoint.connect(NodeId(1), &address).await.unwrap();
+    let mut stream = connection.open_bi().await.unwrap();
+    stream.0.write_frame(b"request").await.unwrap();
+    sink.until(|status| status.resumes >= cuts).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream() {
     let founder = founder(5);
@@ -192,17 +203,11 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
     let root = TempDir::new().unwrap();
     let sink = start_sink(&founder, root.path(), &plenty());
     // Slow enough that the disconnects happen during the pull.
-    assert!(sink.receiver.limit(8 * MIB as u64));
+    assert!(source.sender.limit(4 * MIB as u64));
     assert!(sink.offer(source.reference(&[(1, &source)])));
     for cuts in 1..=2 {
         sink.until(|status| status.done_bytes > cuts * 4 * MIB as u64).await;
-        // When a receiver uses a second connection, the source closes the older one.
-        let address = source.endpoint.local_address().to_string();
-        let connection = sink.endpoint.connect(NodeId(1), &address).await.unwrap();
-        let mut stream = connection.open_bi().await.unwrap();
-        stream.0.write_frame(b"request").await.unwrap();
-        sink.until(|status| status.resumes >= cuts).await;
-        drop(connection);
+        disconnect(&sink, &source, cuts).await;
     }
     sink.until(|status| status.done_bytes > 12 * MIB as u64).await;
     // Simulate a crash: close the endpoint and stop the tasks of the receiver. Unlike in a real
@@ -309,16 +314,8 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
     let mut sink = start_sink(&founder, root.path(), &plenty());
     assert!(source.sender.limit(BULK_RATE_MIN));
     assert!(sink.offer(source.reference(&[(1, &source)])));
-    let mut received = 0;
     for cuts in 1..=CONNECTIONS_PER_IDENTITY_MAX as u64 + 2 {
-        sink.until(|status| status.received_bytes > received && status.done_bytes > 0).await;
-        received = sink.receiver.status().unwrap().received_bytes;
-        let address = source.endpoint.local_address().to_string();
-        let connection = sink.endpoint.connect(NodeId(1), &address).await.unwrap();
-        let mut stream = connection.open_bi().await.unwrap();
-        stream.0.write_frame(b"request").await.unwrap();
-        sink.until(|status| status.resumes >= cuts).await;
-        drop(connection);
+        disconnect(&sink, &source, cuts).await;
     }
     assert!(source.sender.limit(0));
     let parts = sink.durable().await;
