@@ -27,6 +27,7 @@ use crate::types::{
 };
 
 use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
+use super::source::catalog_hash;
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::collections::{default_settings, updated_settings};
@@ -96,10 +97,7 @@ impl Execution<'_> {
         age_ms: u64,
     ) -> Result<(), RequestError> {
         let page: Page = decode_bounded("page", page.clone())?;
-        // A page of another answer lacks the catalog if an earlier page of that answer had it.
-        let has_catalog = page.time.is_some()
-            && page.previous == link.cursor
-            && page.catalog_hash != link.catalog_hash;
+        let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
         (link.failure, link.contact_ms) = (None, self.time().assumed_ms);
         if link.role() == Role::Promoted {
@@ -117,7 +115,9 @@ impl Execution<'_> {
             (false, true) if link.is_fenced => return Err(self.diverged(scope)),
             (false, true) => {}
         }
-        if page.previous != link.cursor {
+        // A page of another answer lacks the catalog if an earlier page of that answer had it.
+        if page.previous != link.cursor || !(has_catalog || page.catalog_hash == link.catalog_hash)
+        {
             return Err(Failure::new(
                 Code::ConditionFailed,
                 "the page does not continue the last one",

@@ -195,6 +195,12 @@ pub fn read_pages(
     Ok(pages)
 }
 
+pub(super) fn catalog_hash(catalog: &[SourceCollection]) -> u64 {
+    short_hash(
+        &catalog.iter().flat_map(Message::encode_length_delimited_to_vec).collect::<Vec<_>>(),
+    )
+}
+
 struct Source<'a> {
     view: &'a dyn View,
     request: &'a PageRequest,
@@ -243,10 +249,8 @@ impl Source<'_> {
                 "run `ratoon mirror create` with the cluster that accepts the writes",
             ));
         }
-        let encoded: Vec<u8> =
-            catalog.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
         let header = &mut self.header;
-        header.catalog_hash = short_hash(&encoded);
+        header.catalog_hash = catalog_hash(&catalog);
         (header.index, header.unix_ms) = (index, time.unix_ms);
         header.time = Some(self.offset.to_lineage(time.deadline(0)));
         Ok(catalog)

@@ -10,6 +10,7 @@ use crate::proto::v1;
 use crate::types::{Code, CollectionName, Failure, Index, LinkAction, Scope, SettingsChange};
 
 use super::find_link;
+use super::source::catalog_hash;
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
 
@@ -17,21 +18,16 @@ const COLLECTION_ID: u64 = 1;
 
 /// Converts the chunks of a stream to pages.
 pub struct UploadPages {
-    /// None after the first page.
-    collection: Option<SourceCollection>,
+    /// Empty after the first page.
+    catalog: Vec<SourceCollection>,
+    catalog_hash: u64,
 }
 
 impl UploadPages {
     pub fn new(name: &CollectionName, settings: Option<SettingsChange>) -> UploadPages {
         let (collection_id, name) = (COLLECTION_ID, name.name.to_string());
-        UploadPages {
-            collection: Some(SourceCollection {
-                collection_id,
-                name,
-                settings,
-                begins_empty: true,
-            }),
-        }
+        let catalog = vec![SourceCollection { collection_id, name, settings, begins_empty: true }];
+        UploadPages { catalog_hash: catalog_hash(&catalog), catalog }
     }
 
     pub fn next(&mut self, chunk: v1::CollectionChunk, now: CommitTime) -> Result<Bytes, Failure> {
@@ -48,9 +44,9 @@ impl UploadPages {
             Row { collection_id: COLLECTION_ID, key, value: Some(value), content_type, expires }
         });
         let page = Page {
-            lineage: self.collection.iter().map(|_| Epoch::default()).collect(),
-            catalog: self.collection.take().into_iter().collect(),
-            catalog_hash: 1,
+            lineage: self.catalog.iter().map(|_| Epoch::default()).collect(),
+            catalog: std::mem::take(&mut self.catalog),
+            catalog_hash: self.catalog_hash,
             time: Some(after(0)),
             unix_ms: now.unix_ms,
             rows: rows.collect(),
