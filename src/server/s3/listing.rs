@@ -12,7 +12,7 @@ use super::{Outcome, owner, refusal, timestamp};
 use ratoon_core::files::Host;
 use ratoon_core::kv::View;
 use ratoon_core::state::read;
-use ratoon_core::types::{CollectionName, HistoryOptions, Index, Record, ScanOptions};
+use ratoon_core::types::{CollectionName, HistoryOptions, Index, Moment, Record, ScanOptions};
 
 const PAGE_MAX: i32 = 1_000;
 
@@ -291,12 +291,14 @@ impl Bucket {
                 .map(|it| (it.record.version.to_string(), (key.to_owned(), Some(it))))
                 .collect())
         };
-        let present = |key: &str| self.object(key, None).map(|it| it.record.version).ok();
+        let present = |key: &str| -> Outcome<_> {
+            Ok(self.find(&self.locate(key), &Moment::Now)?.map(|it| it.record.version))
+        };
         match input.version_id_marker.as_deref().filter(|it| !it.is_empty() && !after.is_empty()) {
             Some(id) => {
-                all = earlier(&after, id.parse().ok().or(present(&after)).unwrap_or(0), count + 1)?
+                all = earlier(&after, id.parse().ok().or(present(&after)?).unwrap_or(0), count + 1)?
             }
-            None if after < prefix && present(&prefix).is_none() => {
+            None if after < prefix && present(&prefix)?.is_none() => {
                 all = earlier(&prefix, Index::MAX, count + 1)?
             }
             None => {}

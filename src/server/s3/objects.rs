@@ -30,7 +30,9 @@ fn precondition_failed() -> Refusal {
 
 /// Checks the conditional headers with a prefix, by RFC 9110. False: the client has this version.
 fn is_modified(headers: &HeaderMap, prefix: &str, file: &File) -> Outcome<bool> {
-    let header = |name: &str| headers.get(format!("{prefix}if-{name}"))?.to_str().ok();
+    let header = |name: &str| {
+        Some(String::from_utf8_lossy(headers.get(format!("{prefix}if-{name}"))?.as_bytes()))
+    };
     let has_tag = |name| {
         let is_own = |tag: &str| {
             ETagCondition::parse_http_header(tag.trim().as_bytes())
@@ -41,7 +43,7 @@ fn is_modified(headers: &HeaderMap, prefix: &str, file: &File) -> Outcome<bool> 
     let is_older = |name| {
         Some(
             timestamp(file.modified_unix_ms)
-                <= Timestamp::parse(TimestampFormat::HttpDate, header(name)?).ok()?,
+                <= Timestamp::parse(TimestampFormat::HttpDate, &header(name)?).ok()?,
         )
     };
     match has_tag("match").or(is_older("unmodified-since")) {
