@@ -15,7 +15,7 @@ use super::call::{Kind, backups, files, method, missing};
 use super::{Client, RemoteChunks};
 
 /// Concurrent streams of an upload.
-const STREAMS: usize = 3;
+const STREAMS: usize = 2;
 
 /// A file that is being read, from [`Client::read_file`]. It verifies every chunk, and continues at another
 /// node if its connection breaks.
@@ -73,7 +73,7 @@ impl Client {
     /// exists once [`File::put`] is [written](Client::write), which should happen within minutes.
     ///
     /// Only chunks that the cluster lacks are sent, so the same call resumes an interrupted one. It needs
-    /// about 40 MiB of buffers, and hashes the content in the calling task.
+    /// about 32 MiB of buffers, and hashes the content in the calling task.
     pub async fn upload_file<E: From<Failure>>(
         &self,
         namespace: &Name,

@@ -3,14 +3,15 @@
 //! A panic in any thread aborts the process with the exit code for a defect. A node that has broken
 //! an assertion must not continue, and acknowledged data is already on disk.
 
+mod allocator;
+
 use std::io::Write;
 
-use mimalloc::MiMalloc;
 use ratoon::cli;
 
 /// RocksDB uses `malloc`: replacing that, too, breaks libraries that are preloaded.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: allocator::BySize = allocator::BySize;
 
 // Release binaries contain no failpoints, whatever features a build enables.
 #[cfg(feature = "faults")]

@@ -1,5 +1,5 @@
-//! Sends chunks in batches, several at a time. A list is sent only after its chunks are stored, so whoever
-//! has a list has everything below it.
+//! Sends chunks in batches, several at a time. A list is sent only after its chunks are stored, so a sink
+//! that has a list has everything below it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Cuts a file into chunks, and these into lists. Both are cut where the content says so, so that an
 //! insertion changes only the chunks and lists around it.
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use fastcdc::v2020::FastCDC;
 use md5::{Digest as _, Md5};
 use prost::Message;
@@ -58,11 +58,6 @@ pub struct FileWriter {
 
 impl FileWriter {
     pub async fn write(&mut self, upload: &mut Upload, data: &[u8]) -> Result<(), Failure> {
-        if self.uncut.capacity() - self.uncut.len() < data.len() {
-            // Each new buffer begins with a copy of the uncut bytes.
-            self.uncut
-                .reserve(data.len().max(self.size.min(12 * upload.chunk_bytes as u64) as usize));
-        }
         self.uncut.extend_from_slice(data);
         self.size += data.len() as u64;
         self.blake3.update(data);
@@ -77,7 +72,9 @@ impl FileWriter {
         let average = upload.chunk_bytes;
         let (_, end) =
             FastCDC::new(&self.uncut, average / 4, average, 4 * average).cut(0, self.uncut.len());
-        let chunk = upload.add(Chunk::new(self.uncut.split_to(end).freeze(), false)?).await?;
+        // A copy lets the buffer be used again, and is freed as soon as it is sent.
+        let chunk = upload.add(Chunk::new(self.uncut[..end].to_vec().into(), false)?).await?;
+        self.uncut.advance(end);
         self.tree.push(upload, chunk).await
     }
 

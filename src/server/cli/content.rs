@@ -15,7 +15,7 @@ use tokio_util::io::ReaderStream;
 
 use super::failure::CliError;
 use crate::objects::Store;
-use ratoon_core::limits::MIB;
+use ratoon_core::limits::FILE_CHUNK_BYTES;
 use ratoon_core::types::{Code, Failure, causes};
 
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -98,7 +98,7 @@ fn read(shown: String, file: std::io::Result<std::fs::File>) -> Result<Content, 
     let end = stream::once(async move {
         if state(&same) == before { Ok(Bytes::new()) } else { Err(changed) }
     });
-    Ok(ReaderStream::with_capacity(tokio::fs::File::from_std(file), MIB)
+    Ok(ReaderStream::with_capacity(tokio::fs::File::from_std(file), FILE_CHUNK_BYTES)
         .map_err(move |it| failed(&shown)(it))
         .chain(end)
         .boxed())

@@ -87,7 +87,7 @@ pub struct Destination {
     /// From now on, restore points expire at this age; the newest never does [at first: 30d].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
     keep: Option<Duration>,
-    /// From now on, send at most so many bytes per second, for example 20MB; 0: no limit.
+    /// From now on, send at most this many bytes per second, for example 20MB; 0: no limit.
     #[arg(long, value_parser = parse::byte_rate)]
     rate: Option<u64>,
 }
