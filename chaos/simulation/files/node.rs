@@ -162,6 +162,10 @@ impl BackupHost for Node {
         self.objects(&Place::Store(url.to_owned()))
     }
 
+    fn is_busy(&self) -> bool {
+        self.sim.random().chance(300)
+    }
+
     fn take_written_bytes(&self) -> u64 {
         0
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
-use super::chain::{Chain, Link};
+use super::chain::{Chain, Link, restore_points};
 use super::store::{DATA, ObjectSnapshotStore, SMALL_REQUESTS, data_name, manifest_name};
 use super::{BackupHost, OpenParts};
 use crate::fault::{self, Point};
@@ -31,6 +31,9 @@ use crate::types::{Code, Failure, Index};
 /// A round begins no more uploads of packs, or of a snapshot, after this time. The log must not wait.
 const UPLOADS_MS_MAX: u64 = 2_000;
 const UPLOADS: usize = 3;
+/// While it yields to clients, a job uploads one object at a time, and then pauses this many times as long.
+const PAUSE_FACTOR: u64 = 2;
+const PAUSE_MS_MAX: u64 = 500;
 /// The parts of a snapshot are cut into objects of this many chunks.
 const PIECE_CHUNKS: usize = 8;
 /// A new snapshot is due when the log since the last is larger than this, and than half of that snapshot.
@@ -58,6 +61,7 @@ struct Uploader {
     store: ObjectSnapshotStore,
     job: Index,
     serial: AtomicU64,
+    yields: bool,
 }
 
 pub(super) struct Job {
@@ -123,9 +127,21 @@ impl Uploader {
     /// Runs uploads until the time of the round is over. Returns the results of those that were begun.
     async fn run<I, F: Future>(&self, items: Vec<I>, upload: impl Fn(I) -> F) -> Vec<F::Output> {
         let (host, began) = (&self.packs.host, self.packs.host.now());
-        let in_time =
-            stream::iter(items).take_while(|_| ready(host.now().since(began).ms < UPLOADS_MS_MAX));
-        in_time.map(upload).buffer_unordered(UPLOADS).collect().await
+        let (mut items, mut results) = (items.into_iter(), Vec::new());
+        let is_in_time = || host.now().since(began).ms < UPLOADS_MS_MAX;
+        if !self.yields {
+            let in_time = stream::iter(items).take_while(|_| ready(is_in_time()));
+            return in_time.map(upload).buffer_unordered(UPLOADS).collect().await;
+        }
+        while is_in_time()
+            && let Some(item) = items.next()
+        {
+            let began = host.now();
+            results.push(upload(item).await);
+            // A slow store is no burden to this node.
+            host.sleep(PAUSE_MS_MAX.min(PAUSE_FACTOR * host.now().since(began).ms)).await;
+        }
+        results
     }
 
     async fn join(&self, segments: Vec<ObjectRef>) -> Result<ObjectRef, Failure> {
@@ -198,7 +214,8 @@ impl Job {
         };
         let chain = store.load(std::mem::take(&mut manifest.points)).await?;
         manifest.job = row.job;
-        let uploader = Uploader { packs, store, job: row.job, serial: AtomicU64::new(1) };
+        let uploader =
+            Uploader { packs, store, job: row.job, serial: AtomicU64::new(1), yields: false };
         Ok(Job {
             host,
             uploader,
@@ -219,6 +236,9 @@ impl Job {
 
     /// Begins a snapshot if one is due, and stores some of it.
     pub async fn advance_snapshot(&mut self, keep_ms: u64) -> Result<(), Failure> {
+        // Only the first backup yields to clients. Later ones must keep up with their writes.
+        self.uploader.yields =
+            self.host.is_busy() && restore_points(&self.chain.points()).is_empty();
         if self.pending.is_none() && self.needs_snapshot(keep_ms) {
             let snapshot = self.host.snapshot().await?;
             let monotonic_ms = self.uploader.packs.host.now().monotonic_ms;

@@ -34,6 +34,8 @@ pub struct OpenParts {
 pub trait BackupHost: Send + Sync {
     /// The destination, where objects are compressed and encrypted with this key.
     fn open(&self, url: &str, key: &[u8]) -> Result<Arc<dyn Objects>, Failure>;
+    /// Whether clients keep this node busy: see `LoadMeter`.
+    fn is_busy(&self) -> bool;
     /// The bytes written to the destination since the last call.
     fn take_written_bytes(&self) -> u64;
     /// The first applied entries after an index, up to `to`. None: the log no longer has them.

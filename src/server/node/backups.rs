@@ -14,7 +14,7 @@ use crate::net::LogLimit;
 use crate::objects::{Encrypted, Traffic};
 use ratoon_core::backup::{BackupHost, BackupWorker, OpenParts};
 use ratoon_core::files::Host;
-use ratoon_core::limits::MIB;
+use ratoon_core::limits::{MIB, PAGE_BYTES_MAX};
 use ratoon_core::objects::Objects;
 use ratoon_core::proto::internal::v1::LoggedEntry;
 use ratoon_core::raft::{Input, LogStore, logged_entry};
@@ -48,6 +48,10 @@ fn unavailable(error: impl ToString) -> Failure {
 impl BackupHost for Destination {
     fn open(&self, url: &str, key: &[u8]) -> Result<Arc<dyn Objects>, Failure> {
         Ok(Arc::new(Encrypted::open(url, key, self.traffic.clone())?))
+    }
+
+    fn is_busy(&self) -> bool {
+        self.handle.page_bytes() < PAGE_BYTES_MAX
     }
 
     fn take_written_bytes(&self) -> u64 {

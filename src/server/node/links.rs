@@ -195,7 +195,7 @@ impl Handle {
         Ok((link, request.map(|request| PageRequest { page_bytes, ..request })))
     }
 
-    fn page_bytes(&self) -> usize {
+    pub(super) fn page_bytes(&self) -> usize {
         let Shared { links, published, pending, clock, .. } = &*self.shared;
         // The requests of this node include its reads; the index includes the writes of all nodes.
         let all = published.borrow().applied_index + pending.count();
