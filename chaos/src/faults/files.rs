@@ -1,15 +1,20 @@
 //! Crashes while files are uploaded, fetched, deleted, backed up and restored. Afterwards every node must
 //! serve the file, and no pack may remain once the file is deleted.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
 use futures::stream;
 use ratoon_client::{Client, CollectionName, Failure};
+use ratoon_core::limits::BULK_IDLE_TIMEOUT_MS;
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{Addresses, Launcher, Ports};
 
 use super::membership::crash_at;
-use super::test_cluster::{TIMEOUT, TestCluster, restart, start_with_failpoint, wait_for_crash};
+use super::test_cluster::{
+    TIMEOUT, TestCluster, reports_crash_at, restart, start_with_failpoint, wait_for_crash,
+};
 
 const COLLECTION: &str = "faults/files";
 /// Three packs.
@@ -55,12 +60,17 @@ impl TestFile {
     }
 
     async fn check_and_delete(&self, test: &mut TestCluster) -> Result<()> {
+        self.delete(test).await?;
+        wait_for_packs(test, |bytes| bytes == 0).await
+    }
+
+    /// Reads the file from every node first.
+    async fn delete(&self, test: &mut TestCluster) -> Result<()> {
         wait_for_packs(test, |bytes| bytes >= FILE_BYTES as u64).await?;
         for number in 0..test.cluster.nodes.len() {
             self.compare(test.client_of(number)?).await?;
         }
-        run(&test.cluster.launcher, &format!("collection drop {COLLECTION}"))?;
-        wait_for_packs(test, |bytes| bytes == 0).await
+        run(&test.cluster.launcher, &format!("collection drop {COLLECTION}"))
     }
 }
 
@@ -80,11 +90,27 @@ async fn arm(test: &mut TestCluster, failpoint: &str) -> Result<usize> {
     test.node(number).wait_until_ready(TIMEOUT).await.map(|()| number)
 }
 
+/// Restarts a node that crashes at its failpoint. A node that only sleeps there is suspended until all its
+/// connections have timed out, and then continues from that point.
+async fn recover(test: &mut TestCluster, number: usize, failpoint: &str) -> Result<()> {
+    if !failpoint.contains("=sleep") {
+        wait_for_crash(test.node(number), failpoint).await?;
+        return test.restart_and_check(number).await;
+    }
+    let reached = test.cluster.wait_for("the failpoint", async |cluster| {
+        reports_crash_at(&cluster.nodes[number].log_since_start(), failpoint).then_some(())
+    });
+    reached.await?;
+    test.node(number).pause()?;
+    tokio::time::sleep(Duration::from_millis(2 * BULK_IDLE_TIMEOUT_MS)).await;
+    test.node(number).resume()?;
+    test.check(None).await
+}
+
 pub async fn upload(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let number = arm(test, failpoint).await?;
     let upload = tokio::spawn(TestFile::new(test)?.put(test.client_of(number)?));
-    wait_for_crash(test.node(number), failpoint).await?;
-    test.restart_and_check(number).await?;
+    recover(test, number, failpoint).await?;
     upload.await??.check_and_delete(test).await?;
     Ok("the upload continued; no pack is missing or remains".to_owned())
 }
@@ -92,17 +118,16 @@ pub async fn upload(test: &mut TestCluster, failpoint: &str) -> Result<String> {
 pub async fn fetch_pack(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let (file, number) = (TestFile::new(test)?, test.kill_follower().await?);
     let file = file.put(test.cluster.client.clone()).await?;
-    test.crash_at(number, failpoint).await?;
-    test.restart_and_check(number).await?;
+    start_with_failpoint(test.node(number), failpoint)?;
+    recover(test, number, failpoint).await?;
     file.check_and_delete(test).await?;
     Ok("no pack is missing or remains".to_owned())
 }
 
 pub async fn delete_pack(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let number = arm(test, failpoint).await?;
-    TestFile::new(test)?.put(test.cluster.client.clone()).await?.check_and_delete(test).await?;
-    wait_for_crash(test.node(number), failpoint).await?;
-    test.restart_and_check(number).await?;
+    TestFile::new(test)?.put(test.cluster.client.clone()).await?.delete(test).await?;
+    recover(test, number, failpoint).await?;
     wait_for_packs(test, |bytes| bytes == 0).await?;
     Ok("no pack remains".to_owned())
 }
@@ -151,9 +176,13 @@ pub async fn backup(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     test.write_batch().await?;
     // The next leader completes it.
     let endpoints = test.cluster.endpoints().join(" --endpoint ");
-    run(&test.cluster.launcher, &format!("backup prune {to} --keep 0s --endpoint {endpoints}"))?;
-    wait_for_crash(test.node(number), failpoint).await?;
-    test.restart_and_check(number).await?;
+    let (launcher, prune) = (
+        test.cluster.launcher.clone(),
+        format!("backup prune {to} --keep 0s --endpoint {endpoints}"),
+    );
+    let pruning = tokio::task::spawn_blocking(move || run(&launcher, &prune));
+    recover(test, number, failpoint).await?;
+    pruning.await??;
     check_backup(test, &to, file, None).await
 }
 

@@ -194,6 +194,21 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
         CrashScenario::Restore,
         &["restore.part.written:2", "restore.replayed", "restore.pack.written"],
     ),
+    // Instead of crashing, the node loses all its connections.
+    (
+        CrashScenario::Upload,
+        &["pack.staged:2=sleep=500", "pack.replicated:2=sleep=500", "pack.added:2=sleep=500"],
+    ),
+    (CrashScenario::FetchPack, &["pack.staged:2=sleep=500", "pack.fetched:1=sleep=500"]),
+    (CrashScenario::DeletePack, &["pack.doomed:2=sleep=500"]),
+    (
+        CrashScenario::Backup,
+        &[
+            "backup.object.stored:3=sleep=500",
+            "backup.manifest.stored:1=sleep=500",
+            "backup.object.doomed:2=sleep=500",
+        ],
+    ),
     (CrashScenario::TornLog, &["log.tail.staged", "log.tail.kept", "log.tail.cut"]),
     (CrashScenario::Rollback, &["lost.staged", "lost.noted"]),
 ];
