@@ -99,6 +99,7 @@ bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'
 .PHONY: chaos
 chaos: simulation storm ## Simulate SEEDS=100 clusters and pairs with faults, then run short storms.
 	"$(BIN)/ratoon-sim" --pair --seeds $(SEEDS)
+	"$(BIN)/ratoon-sim" --rot --seeds $(SEEDS)
 	"$(BIN)/ratoon-sim" --files --seeds $(SEEDS)
 	"$(BIN)/ratoon-chaos" pair --megabytes 80 --rounds 3
 

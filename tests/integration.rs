@@ -21,3 +21,4 @@ mod merges;
 mod proxy;
 mod replication;
 mod resume;
+mod scrub;

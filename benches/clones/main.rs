@@ -6,6 +6,7 @@
 //! docs/benches.md explains the results.
 
 mod before;
+#[path = "../support/store.rs"]
 mod store;
 #[allow(dead_code, reason = "shared by all benchmarks, each of which uses a part")]
 #[path = "../support/mod.rs"]
@@ -113,7 +114,7 @@ fn measure_clones(store: &mut Store, flags: &Flags) -> Result<Vec<Row>, Failed> 
         for (which, (name, _)) in sources.iter().enumerate() {
             let cost = store.clone(&collection(name), &collection(&format!("{name}-{number}")))?;
             costs[which].push(cost.duration.as_secs_f64() * 1e6);
-            bytes[which] = bytes[which].max(cost.bytes);
+            bytes[which] = bytes[which].max(cost.batch.bytes());
         }
     }
     let spreads = costs.map(Spread::of);

@@ -59,6 +59,13 @@ figures! {
     Usual repaired_packs "repaired packs",
     Usual restores "restores",
     Usual wrong_answers "wrong answers",
+    /// The next ones are counted only where states rot.
+    Usual rows_damaged "rows damaged",
+    Usual all_damaged "with all nodes damaged",
+    Usual wrong_entries "entries applied wrongly",
+    Usual freezes "states frozen",
+    Usual repairs "states repaired",
+    Usual overruled "nodes overruled",
     /// The next ones are counted only for pairs of clusters.
     Usual publications "publications",
     Usual resyncs "resyncs",

@@ -18,6 +18,7 @@ const USAGE: &str = "usage: ratoon-sim [--seed N] [--seeds COUNT] [--steps N] [-
   --corpus FILE   run the seeds in a file instead, one per line: SEED [steps=N] [# note]
   --jobs N        number of threads (default: one per core); does not change the output
   --pair          two clusters with watches, merges and mirrors; --steps counts ticks (default 700)
+  --rot           one cluster, whose stored rows are damaged
   --files         files and backups; --steps counts seconds (default 60)
   --twice         run each seed twice and compare the traces
   --rare          print the rare events of each seed
@@ -60,6 +61,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--corpus" => parsed.corpus = Some(value()?),
             "--twice" => parsed.twice = true,
             "--pair" => parsed.mode = Mode::Pair,
+            "--rot" => parsed.mode = Mode::Rot,
             "--files" => parsed.mode = Mode::Files,
             "--rare" => parsed.rare = true,
             "--trace" => parsed.trace = true,
@@ -72,7 +74,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
         return Err("--trace works with only one seed: select it with --seed".to_owned());
     }
     if parsed.mode != Mode::Cluster && parsed.minimise {
-        return Err("--minimise does not work with --pair or --files".to_owned());
+        return Err("--minimise does not work with --pair, --files or --rot".to_owned());
     }
     Ok(Some(parsed))
 }
@@ -202,6 +204,7 @@ fn print_failure(arguments: &Arguments, Case { seed, steps }: Case, violation: &
         Mode::Cluster => "",
         Mode::Pair => " --pair",
         Mode::Files => " --files",
+        Mode::Rot => " --rot",
     };
     println!("  reproduce: ratoon-sim{mode} --seed {seed}{} --trace", with(steps));
     let listener = Listener::tail();

@@ -48,19 +48,26 @@ pub enum Mode {
     Pair,
     /// Files and backups. `steps` counts seconds.
     Files,
+    /// One cluster, whose stored rows are damaged.
+    Rot,
 }
 
 /// Runs one seed. A panic inside the cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
     match options.mode {
-        Mode::Cluster => {}
+        Mode::Cluster | Mode::Rot => {}
         Mode::Pair => return crate::pair::run(options),
         Mode::Files => return crate::files::run(options),
     }
     let (listener, trace) = (&options.listener, Trace::new(options.listener.clone()));
     let mut world = World::new(options.seed, ClusterId([7; 16]), trace, listener.logger());
     let steps = if options.steps == 0 { STEPS_DEFAULT } else { options.steps };
-    let result = catch(|| play(&mut world, steps));
+    let result = catch(|| {
+        if options.mode == Mode::Rot {
+            world.begin_rot()?;
+        }
+        play(&mut world, steps)
+    });
     let violation = result.err().map(|error| format!("{error:#}"));
     Report { figures: world.count(), trace_hash: world.trace.hash(), violation }
 }

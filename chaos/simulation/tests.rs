@@ -44,6 +44,19 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
 }
 
 #[test]
+fn damaged_states_are_found_and_repaired() {
+    let (mut repairs, mut freezes, mut all_damaged) = (0, 0, 0);
+    for seed in 0..60 {
+        let report = run(&Options { seed, mode: Mode::Rot, ..Options::default() });
+        assert_eq!(report.violation, None, "ratoon-sim --rot --seed {seed}");
+        repairs += report.figures.repairs;
+        freezes += report.figures.freezes;
+        all_damaged += report.figures.all_damaged;
+    }
+    assert!(repairs > 30 && freezes > 0 && all_damaged > 0, "{repairs} {freezes} {all_damaged}");
+}
+
+#[test]
 fn files_and_backups_survive_faults_of_nodes_and_stores() {
     let mut total = Figures::default();
     for seed in 1..=SEEDS {

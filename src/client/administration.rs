@@ -163,6 +163,31 @@ impl Client {
         self.call_long(Kind::Read, v1::DigestRequest {}, method!(cluster.digest)).await
     }
 
+    /// Begins to read and compare what all nodes store, of one collection or of all. With `now`, it runs
+    /// at full speed. Returns a log index: the scrub has ended once [`Client::status`] lists one of the
+    /// same collection with a higher `end_index`.
+    ///
+    /// Fails with `collection_not_found`, or with `limit_reached` while 8 other scrubs run.
+    pub async fn scrub(
+        &self,
+        collection: Option<&crate::CollectionName>,
+        now: bool,
+    ) -> Result<Index, Failure> {
+        let collection = collection.map(ToString::to_string).unwrap_or_default();
+        let request = v1::ScrubRequest { collection, now };
+        Ok(self.call(Kind::Read, request, method!(cluster.start_scrub)).await?.index)
+    }
+
+    /// Ends a dispute between replicas: all other reachable nodes replace their state with that of `node`.
+    /// Returns them once they have begun.
+    ///
+    /// Fails with `condition_failed` if there is no dispute, or if `node` is damaged.
+    pub async fn trust_node(&self, node: NodeId) -> Result<Vec<NodeId>, Failure> {
+        let request = v1::TrustNodeRequest { id: node.0 };
+        let response = self.call(Kind::Once, request, method!(cluster.trust_node)).await?;
+        Ok(response.nodes.into_iter().map(NodeId).collect())
+    }
+
     /// The snapshots stored on the called node.
     pub async fn list_snapshots(&self) -> Result<Vec<v1::Snapshot>, Failure> {
         let request = v1::ListSnapshotsRequest {};

@@ -2,7 +2,7 @@
 //! client crates generate the services.
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 25] = [
+const JSON: [(&str, &[(&str, &str)]); 29] = [
     ("Addresses", &[]),
     ("AuditEntry", &[]),
     ("Backup", &[]),
@@ -16,6 +16,7 @@ const JSON: [(&str, &[(&str, &str)]); 25] = [
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
     ("FileStorage", &[]),
+    ("Integrity", &[]),
     ("LayerSpace", &[]),
     ("Lease", &[("id", r#"rename = "lease""#)]),
     ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
@@ -39,6 +40,9 @@ const JSON: [(&str, &[(&str, &str)]); 25] = [
     ("Origin", &[("name", r#"rename = "collection""#)]),
     ("Pin", &[]),
     ("Received", &[]),
+    ("Repair", &[]),
+    ("Scrub", &[]),
+    ("ScrubStatus", &[]),
     ("Slot", &[("name", r#"rename = "slot""#)]),
     ("Snapshot", &[]),
     ("Tag", &[("name", r#"rename = "tag""#)]),
@@ -61,7 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "types",
     ]
     .map(|name| format!("v1/{name}"));
-    let internal = ["backup", "bulk", "entry", "keys", "link", "pack", "peer"]
+    let internal = ["backup", "bulk", "entry", "keys", "link", "pack", "peer", "scrub"]
         .map(|name| format!("internal/v1/{name}"));
     let files = names.iter().chain(&internal).map(|name| format!("ratoon/{name}.proto"));
     let descriptors = protox::compile(files, ["../../proto"])?;

@@ -42,8 +42,8 @@ pub const VERSION_BYTES: usize = 8;
 /// Classifies a failure by who has to act.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreFault {
-    /// Stored bytes do not match their checksum, or contradict each other: the operator replaces
-    /// the node.
+    /// Stored bytes do not match their checksum, or contradict each other: the node repairs its
+    /// state, and the operator replaces a node with a damaged log.
     Corrupt,
     /// The operator frees disk space and restarts the node.
     DiskFull,
@@ -53,8 +53,8 @@ pub enum StoreFault {
     Other,
 }
 
-/// The store failed. Halt: a node that cannot read or write its state must stop. Only a read of a
-/// closed store is repeated.
+/// The store failed. A node that cannot write its state must stop, unless the state is corrupt: that is
+/// repaired.
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
 #[error("{attempted}: {cause}")]
 pub struct KvError {

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod codec;
 pub mod fault;
 pub mod files;
+pub mod integrity;
 pub mod kv;
 pub mod limits;
 pub mod manifest;

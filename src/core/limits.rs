@@ -193,6 +193,8 @@ pub const REFERENCE_COST_BYTES: usize = 2 * KIB;
 /// Chunks that one entry deletes.
 pub const SWEEP_ROWS_MAX: usize = 1_000;
 pub const PACK_BYTES_MAX: usize = 16 * MIB;
+/// Scrubs and repairs compare this many bytes of rows in one call.
+pub const SCRUB_RANGE_BYTES: u64 = 4 * MIB as u64;
 /// Received chunks become a pack after this time.
 pub const PACK_OPEN_MS_MAX: u64 = 1_000;
 /// A pack must be added within the grace time for files, or within this one if that is longer.

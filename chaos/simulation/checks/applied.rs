@@ -21,6 +21,10 @@ impl Applied {
         Ok(())
     }
 
+    pub fn forget(&mut self, node: NodeId) {
+        self.flushed.remove(&node);
+    }
+
     /// The current applied index of a node.
     pub fn progress(&mut self, node: NodeId, applied: Index) -> Result<()> {
         let before = self.applied.insert(node, applied).unwrap_or(0);

@@ -29,8 +29,14 @@ impl CommittedLog {
 
     /// A node replaces its state with a snapshot. The old state must have applied every entry that
     /// was dispatched to it.
-    pub fn installs(&mut self, node: NodeId, index: Index, applied: Index) -> Result<()> {
+    pub fn installs(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        applied: impl Into<Option<Index>>,
+    ) -> Result<()> {
         let dispatched = self.next.get(&node).map_or(0, |next| next - 1);
+        let applied = applied.into().unwrap_or(dispatched);
         ensure!(
             dispatched == applied,
             "it installs a snapshot with entries in flight: entry {dispatched} was dispatched, but \

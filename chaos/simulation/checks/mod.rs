@@ -77,6 +77,11 @@ impl Checks {
         self.applied.boot(node, boot.applied)
     }
 
+    /// The next boot of a node does not continue the state that it has flushed.
+    pub fn loses_state(&mut self, node: NodeId) {
+        self.applied.forget(node);
+    }
+
     /// The log's content at boot.
     pub fn mirror_log(&mut self, node: NodeId, log: &MemoryLog) -> Result<()> {
         self.log_matching.boot(node, log)
@@ -140,7 +145,12 @@ impl Checks {
     }
 
     /// A core replaces its log with a snapshot.
-    pub fn installs(&mut self, node: NodeId, plan: &InstallPlan, applied: Index) -> Result<()> {
+    pub fn installs(
+        &mut self,
+        node: NodeId,
+        plan: &InstallPlan,
+        applied: Option<Index>,
+    ) -> Result<()> {
         self.log_matching.installs(node, plan.start)?;
         self.committed.installs(node, plan.start.index, applied)
     }

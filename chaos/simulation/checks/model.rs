@@ -146,6 +146,7 @@ fn is_modelled(command: &Command) -> bool {
         Command::Change(_)
         | Command::File(_)
         | Command::Backup(_)
+        | Command::Scrub(_)
         | Command::Link(..)
         | Command::SetRemote { .. }
         | Command::CreateToken { .. }

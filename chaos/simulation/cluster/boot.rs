@@ -8,9 +8,10 @@ use crate::checks::DIGEST_EVERY;
 use crate::cluster::workers::OPERATIONS_MAX;
 use crate::cluster::workers::Workers;
 use anyhow::{Context, Result, anyhow, ensure};
-use ratoon_core::raft::{Boot, Config, Core, HardState, LogStart, LogStore, Offer};
+use ratoon_core::integrity::{OpenedState, open_state};
+use ratoon_core::raft::{Config, Core, HardState, LogStart, LogStore};
 use ratoon_core::replica::{
-    AddressBook, Applier, ApplierOptions, Collector, CommitClock, Dispatcher, Live, LogWriter,
+    AddressBook, Applier, ApplierOptions, Collector, CommitClock, Dispatcher, LogWriter,
     MembershipWatch, Snapshots, Task,
 };
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore, PinPolicy};
@@ -37,9 +38,6 @@ const BOOT_FAILURES: u64 = 20;
 
 /// The first node of every cluster.
 pub const FOUNDER: NodeId = NodeId(1);
-
-/// A generation of the state, with its number.
-type Generation = (u64, MemoryState);
 
 /// The addresses of a node that has moved this many times.
 pub fn addresses(node: NodeId, moves: u64) -> Addresses {
@@ -133,12 +131,13 @@ impl World {
         let machine = self.machine_mut(node);
         (machine.paused_until_us, machine.delayed_requests) = (0, 0);
         machine.disk.data.log().set_unreadable(false);
-        let Some((live, state)) = self.open_disk(node)? else { return Ok(()) };
-        if state.as_ref().is_some_and(|state| state.register().keyring.is_removed(node)) {
+        let Some(opened) = self.open_disk(node)? else { return Ok(()) };
+        if opened.live.register().keyring.is_removed(node) {
             self.retire(node);
             return Ok(());
         }
-        self.start_process(node, live, state)?;
+        self.start_process(node, opened)?;
+        self.start_integrity(node);
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
         self.push_machine(node, 1_000, MachineEvent::WatchMembership);
@@ -151,10 +150,15 @@ impl World {
 
     /// Completes an interrupted install and returns the live generation of the state. None: the
     /// disk failed.
-    fn open_disk(&mut self, node: NodeId) -> Result<Option<(Option<Generation>, Option<State>)>> {
+    fn open_disk(&mut self, node: NodeId) -> Result<Option<OpenedState<MemoryState>>> {
         self.maybe_break_disk(node, BOOT_FAILURES);
         let data = self.machine(node).disk.data.clone();
         let redone = data.directory().redo_install_at_boot(data.log());
+        let disk = &self.machine(node).disk;
+        // Only damage excuses a state that cannot be loaded.
+        let opened = open_state(&data, &disk.seed_keys, !disk.taint.differs, |generation| {
+            Ok(data.directory().state(generation).expect("the current generation exists"))
+        });
         if self.machine(node).disk.data.fuse().is_blown() {
             // The next start repeats everything that this one did.
             self.figures.halts += 1;
@@ -163,22 +167,19 @@ impl World {
             return Ok(None);
         }
         self.figures.installs_redone += u64::from(redone?.is_some());
-        let live = data.directory().current_generation()?.map(|current| {
-            (current, data.directory().state(current).expect("the current generation exists"))
-        });
-        let state = match &live {
-            Some((_, db)) => Some(State::load(&*db.view()).context("loading the state")?),
-            None => None,
-        };
-        Ok(Some((live, state)))
+        let opened = opened.context("loading the state")?;
+        if opened.is_rebuilt || opened.state.is_none() {
+            self.checks.loses_state(node);
+        }
+        if opened.is_rebuilt {
+            self.figures.repairs += 1;
+            self.machine_mut(node).disk.taint = Default::default();
+            self.check_rows(node).context("after its repair")?;
+        }
+        Ok(Some(opened))
     }
 
-    fn start_process(
-        &mut self,
-        node: NodeId,
-        live: Option<Generation>,
-        state: Option<State>,
-    ) -> Result<()> {
+    fn start_process(&mut self, node: NodeId, opened: OpenedState<MemoryState>) -> Result<()> {
         let boot_seed = self.random.next_u64();
         let (now_us, cluster) = (self.now_us, self.cluster);
         let config = config(&self.settings, node, cluster, boot_seed);
@@ -188,17 +189,16 @@ impl World {
         let now = machine.now(now_us);
         let log = data.log().clone();
         machine.disk.store.forget_pins();
-        let register = state.as_ref().map_or(&machine.disk.seed_keys, State::register).clone();
-        let running = Arc::new(Live::new(live.clone(), register));
         let snapshots = Arc::new(Snapshots::new(
             (cluster, node),
             Arc::new(data.clone()),
-            running.clone(),
+            opened.live.clone(),
             machine.disk.store.clone(),
             logger.clone(),
         ));
         snapshots.log_starts_at(log.start().index);
-        let boot = machine.disk.boot(state.as_ref(), live.as_ref(), snapshots.newest())?;
+        let boot = opened.boot(&log, snapshots.newest())?;
+        let OpenedState { live: running, state, .. } = opened;
         self.checks.boot(node, log.hard_state(), &boot)?;
         self.checks.mirror_log(node, &log)?;
         self.trace.note(now_us, node, "boot", [boot.applied, boot.hard_state.term]);
@@ -246,6 +246,7 @@ impl World {
             collector: Collector::new(self.settings.collect),
             step_began_us: 0,
             retentions: 0,
+            integrity: None,
         };
         self.machine_mut(node).process = Some(process);
         Ok(())
@@ -302,8 +303,11 @@ impl World {
                         self.respond(caller, attempt, Response::Lost);
                     }
                 }
-                Origin::Peer { .. } | Origin::Collector | Origin::Membership | Origin::Operator => {
-                }
+                Origin::Peer { .. }
+                | Origin::Collector
+                | Origin::Membership
+                | Origin::Operator
+                | Origin::Scrub(_) => {}
             }
         }
         Ok(())
@@ -341,30 +345,8 @@ impl Disk {
             seeds,
             seed_keys: Arc::default(),
             chain: Vec::new(),
+            taint: Default::default(),
         }
-    }
-
-    fn boot(
-        &self,
-        state: Option<&State>,
-        live: Option<&(u64, MemoryState)>,
-        offer: Option<Offer>,
-    ) -> Result<Boot> {
-        Ok(Boot {
-            hard_state: self.data.log().hard_state(),
-            applied: state.map_or(0, State::applied),
-            conf_state: state.map(|state| state.conf_state().clone()).unwrap_or_default(),
-            time: state.map(State::time).unwrap_or_default(),
-            generation: live.map_or(0, |(generation, _)| *generation),
-            offer,
-            pins: state.map(State::pins).unwrap_or_default(),
-            nodes: state.map(State::nodes).unwrap_or_default(),
-            log_bytes: self.data.log().bytes(),
-            state_bytes: match live {
-                Some((_, db)) => db.approximate_bytes()?,
-                None => 0,
-            },
-        })
     }
 }
 

@@ -96,6 +96,10 @@ impl World {
     /// need them; above the budget of pins, even if they are pinned. Unflushed entries are always
     /// kept.
     fn log_bytes_max(&self) -> u64 {
+        if self.figures.rows_damaged + self.figures.wrong_entries > 0 {
+            // A node keeps its whole log during a repair. `check_compacted` still applies.
+            return u64::MAX;
+        }
         let settings = &self.settings;
         settings.log_bytes_hard.max(settings.pin_bytes_max).max(self.snapshot_bytes_max)
             + 2 * settings.flush_bytes

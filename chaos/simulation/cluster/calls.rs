@@ -4,19 +4,20 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::codec::peer::{decode_envelope, encode_call};
 use ratoon_core::proto::internal::v1::{PeerRequest, peer_request, peer_response};
-use ratoon_core::raft::Input;
+use ratoon_core::raft::{Answer, Input};
 use ratoon_core::replica::calls::{self, Call, Known};
 use ratoon_core::replica::{Question, frames};
 use ratoon_core::types::{Admission, Code, Failure, NodeId};
 
 use super::boot::addresses;
 use super::clients::{Caller, Response};
+use super::integrity::Reply;
 use super::machine::{CallFor, MachineEvent};
 use super::network::{Channel, Packet};
 use super::{Ask, Event, World};
 
 /// The origin of a request to a node's core.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum Origin {
     /// A client or the operator, with the number of the attempt.
     Caller(Caller, u64),
@@ -28,6 +29,8 @@ pub enum Origin {
     Membership,
     /// The operator's maintenance. The operator ignores the answer.
     Operator,
+    /// A scrub or repair of this node.
+    Scrub(Reply<Answer>),
 }
 
 impl World {
@@ -135,6 +138,7 @@ impl World {
                 let result = calls::forwarded(to, &request, response);
                 self.report(node, Input::Forwarded { request_id, result });
             }
+            CallFor::Scrub(reply) => drop(reply.send(response.and_then(calls::scrub_answer))),
             CallFor::Membership => {
                 let answer = response.and_then(|body| {
                     if let Some(peer_response::Body::Addresses(known)) = body {
@@ -184,6 +188,9 @@ impl World {
                         let known = self.machine_mut(to).alive().known();
                         Ok(Some(peer_response::Body::Addresses(calls::encode_known(known))))
                     }
+                    Ok(Call::Scrub(call)) => {
+                        self.answer_scrub(to, call).map(peer_response::Body::Scrub).map(Some)
+                    }
                     Ok(_) => Ok(None),
                     Err(failure) => Err(failure),
                 };
@@ -198,7 +205,8 @@ impl World {
                 self.send_on_stream(to, from, Packet::Removed);
             }
             Packet::Frame(bytes) => {
-                if let Some(input) = frames::input(from, decode_envelope(bytes)?)? {
+                let health = &self.machine_mut(to).alive().live.health;
+                if let Some(input) = frames::input(from, decode_envelope(bytes)?, health)? {
                     self.report(to, input);
                 }
             }

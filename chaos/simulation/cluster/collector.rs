@@ -16,13 +16,14 @@ impl World {
         let now_us = self.now_us;
         let machine = self.machine_mut(node);
         let now = machine.now(now_us);
-        let process = machine.alive();
+        let (taint, process) = (machine.disk.taint, machine.alive());
         let step = match process.live.current() {
             None => None,
             Some((_, db)) => {
                 let now_ms = process.commit_clock.now(now).monotonic_ms;
                 let role = process.core.status().role;
-                process.collector.next(role, &*db.view(), now_ms)?
+                let step = process.collector.next(role, &*db.view(), now_ms);
+                if taint.differs { step.unwrap_or(None) } else { step? }
             }
         };
         let Some(step) = step else {

@@ -57,6 +57,7 @@ impl World {
     pub(super) fn lose_machine(&mut self, node: NodeId) -> Result<()> {
         let may_be_lost = self.lost_members().is_empty()
             && !self.operator_removes()
+            && !self.needs_all_nodes()
             && !self.checks.is_removed(node)
             && !self.machine(node).is_retired
             && self

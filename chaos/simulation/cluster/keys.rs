@@ -48,7 +48,11 @@ impl World {
     /// node that was not removed, and accept nothing that is made with the disk of a removed node.
     pub(super) fn check_keys(&self, node: NodeId) -> Result<()> {
         let Some(process) = &self.machine(node).process else { return Ok(()) };
-        let Some((_, db)) = process.live.current() else { return Ok(()) };
+        let Some((_, db)) =
+            process.live.current().filter(|_| !self.machine(node).disk.taint.differs)
+        else {
+            return Ok(());
+        };
         let (keyring, view) = (&process.live.register().keyring, db.latest());
         ensure!(**keyring == read::cluster(&view)?.1, "it does not use the keyring of its state");
         let current = secret(keyring.rotations);

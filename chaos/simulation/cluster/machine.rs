@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use ratoon_core::integrity::ScrubAnswer;
 use ratoon_core::manifest::Manifest;
-use ratoon_core::raft::{ClientRequest, Core, Input, Offer, RequestId};
+use ratoon_core::raft::{ClientRequest, Condition, Core, Input, Offer, RequestId};
 use ratoon_core::replica::calls::Known;
 use ratoon_core::replica::{
     AddressBook, Collector, CommitClock, Dispatcher, Live, MembershipWatch, Snapshots, Task,
@@ -12,11 +13,13 @@ use ratoon_core::replica::{
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore};
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
 use ratoon_core::transfer::staging::DiskQueue;
-use ratoon_core::types::{Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_core::types::{Index, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
 use super::calls::Origin;
+use super::integrity::{Reply, Tasks};
+use super::rot::Taint;
 use super::staging::Staging;
 use super::workers::{Worker, Workers};
 use super::{Ask, EPOCH_MS};
@@ -65,6 +68,7 @@ pub struct Disk {
     pub seed_keys: Arc<Register>,
     /// Its own key, and those of its sponsors.
     pub chain: Vec<NodeKey>,
+    pub taint: Taint,
 }
 
 pub struct Stored {
@@ -109,6 +113,8 @@ pub struct Process {
     pub step_began_us: u64,
     /// Retention runs in progress.
     pub retentions: u32,
+    /// They run only where states rot.
+    pub integrity: Option<Tasks>,
 }
 
 /// A request that waits for the core's answer.
@@ -123,6 +129,7 @@ pub enum CallFor {
     Client(RequestId, ClientRequest),
     /// This node's maintenance of its own membership.
     Membership,
+    Scrub(Reply<ScrubAnswer>),
 }
 
 /// An event inside a process.
@@ -137,6 +144,8 @@ pub enum MachineEvent {
     CallTimeout(u64),
     WatchMembership,
     Collect,
+    /// A task continues when this is dropped.
+    Timer(futures::channel::oneshot::Sender<()>),
     ReceiverTimer,
     SenderTimer,
     StagingDone(DiskQueue),
@@ -167,6 +176,11 @@ impl Process {
     /// What the node reports to others while it knows no leader.
     pub fn known(&self) -> Known {
         Known { addresses: self.book.all(), committed: self.core.last_committed() }
+    }
+
+    /// The applied index; None if the node drops the entries that it has yet to apply.
+    pub fn applying(&self) -> Option<Index> {
+        (self.live.health.condition() != Condition::Frozen).then(|| self.core.applied_index())
     }
 
     /// Registers a request for which the core will return an answer.

@@ -14,11 +14,13 @@ mod collector;
 mod experiments;
 mod faults;
 mod halts;
+mod integrity;
 pub mod keys;
 mod machine;
 mod network;
 mod operator;
 mod recovery;
+mod rot;
 mod runtime;
 mod snapshots;
 mod staging;
@@ -96,6 +98,8 @@ enum Event {
     Experiment,
     /// A fault starts or ends.
     Fault(Fault),
+    /// A stored row is damaged.
+    Rot,
 }
 
 pub struct World {
@@ -125,6 +129,7 @@ pub struct World {
     /// Random commands without an answer: time of the request, and the request.
     experiments: BTreeMap<u64, (u64, Bytes)>,
     next_name: u64,
+    rot: Option<rot::Rot>,
 }
 
 impl World {
@@ -151,6 +156,7 @@ impl World {
             contents: BTreeMap::new(),
             snapshot_bytes_max: 0,
             next_name: 0,
+            rot: None,
             settings,
             trace,
             checks,
@@ -190,6 +196,9 @@ impl World {
         self.figures.steps += 1;
         let what = || format!("at {:.3} ms", at as f64 / 1000.0);
         self.handle_event(event).with_context(what)?;
+        if self.rot.is_some() {
+            self.run_integrity().with_context(what)?;
+        }
         Ok(true)
     }
 
@@ -217,6 +226,7 @@ impl World {
             }
             Event::Link(name, event) => self.link_event(name, event),
             Event::Client(client, event) => self.client_event(client, event),
+            Event::Rot => self.rot(),
             Event::Operator => self.operate(),
             Event::Experiment => self.experiment(),
             Event::Fault(fault) => self.fault(fault),
@@ -237,6 +247,10 @@ impl World {
             }
             MachineEvent::WatchMembership => {
                 self.watch_membership(node);
+                Ok(())
+            }
+            MachineEvent::Timer(timer) => {
+                drop(timer);
                 Ok(())
             }
             MachineEvent::Collect => self.collect(node),

@@ -143,7 +143,7 @@ impl World {
         } else if may_change {
             let node = *self.random.pick(&members);
             let step = match self.random.below(4) {
-                0 if count > 2 => Step::Remove(node),
+                0 if count > 2 && !self.needs_all_nodes() => Step::Remove(node),
                 1 => Step::Promote(node),
                 _ => Step::Transfer(node),
             };

@@ -14,6 +14,9 @@ use super::machine::{Machine, Stored, Waiting};
 use crate::checks::paused::Peer;
 use crate::checks::{pins, transfers};
 
+/// Scrubs and repairs may each wait a minute for a node.
+const REPAIRS_MS_MAX: u64 = 300_000;
+
 impl World {
     /// Time limit of the recovery, in milliseconds after the end of all faults.
     pub fn recovery_ms_max(&self) -> u64 {
@@ -25,6 +28,7 @@ impl World {
             + 4 * settings.pin_age_ms_max
             + 6 * settings.request_timeout_ms
             + self.transfers_ms_max()
+            + self.rot.as_ref().map_or(0, |_| REPAIRS_MS_MAX)
     }
 
     /// Time in which all nodes can pull a snapshot one after another at the rate limit.
@@ -45,6 +49,14 @@ impl World {
             .filter(|(node, machine)| !machine.is_retired && !self.checks.is_removed(**node))
             .map(|(node, _)| *node)
             .collect();
+        for node in &nodes {
+            let status = self.machine(*node).process.as_ref().map(|it| it.live.health.status());
+            if self.machine(*node).disk.taint.differs
+                || status.iter().any(|it| *it != Default::default())
+            {
+                return Err(format!("node {node} is not repaired: {status:?}"));
+            }
+        }
         let leader = self.leader(&nodes)?;
         self.has_right_time(leader)?;
         let conf_state = self.raft_status(leader).conf_state.clone();
@@ -142,6 +154,7 @@ impl World {
         let now = self.machine(node).now(self.now_us);
         let pull = process.bulk.receiver.status(now);
         let readiness = Readiness {
+            condition: process.live.health.condition(),
             raft_status: raft_status.clone(),
             caught_up_ms: core.caught_up_ms(),
             has_state: process.live.current().is_some(),
@@ -183,7 +196,8 @@ impl World {
             let is_pulling = status.is_some_and(|status| !status.state.is_final());
             peers.push(Peer { node, matched, is_pulling });
         }
-        let patience_ms = self.paused_ms_max();
+        // A damaged leader builds no snapshot.
+        let patience_ms = self.paused_ms_max() + self.rot.as_ref().map_or(0, |_| REPAIRS_MS_MAX);
         self.checks.paused.observe(self.now_us / 1000, term, commit, &peers, patience_ms)
     }
 
@@ -207,6 +221,9 @@ impl World {
                 self.checks.digest(*node, &content_digest(&*db.view())?)?;
                 self.checks.ends(&*db.view()).with_context(|| format!("node {node} in the end"))?;
             }
+        }
+        if self.rot.is_some() {
+            self.members().into_iter().try_for_each(|node| self.check_rows(node))?;
         }
         ensure!(self.figures.entries > 0, "nothing was ever committed");
         let conf_state = self.newest_members(|_| true);

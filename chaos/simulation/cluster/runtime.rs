@@ -27,6 +27,7 @@ impl World {
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
         self.check_bounds(node)?;
+        self.check_blame(node)?;
         self.run_core(node, true)
     }
 
@@ -128,13 +129,15 @@ impl World {
             Output::CompactLog { start } => {
                 trace.note(now, node, "compact", [start.index, start.term]);
                 self.figures.compactions += 1;
-                let persisted = self.machine(node).disk.persisted_index()?;
+                let disk = &self.machine(node).disk;
+                let persisted =
+                    if disk.taint.differs { Index::MAX } else { disk.persisted_index()? };
                 let pins = self.machine_mut(node).alive().known_pins.clone();
                 self.checks.compacts(node, *start, persisted, &pins)?;
             }
             Output::Install(plan) => {
                 trace.note(now, node, "install", [plan.start.index, plan.generation]);
-                let applied = self.machine_mut(node).alive().core.applied_index();
+                let applied = self.machine_mut(node).alive().applying();
                 self.checks.installs(node, plan, applied)?;
             }
             Output::Answer { request_id, result } => {
@@ -256,6 +259,7 @@ impl World {
             }
             Origin::Collector => self.step_answered(node, &result),
             Origin::Membership => self.membership_answered(node, Some(result.map(|_| ()))),
+            Origin::Scrub(reply) => drop(reply.send(result)),
             Origin::Operator => {}
         }
     }
@@ -271,11 +275,16 @@ impl World {
             return Ok(());
         };
         let view = db.view();
+        let found = read::get(&*view, &collection(), key, &Moment::Now);
+        if let (Err(_), Some(damage)) = (&found, db.damage()) {
+            self.finish(node, waiting, Err(damage.into()));
+            return Ok(());
+        }
         let applied = read::applied(&*view)?;
         if applied < index {
             bail!("a read at index {index} is released while the state is at {applied}");
         }
-        let response = match read::get(&*view, &collection(), key, &Moment::Now) {
+        let response = match found {
             Ok(record) => Response::Value(applied, record),
             Err(error) => bail!("a read failed: {error}"),
         };
@@ -316,7 +325,10 @@ impl Runtime for SimulatedRuntime<'_> {
         Ok(())
     }
 
-    fn apply(&mut self, job: ApplyJob) -> Result<()> {
+    fn apply(&mut self, mut job: ApplyJob) -> Result<()> {
+        if let ApplyJob::Apply(_, entries) = &mut job {
+            self.world.maybe_skip_write(self.node, entries);
+        }
         self.world.apply_job(self.node, job);
         Ok(())
     }
@@ -346,12 +358,21 @@ impl Runtime for SimulatedRuntime<'_> {
 
     fn answer(&mut self, request_id: RequestId, result: Result<Answer, Failure>) -> Result<()> {
         let waiting = self.world.end_waiting(self.node, request_id)?;
+        let result =
+            match self.world.is_unreliable(self.node, request_id, &waiting.ask, result.is_ok())? {
+                true => Err(Failure::new(Code::OutcomeUnknown, "withheld")),
+                false => result,
+            };
         self.world.finish(self.node, waiting, result);
         Ok(())
     }
 
     fn serve_read(&mut self, request_id: RequestId, index: Index) -> Result<()> {
         let waiting = self.world.end_waiting(self.node, request_id)?;
+        if self.world.is_unreliable(self.node, request_id, &waiting.ask, true)? {
+            self.world.finish(self.node, waiting, Err(Failure::new(Code::Unavailable, "withheld")));
+            return Ok(());
+        }
         self.world.serve_read(self.node, waiting, index)
     }
 
@@ -374,7 +395,13 @@ impl Runtime for SimulatedRuntime<'_> {
     }
 
     fn nodes_changed(&mut self, nodes: Vec<Node>) -> Result<()> {
-        self.world.machine_mut(self.node).alive().nodes = nodes;
+        let machine = self.world.machine_mut(self.node);
+        if !nodes.is_empty() {
+            machine.disk.seeds =
+                nodes.iter().map(|it| it.id).filter(|it| *it != self.node).collect();
+            machine.disk.seed_keys = machine.alive().live.register();
+        }
+        machine.alive().nodes = nodes;
         self.world.check_keys(self.node)?;
         self.world.drop_removed_receivers(self.node)
     }

@@ -25,7 +25,8 @@ impl World {
         let (cluster, ballast) = (self.cluster, self.settings.ballast);
         let chunk_bytes = self.settings.chunk_bytes;
         let machine = self.machine_mut(node);
-        let live = machine.alive().live.current().filter(|_| !fails);
+        let live = &machine.alive().live;
+        let live = live.current().filter(|_| !fails && live.doubt().is_none());
         let Some((generation, db)) = live else {
             let reason = "the disk failed".to_owned();
             self.report(node, Input::SnapshotFailed { reason });
@@ -35,7 +36,12 @@ impl World {
         if self.halts_by_disk(node)? {
             return Ok(());
         }
-        let checkpoint = checkpoint?;
+        let applied = self.machine_mut(node).alive().core.applied_index();
+        let checkpoint = if self.machine(node).disk.taint.differs {
+            self.right_state(applied)?
+        } else {
+            checkpoint?
+        };
         let machine = self.machine_mut(node);
         let view = checkpoint.view();
         let state = State::load(&*view).context("loading a checkpoint")?;

@@ -129,7 +129,11 @@ impl World {
     fn step_applier(&mut self, node: NodeId) -> Result<()> {
         let workers = &mut self.machine_mut(node).alive().workers;
         let Some(output) = workers.applier.step(&mut workers.apply_jobs)? else { return Ok(()) };
-        for (_, view) in output.digests {
+        let taint = &mut self.machine_mut(node).disk.taint;
+        if matches!(output.report, Input::Installed { .. }) {
+            *taint = Default::default();
+        }
+        for (_, view) in if taint.differs { Vec::new() } else { output.digests } {
             self.checks.digest(node, &content_digest(&*view)?)?;
         }
         if output.replaced.is_some() {

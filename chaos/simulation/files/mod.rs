@@ -18,6 +18,7 @@ use crate::figures::Figures;
 use crate::run::{Options, Report, catch};
 use actors::{BACKUP_URL, namespace, set_backup};
 use world::Sim;
+pub(crate) use world::{Woken, at_once};
 
 const SECONDS_DEFAULT: u64 = 60;
 /// Longer than any delay of a message.

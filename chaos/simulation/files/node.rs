@@ -100,6 +100,10 @@ impl Host for Node {
         Ok(world.log[applied as usize].1.clone())
     }
 
+    fn is_doubted(&self) -> bool {
+        self.sim.has_fault()
+    }
+
     fn now(&self) -> CommitTime {
         CommitTime::new(self.sim.lock().now_ms)
     }

@@ -69,7 +69,13 @@ pub struct World {
 pub struct Sim(Arc<Mutex<World>>);
 
 #[derive(Default)]
-struct Woken(AtomicBool);
+pub struct Woken(AtomicBool);
+
+impl Woken {
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
@@ -226,7 +232,7 @@ impl Sim {
                 result?;
             }
             let mut world = self.lock();
-            if !woken.0.swap(false, Ordering::Relaxed) && world.spawned.is_empty() {
+            if !woken.take() && world.spawned.is_empty() {
                 let next = world.timers.pop_first().filter(|((_, number), _)| *number < TIMERS_MAX);
                 world.now_ms = world.now_ms.max(next.context("the run is stuck")?.0.0);
             }

@@ -9,6 +9,7 @@ mod boot;
 mod files;
 mod membership;
 mod pulls;
+mod repair;
 mod running;
 mod scenarios;
 mod snapshots;
@@ -113,6 +114,8 @@ async fn run_scenario(
         CrashScenario::DeletePack => files::delete_pack(test, failpoint).await,
         CrashScenario::Backup => files::backup(test, failpoint).await,
         CrashScenario::Restore => files::restore(test, failpoint).await,
+        CrashScenario::Repair => repair::repair(test, failpoint).await,
+        CrashScenario::WrongEntry => repair::wrong_entry(test, failpoint).await,
         CrashScenario::TornLog => boot::torn_log(test, failpoint).await,
     }
 }

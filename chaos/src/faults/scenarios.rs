@@ -42,6 +42,10 @@ pub enum CrashScenario {
     Backup,
     /// `init --from` crashes, and is run again.
     Restore,
+    /// A node whose state cannot be opened crashes during its repair.
+    Repair,
+    /// Instead of crashing, the leader applies an entry wrongly.
+    WrongEntry,
 }
 
 /// Scenarios that need no cluster come first. Scenarios that leave the most files behind come last.
@@ -194,6 +198,16 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
         CrashScenario::Restore,
         &["restore.part.written:2", "restore.replayed", "restore.pack.written"],
     ),
+    (
+        CrashScenario::Repair,
+        &[
+            "repair.damage.staged",
+            "repair.range.written:2",
+            "repair.state.named",
+            "repair.old.moved",
+        ],
+    ),
+    (CrashScenario::WrongEntry, &["repair.record.applied:1600"]),
     // Instead of crashing, the node loses all its connections.
     (
         CrashScenario::Upload,

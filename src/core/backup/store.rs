@@ -15,7 +15,7 @@ use crate::types::{Code, Digest, Failure};
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";
 /// Changes with the format of any object, log entry or row.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 /// A wrong answer counts as damage only if it is repeated.
 const ATTEMPTS: usize = 3;
 /// Concurrent requests for small objects.

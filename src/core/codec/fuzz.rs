@@ -175,7 +175,8 @@ fn envelopes() {
         parts: vec![Bytes::from_static(b"part"), Bytes::new()],
     };
     let example = |body, embedded| {
-        encode_envelope(&wire::Envelope { body, embedded, sent_unix_ms: 7, spare_disk_bytes: 9 })
+        let (sent_unix_ms, spare_disk_bytes, mark) = (7, 9, None);
+        encode_envelope(&wire::Envelope { body, embedded, sent_unix_ms, spare_disk_bytes, mark })
             .to_vec()
     };
     let raft = Body::Raft(Bytes::from_static(b"raft"));
@@ -623,6 +624,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     let applied = Applied {
         index: 300,
         term: 2,
+        chain: 7,
         time: CommitTime::new(1_700_000_000_000),
         clock: ClockSteps {
             era_began_ms: 3,

@@ -18,6 +18,11 @@ const PINS_FIELD: u32 = 20;
 /// `KnownAddresses` in a call, and in an answer.
 const ADDRESSES_FIELDS: [u32; 2] = [7, 5];
 const NODES_FIELD: u32 = 1;
+/// The ranges in a `ScrubCall`; a `ScrubAnswer`, and its sums, cuts and rows.
+const SCRUB_RANGES_PATH: [u32; 2] = [8, 4];
+const SCRUB_ANSWER_FIELD: u32 = 6;
+const SCRUB_LIST_FIELDS: [u32; 3] = [2, 3, 4];
+const SCRUB_ITEMS_MAX: usize = 1 << 16;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     Bytes::from(envelope.encode_to_vec())
@@ -44,6 +49,7 @@ pub fn encode_call(call: &PeerRequest) -> Bytes {
 pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
     const WHAT: &str = "call";
     bound(WHAT, &bytes, &ADDRESSES_FIELDS[..1], NODES_FIELD, KNOWN_NODES_MAX)?;
+    bound(WHAT, &bytes, &SCRUB_RANGES_PATH, 1, SCRUB_ITEMS_MAX)?;
     PeerRequest::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 
@@ -56,6 +62,9 @@ pub fn decode_answer(bytes: Bytes) -> Result<PeerResponse, DecodeError> {
     bound(WHAT, &bytes, &[STATUS_FIELD], TRANSFERS_FIELD, NODES_MAX)?;
     bound(WHAT, &bytes, &[STATUS_FIELD], PINS_FIELD, NODES_MAX)?;
     bound(WHAT, &bytes, &ADDRESSES_FIELDS[1..], NODES_FIELD, KNOWN_NODES_MAX)?;
+    for list in SCRUB_LIST_FIELDS {
+        bound(WHAT, &bytes, &[SCRUB_ANSWER_FIELD], list, SCRUB_ITEMS_MAX)?;
+    }
     PeerResponse::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 

@@ -44,10 +44,10 @@ macro_rules! rows {
 // format of the counters changes with that of any other row: a node then refuses data of another
 // release before it serves requests.
 rows! {
-    Applied = "applied row", 2;
+    Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 2;
-    Counters = "counters row", 9;
+    Counters = "counters row", 10;
     Namespace = "namespace row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
@@ -79,6 +79,8 @@ pub struct Applied {
     pub term: u64,
     pub time: CommitTime,
     pub clock: ClockSteps,
+    /// The hash of all writes so far: see `state::chained`.
+    pub chain: u64,
 }
 
 /// Earlier steps of the time of day, as far as they matter later.

@@ -32,8 +32,9 @@ fn the_encoding_of_cluster_rows_is_stable() {
                     UnconfirmedStep::default(),
                 ],
             },
+            chain: 10,
         },
-        "02fb2c0102030405060708090000",
+        "03fb2c01020304050607080900000a",
         &mut Vec::new(),
     );
     golden(
@@ -64,7 +65,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
         },
-        "0901020506070801016109010200",
+        "0a01020506070801016109010200",
         &mut Vec::new(),
     );
     golden(

@@ -241,4 +241,14 @@ points! {
     RestoreReplayed = "restore.replayed", can_fail: false;
     /// A restore has written one pack.
     RestorePackWritten = "restore.pack.written", can_fail: false;
+    /// An entry writes a record. With an error, it writes a wrong value, as a defect would.
+    RecordApplied = "repair.record.applied", can_fail: true;
+    /// The note that the state is damaged is written under a temporary name.
+    DamageStaged = "repair.damage.staged", can_fail: true;
+    /// A part of the new state is written, and not flushed.
+    RepairRangeWritten = "repair.range.written", can_fail: false;
+    /// The new state is durable, and the node has not restarted yet.
+    RepairNamed = "repair.state.named", can_fail: false;
+    /// The damaged state is moved away, and the new one is not in its place yet.
+    RepairOldMoved = "repair.old.moved", can_fail: false;
 }

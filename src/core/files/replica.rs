@@ -50,6 +50,8 @@ pub trait Host: Send + Sync {
     fn leads(&self) -> bool;
     /// The state of this node, which may be stale.
     fn state(&self) -> Result<Arc<dyn View>, Failure>;
+    /// See `Live::doubt`.
+    fn is_doubted(&self) -> bool;
     /// An estimate of the commit time.
     fn now(&self) -> CommitTime;
     fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure>;
@@ -69,7 +71,7 @@ pub struct FileOptions {
     pub grace_ms: u64,
 }
 
-/// For whom chunks are stored.
+/// The client and the namespace that store or read chunks.
 #[derive(Clone, Debug)]
 pub struct User {
     pub namespace: Name,
@@ -407,6 +409,29 @@ impl Packs {
             }
         }
         self.read_run(id, row, run).await
+    }
+
+    /// Reads this node's copy of a pack, if it should have one. False: it is damaged, and will be replaced.
+    pub async fn verify(&self, id: PackId) -> Result<bool, Failure> {
+        let held = || {
+            let row = files::pack(&*self.host.state()?, id)?;
+            Ok::<_, Failure>(row.filter(|row| row.holders.contains(&self.host.id().0)))
+        };
+        let Some(row) = held()? else { return Ok(true) };
+        let (own, name) = (self.host.objects(&Place::Node(self.host.id()))?, id.to_string());
+        let reading = async {
+            let index = own.get(&name, Some(0..index_bytes(row.chunks))).await.ok()??;
+            for (offset, chunk) in
+                parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?
+            {
+                chunk.verify(own.get(&name, Some(offset..offset + chunk.size)).await.ok()??)?;
+            }
+            Some(())
+        };
+        // The pack may have been deleted meanwhile.
+        let is_intact = reading.await.is_some() || held()?.is_none();
+        self.suspects().extend((!is_intact).then_some(id));
+        Ok(is_intact)
     }
 
     /// Reads and verifies a whole pack.

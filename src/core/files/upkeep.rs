@@ -91,7 +91,7 @@ impl Upkeep {
         let applied_ms = read::time(&*view)?.monotonic_ms;
         let (now_ms, mut is_idle) = (self.packs.host.now().monotonic_ms, false);
         for id in &found {
-            if files::pack(&*view, *id)?.is_some() {
+            if files::pack(&*view, *id)?.is_some() || self.packs.host.is_doubted() {
                 continue;
             }
             is_idle |= (applied_ms..now_ms).contains(&id.deadline_ms);

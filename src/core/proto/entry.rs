@@ -59,6 +59,7 @@ impl From<&Command> for wire::request::Command {
                 session: None,
             }),
             Command::File(it) => To::File(wire::FileCommand { kind: Some((**it).clone()) }),
+            Command::Scrub(it) => To::Scrub(wire::ScrubCommand { kind: Some((**it).clone()) }),
             Command::Backup(it) => To::Backup(wire::BackupCommand { kind: Some((**it).clone()) }),
             Command::DeleteRange(range) => To::DeleteRange(range.into()),
             Command::Write(batch) => To::Write(batch.into()),
@@ -288,6 +289,7 @@ impl TryFrom<wire::request::Command> for Command {
                 Ok(Command::Link(scope.parse()?, LinkCommand::Progress { step, wire_bytes }))
             }
             From::File(it) => Ok(Command::File(known(it.kind)?.into())),
+            From::Scrub(it) => Ok(Command::Scrub(known(it.kind)?.into())),
             From::Backup(it) => Ok(Command::Backup(known(it.kind)?.into())),
             From::AdvanceLayer(step) => Ok(CollectCommand::Advance(step).into()),
             From::Purge(purge) => Ok(CollectCommand::Purge(purge).into()),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::Condition;
 use super::context::Context;
 use crate::limits::COMMITTED_BYTES_PER_READY_MAX;
 use crate::types::{Index, Term};
@@ -27,8 +28,8 @@ impl Applying {
     }
 
     /// Whether to send no more entries for now.
-    pub fn is_full(&self) -> bool {
-        self.bytes as u64 >= 4 * COMMITTED_BYTES_PER_READY_MAX
+    pub fn is_full(&self, cx: &Context) -> bool {
+        cx.condition == Condition::Frozen || self.bytes as u64 >= 4 * COMMITTED_BYTES_PER_READY_MAX
     }
 
     /// Whether the state machine makes no progress, for example because the disk is full.

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::config::raft_error;
 use super::context::Context;
 use super::log_writes::LogWrites;
-use super::{Answer, Halt, LogStart, Output, RequestId};
+use super::{Answer, Condition, Halt, LogStart, Output, RequestId};
 use crate::types::Index;
 
 pub(super) struct Compaction {
@@ -76,7 +76,7 @@ impl Compaction {
     }
 
     fn flush(&mut self, cx: &mut Context) {
-        if !std::mem::replace(&mut self.is_flushing, true) {
+        if cx.condition != Condition::Frozen && !std::mem::replace(&mut self.is_flushing, true) {
             cx.outputs.push_back(Output::FlushState);
         }
     }

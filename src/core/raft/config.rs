@@ -3,7 +3,7 @@
 use raft::Config as RaftConfig;
 use thiserror::Error;
 
-use super::{HardState, LogError, LogStore, Offer};
+use super::{Condition, HardState, LogError, LogStore, Offer};
 use crate::limits;
 use crate::types::{ClusterId, CommitTime, ConfState, Index, Node, NodeId, Pin};
 
@@ -61,6 +61,7 @@ pub struct Boot {
     pub nodes: Vec<Node>,
     pub log_bytes: u64,
     pub state_bytes: u64,
+    pub condition: Condition,
 }
 
 /// The node must stop: continuing could lose or corrupt data.

@@ -8,7 +8,7 @@ use slog::Logger;
 
 use super::clock::StateClock;
 use super::log_view::LogView;
-use super::{Answer, Config, Output, RequestId};
+use super::{Answer, Condition, Config, Output, RequestId};
 use crate::codec;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::types::{Code, Command, Failure, Index, NodeId, Now, Request, Term};
@@ -22,6 +22,7 @@ pub(super) struct Context {
     pub outputs: VecDeque<Output>,
     /// Set while this node leads.
     pub leadership: Option<Leadership>,
+    pub condition: Condition,
 }
 
 pub(super) struct Leadership {

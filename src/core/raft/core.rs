@@ -28,12 +28,13 @@ use super::snapshot_build::SnapshotBuild;
 use super::snapshot_progress::SnapshotProgress;
 use super::wire::decode_message;
 use super::{
-    Answer, AppliedReply, Boot, ClientRequest, Config, Halt, Input, LogEntry, LogStore, Output,
-    PeerReport, RaftStatus, RequestId,
+    Answer, AppliedReply, Boot, ClientRequest, Condition, Config, Halt, Input, LogEntry, LogStore,
+    Output, PeerReport, RaftStatus, RequestId,
 };
+use crate::codec::decode_request;
 use crate::types::{
-    Code, CommitTime, ConfState, EmbeddedSnapshot, Failure, Index, Node, NodeId, Now, Pin, Reply,
-    Role, ShownDuration, SnapshotSource, Term,
+    Code, Command, CommitTime, ConfState, EmbeddedSnapshot, Failure, Index, Node, NodeId, Now, Pin,
+    Reply, Role, ShownDuration, SnapshotSource, Term,
 };
 
 pub struct Core {
@@ -73,7 +74,8 @@ impl Core {
         let committed = unless_the_log_fails(|| Ok::<_, Halt>(raw.raft.raft_log.commit_info()))?;
         let (logger, outputs) = (logger.clone(), VecDeque::new());
         let clock = StateClock::new(boot.time, now, raw.store().last());
-        let cx = Context { config, logger, raw, now, clock, outputs, leadership: None };
+        let condition = boot.condition;
+        let cx = Context { config, logger, raw, now, clock, outputs, leadership: None, condition };
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),
@@ -140,8 +142,8 @@ impl Core {
             Input::Forwarded { request_id, result } => {
                 self.proposals.finish_forwarded(cx, request_id, result)
             }
-            Input::Read { request_id } if self.install.is_idle() => self.reads.add(cx, request_id),
-            Input::Read { request_id } => cx.answer(request_id, Err(installing())),
+            Input::Read { request_id } => self.take_read(request_id),
+            Input::Condition(condition) => self.take_condition(condition),
             Input::Persisted { number, log_bytes } => {
                 self.compaction.log_bytes = log_bytes;
                 let messages = self.writes.note_durable(cx, number);
@@ -203,6 +205,26 @@ impl Core {
         Ok(())
     }
 
+    fn take_read(&mut self, request_id: RequestId) {
+        match self.cx.condition.admit_client() {
+            Ok(()) if self.install.is_idle() => self.reads.add(&mut self.cx, request_id),
+            Ok(()) => self.cx.answer(request_id, Err(installing())),
+            Err(failure) => self.cx.answer(request_id, Err(failure)),
+        }
+    }
+
+    fn take_condition(&mut self, condition: Condition) {
+        let cx = &mut self.cx;
+        cx.condition = condition;
+        // The snapshot may contain the damage.
+        cx.raw.mut_store().offering.offer.take_if(|_| condition != Condition::Intact);
+        if let Err(failure) = condition.admit_client() {
+            self.proposals.note_quarantined(cx);
+            self.reads.expire(cx, Some(&failure));
+            self.membership.continue_transfer(cx);
+        }
+    }
+
     fn take_fetched(&mut self, ticket: u64, entries: &[LogEntry]) {
         let raw = &mut self.cx.raw;
         let context = raw.store().finish_cold_read(ticket);
@@ -216,7 +238,9 @@ impl Core {
         self.install.poll(&mut self.cx);
         if self.install.is_draining() {
             self.process_ready()?;
-            if self.writes.is_durable() && self.cx.applied() == self.applying.last {
+            let is_drained =
+                self.cx.applied() == self.applying.last || self.cx.condition == Condition::Frozen;
+            if self.writes.is_durable() && is_drained {
                 self.install.install(&mut self.cx);
             }
         }
@@ -244,7 +268,13 @@ impl Core {
         }
         self.build.start_if_needed(cx, self.membership.changed_at);
         if self.compaction.is_due {
-            let built = self.build.kept_index(cx, &self.compaction);
+            let built = match cx.condition {
+                Condition::Intact | Condition::Damaged => {
+                    self.build.kept_index(cx, &self.compaction)
+                }
+                // The log must continue from the state that a repair is building.
+                Condition::Quarantined | Condition::Frozen => 0,
+            };
             let needed = Needed {
                 by_snapshots: self.progress.pinned_index(cx).min(built),
                 by_followers: self.membership.confirmed_by_followers(cx),
@@ -269,7 +299,9 @@ impl Core {
             self.cx.raw.tick();
         }
         let cx = &mut self.cx;
-        let is_hanging = self.writes.is_hanging(cx) || self.applying.is_hanging(cx);
+        let is_hanging = self.writes.is_hanging(cx)
+            || (cx.condition == Condition::Frozen && cx.raw.raft.lead_transferee.is_none())
+            || self.applying.is_hanging(cx);
         if cx.leads() && is_hanging && self.membership.has_other_majority(cx) {
             // The node still replicates, but applies nothing and answers no client.
             slog::error!(cx.logger, "the disk does not respond: another node should lead");
@@ -289,6 +321,11 @@ impl Core {
         forwarded: bool,
     ) {
         let cx = &mut self.cx;
+        if let Err(failure) = cx.condition.admit_client()
+            && !helps_repair(&request)
+        {
+            return cx.answer(request_id, Err(failure));
+        }
         let is_local = matches!(request, ClientRequest::CompactLog | ClientRequest::BuildSnapshot);
         if !is_local && !self.install.is_idle() {
             return cx.answer(request_id, Err(installing()));
@@ -526,6 +563,20 @@ impl Core {
         let mut list: Vec<_> = members.map(|(id, peer)| (NodeId(*id), peer.matched)).collect();
         list.sort_unstable();
         list
+    }
+}
+
+/// Whether a quarantined node accepts the request.
+fn helps_repair(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Propose(bytes) => matches!(
+            decode_request(bytes.clone()).map(|it| it.command),
+            Ok(Command::ComputeDigest | Command::Scrub(_) | Command::SetNodeAddresses { .. })
+        ),
+        ClientRequest::Membership(..) | ClientRequest::TransferLeader(_) => true,
+        ClientRequest::ProposeData(_)
+        | ClientRequest::CompactLog
+        | ClientRequest::BuildSnapshot => false,
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{HardState, LogEntry, LogStart, LogWrite};
 use crate::types::{
-    CommitTime, Committed, ConfState, EmbeddedSnapshot, Failure, Index, MembershipChange, Name,
-    Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
+    Code, CommitTime, Committed, ConfState, EmbeddedSnapshot, Failure, Index, MembershipChange,
+    Name, Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
 };
 
 /// Identifies a request until it is answered. Chosen by the runtime.
@@ -155,6 +155,31 @@ pub enum Input {
     KeepLog {
         after: Index,
     },
+    Condition(Condition),
+}
+
+/// How far the state of this node can be used. Each variant includes the limits of those before it. The
+/// node always votes and stores the log, so it still counts for the majority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Condition {
+    #[default]
+    Intact,
+    /// It leads only while no intact voter can.
+    Damaged,
+    /// It refuses clients, and keeps its log for the repaired state.
+    Quarantined,
+    /// It applies no entries.
+    Frozen,
+}
+
+impl Condition {
+    pub fn admit_client(self) -> Result<(), Failure> {
+        if self < Condition::Quarantined {
+            return Ok(());
+        }
+        Err(Failure::new(Code::NotReady, "this node is quarantined, because its state is damaged")
+            .hint("ask another node; `ratoon status` shows the progress of the repair"))
+    }
 }
 
 /// What a node reports about itself with every raft message.
@@ -164,6 +189,8 @@ pub struct PeerReport {
     pub sent_unix_ms: u64,
     /// See `Input::DiskSpace`.
     pub spare_disk_bytes: u64,
+    /// It has a state, and knows of no damage.
+    pub is_intact: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]

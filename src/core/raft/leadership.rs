@@ -4,7 +4,7 @@ use raft::StateRole;
 
 use super::context::Leadership;
 use super::core::Core;
-use super::{Output, RaftStatus};
+use super::{Condition, Output, RaftStatus};
 use crate::types::Role;
 
 impl Core {
@@ -18,7 +18,12 @@ impl Core {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
         let ticks = config.election_ticks;
-        let extra = if may_campaign { (mixed % ticks as u64) as usize } else { ticks - 1 };
+        let extra = match (mixed % ticks as u64) as usize {
+            _ if !may_campaign => ticks - 1,
+            drawn if self.cx.condition == Condition::Intact => drawn,
+            // An intact voter usually comes first.
+            drawn => ticks - 1 - drawn / 4,
+        };
         raft.set_randomized_election_timeout(ticks + extra);
     }
 
@@ -31,7 +36,7 @@ impl Core {
     /// Otherwise, the core withholds the tick that would start the campaign. The node can still
     /// vote for others.
     pub(super) fn may_campaign(&self) -> bool {
-        !self.applying.is_full()
+        !self.applying.is_full(&self.cx)
             && !self.applying.is_hanging(&self.cx)
             && !self.writes.is_hanging(&self.cx)
     }

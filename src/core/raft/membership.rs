@@ -7,7 +7,7 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use super::context::{Context, unavailable};
 use super::wire::conf_state_from_raft;
-use super::{Answer, Output, PeerReport, RequestId};
+use super::{Answer, Condition, Output, PeerReport, RequestId};
 use crate::codec;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::types::{
@@ -42,6 +42,7 @@ struct Contact {
     /// When that was measured.
     clock_tick: u64,
     spare_disk_bytes: u64,
+    is_intact: bool,
 }
 
 /// A leadership transfer that a client waits for.
@@ -85,12 +86,14 @@ impl Membership {
         if !self.conf_state.contains(from) {
             return;
         }
-        let PeerReport { sent_unix_ms, spare_disk_bytes } = report;
+        let PeerReport { sent_unix_ms, spare_disk_bytes, is_intact } = report;
         let clock_offset_ms = sent_unix_ms.wrapping_sub(cx.now.monotonic_ms).cast_signed();
         let tick = self.ticks;
-        let measured = Contact { tick, clock_offset_ms, clock_tick: tick, spare_disk_bytes };
+        let measured =
+            Contact { tick, clock_offset_ms, clock_tick: tick, spare_disk_bytes, is_intact };
         let contact = self.contacts.entry(from).or_insert(measured);
-        (contact.tick, contact.spare_disk_bytes) = (tick, spare_disk_bytes);
+        (contact.tick, contact.spare_disk_bytes, contact.is_intact) =
+            (tick, spare_disk_bytes, is_intact);
         // A delay lets the member's clock seem slow, so the fastest message is the best measurement.
         if clock_offset_ms >= contact.clock_offset_ms
             || contact.clock_tick + (cx.config.election_ticks as u64) < tick
@@ -355,10 +358,17 @@ impl Membership {
     /// timeout, for instance because the target first had to apply a membership change; the
     /// transfer then starts again. A transfer blocks all writes, so none starts while the target is
     /// down or lags.
-    fn continue_transfer(&mut self, cx: &mut Context) {
-        let Some(to) = self.transfer.as_ref().map(|transfer| transfer.to) else { return };
-        let is_ready = self.is_voter(to) && self.is_caught_up(cx, to);
-        if cx.leads() && cx.raw.raft.lead_transferee.is_none() && is_ready {
+    pub fn continue_transfer(&mut self, cx: &mut Context) {
+        let wanted = self.transfer.iter().map(|transfer| &transfer.to);
+        // A damaged leader gives way to any intact voter.
+        let others = self.contacts.keys().filter(|_| cx.condition != Condition::Intact);
+        let is_ready = |to: &NodeId| {
+            self.is_voter(*to) && self.is_caught_up(cx, *to) && self.contacts[to].is_intact
+        };
+        if cx.leads()
+            && cx.raw.raft.lead_transferee.is_none()
+            && let Some(to) = wanted.chain(others).copied().find(is_ready)
+        {
             cx.raw.transfer_leader(to.0);
         }
     }

@@ -36,8 +36,8 @@ mod tests;
 pub use self::core::Core;
 pub use config::{Boot, Config, Halt};
 pub use io::{
-    Answer, AppliedReply, ClientRequest, Input, InstallPlan, Offer, Output, PeerReport, RaftStatus,
-    RequestId, SnapshotMeta,
+    Answer, AppliedReply, ClientRequest, Condition, Input, InstallPlan, Offer, Output, PeerReport,
+    RaftStatus, RequestId, SnapshotMeta,
 };
 pub use log_bounds::LogBounds;
 pub use log_store::{HardState, LogEntry, LogError, LogStart, LogStore, LogWrite};

@@ -158,6 +158,11 @@ impl Proposals {
         self.fail_up_to(cx, index, &outcome_unknown("a snapshot replaced the command's log entry"));
     }
 
+    /// A damaged state may compute wrong results.
+    pub fn note_quarantined(&mut self, cx: &mut Context) {
+        self.fail_up_to(cx, Index::MAX, &outcome_unknown("the state of the leader is damaged"));
+    }
+
     fn fail_up_to(&mut self, cx: &mut Context, index: Index, failure: &Failure) {
         for (_, proposed) in self.proposed.extract_if(..=index, |_, _| true) {
             cx.answer(proposed.request_id, Err(failure.clone()));

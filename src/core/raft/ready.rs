@@ -16,7 +16,8 @@ impl Core {
             let cx = &mut self.cx;
             // raft-rs returns committed entries with every Ready. While too many wait to be
             // applied, hide the rest.
-            cx.raw.mut_store().withhold_entries(self.applying.is_full());
+            let is_full = self.applying.is_full(cx);
+            cx.raw.mut_store().withhold_entries(is_full);
             let mut ready = cx.raw.ready();
             cx.raw.mut_store().withhold_entries(false);
             assert!(ready.snapshot().get_metadata().index == 0, "a snapshot outside an install");
@@ -54,7 +55,7 @@ impl Core {
     pub(super) fn has_ready(&self) -> bool {
         let raft = &self.cx.raw.raft;
         self.cx.raw.has_ready()
-            && (!self.applying.is_full()
+            && (!self.applying.is_full(&self.cx)
                 || !raft.msgs.is_empty()
                 || !raft.read_states.is_empty()
                 || !raft.raft_log.unstable_entries().is_empty())

@@ -7,7 +7,7 @@ use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
 use crate::kv::{Batch, View};
 use crate::limits::MIB;
-use crate::raft::{AppliedReply, Input, InstallPlan};
+use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
 use crate::state::State;
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
 use crate::types::{Committed, Index};
@@ -75,13 +75,17 @@ impl<S: Storage> Applier<S> {
         match jobs.pop_front() {
             None => Ok(None),
             Some(ApplyJob::Install(plan)) => self.install(&plan).map(Some),
+            Some(ApplyJob::Apply(..)) if self.live.health.condition() == Condition::Frozen => {
+                Ok(None)
+            }
             Some(ApplyJob::Apply(generation, mut entries)) => {
                 for _ in 1..GROUP_MAX {
                     let Some(ApplyJob::Apply(_, more)) = jobs.front_mut() else { break };
                     entries.append(more);
                     jobs.pop_front();
                 }
-                self.apply(generation, &entries).map(Some)
+                let applied = self.apply(generation, &entries).map(Some);
+                applied.or_else(|error| self.live.freeze(error).map(|()| None))
             }
         }
     }
@@ -98,7 +102,7 @@ impl<S: Storage> Applier<S> {
         let mut view = self.cache.view(&latest);
         let mut batch = Batch::default();
         let mut replies = Vec::with_capacity(entries.len());
-        let mut digests = Vec::new();
+        let (mut digests, mut marks) = (Vec::new(), Vec::with_capacity(entries.len()));
         let (mut pins, mut nodes) = (false, false);
         for entry in entries {
             let outcome = state.apply(&view, &mut batch, entry)?;
@@ -118,6 +122,10 @@ impl<S: Storage> Applier<S> {
                 // This view contains the entry and nothing newer.
                 digests.push((entry.index, db.view_for_sweep()));
             }
+            if outcome.digest_due {
+                self.live.health.keep_view(entry.index, db.view_for_sweep());
+            }
+            marks.push(state.mark());
             replies.push(AppliedReply {
                 index: entry.index,
                 term: entry.term,
@@ -130,6 +138,7 @@ impl<S: Storage> Applier<S> {
             db.write(&batch)?;
             self.cache.note_written(&batch);
         }
+        self.live.health.note_applied(&marks);
         let report = Input::Applied {
             generation,
             index: state.applied(),
@@ -161,9 +170,10 @@ impl<S: Storage> Applier<S> {
             unconfirmed_ms: state.clock_unconfirmed_ms(),
         };
         self.live.set_register(state.register());
-        self.state = Some(state);
         self.cache = MetaCache::default();
         let replaced = self.live.switch(plan.generation, db);
+        self.live.health.note_applied(&[state.mark()]);
+        self.state = Some(state);
         self.storage.directory().finish_install()?;
         Ok(ApplyOutput { report, digests: Vec::new(), replaced })
     }

@@ -6,7 +6,8 @@ use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call}
 use crate::codec::{self, decode_reply, decode_request, encode_reply};
 use crate::proto::internal::v1::{
     KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse, ProposeAnswer,
-    ProposeCall, TransferLeaderCall, membership_call, peer_request, peer_response,
+    ProposeCall, ScrubAnswer, ScrubCall, TransferLeaderCall, membership_call, peer_request,
+    peer_response,
 };
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
 use crate::raft::{Answer, ClientRequest};
@@ -27,6 +28,7 @@ pub enum Call {
     /// The content digest at an index.
     Digest(Index),
     CancelTransfer,
+    Scrub(ScrubCall),
     /// What the caller knows. The answer contains what this node knows.
     Addresses(Known),
 }
@@ -105,6 +107,7 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
             let request = ClientRequest::TransferLeader(NodeId(call.to));
             Call::Client { request, forwarded: true }
         }
+        Body::Scrub(call) => Call::Scrub(call),
         Body::Status(_) => Call::Status,
         Body::Digest(call) => Call::Digest(call.index),
         Body::CancelTransfer(_) => Call::CancelTransfer,
@@ -188,5 +191,16 @@ pub fn forwarded(
             Ok(Answer::Applied(answer.index, reply))
         }
         _ => Err(unknown(format!("node {leader} answered without a result"))),
+    }
+}
+
+pub fn encode_scrub(call: ScrubCall) -> Bytes {
+    encode_call(&PeerRequest { body: Some(peer_request::Body::Scrub(call)) })
+}
+
+pub fn scrub_answer(body: Option<peer_response::Body>) -> Result<ScrubAnswer, Failure> {
+    match body {
+        Some(peer_response::Body::Scrub(answer)) => Ok(answer),
+        _ => Err(Failure::new(Code::Internal, "the node has answered without a result")),
     }
 }

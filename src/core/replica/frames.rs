@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::codec::DecodeError;
+use crate::integrity::Health;
 use crate::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
 use crate::raft::{Input, PeerReport};
 use crate::types::{Digest, Index, NodeId, SnapshotId};
@@ -25,13 +26,14 @@ pub(super) fn progress(
     envelope::Body::PullProgress(PullProgress { snapshot_id, index, source, wants_new_offer })
 }
 
-/// Converts a frame for the raft core. None: this release does not know it.
-pub fn input(from: NodeId, frame: Envelope) -> Result<Option<Input>, DecodeError> {
-    let Envelope { sent_unix_ms, spare_disk_bytes, .. } = frame;
+/// Compares the chains, and converts a frame for the raft core. None: this release does not know it.
+pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<Input>, DecodeError> {
+    let Envelope { sent_unix_ms, spare_disk_bytes, mark, .. } = frame;
+    let is_intact = mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
             let (report, embedded) =
-                (PeerReport { sent_unix_ms, spare_disk_bytes }, frame.embedded);
+                (PeerReport { sent_unix_ms, spare_disk_bytes, is_intact }, frame.embedded);
             Some(Input::Message { from, bytes, report, embedded })
         }
         Some(envelope::Body::SnapshotReport(report)) => {

@@ -2,11 +2,16 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-use crate::state::State;
+use super::ReplicaError;
+use crate::integrity::{Cause, Health};
+use crate::kv::StoreFault;
+use crate::state::{State, StateError, scrub};
+use crate::storage::StateStorage;
 use crate::types::{Register, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
+    pub health: Health,
     current: RwLock<Option<(u64, S)>>,
     register: RwLock<Arc<Register>>,
     prepared: Mutex<Option<Prepared<S>>>,
@@ -20,11 +25,11 @@ pub struct Prepared<S> {
     pub state: State,
 }
 
-impl<S: Clone> Live<S> {
+impl<S: StateStorage> Live<S> {
     /// `register`: that of the state; without a state, the one that the node received when it joined.
     pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
         let (current, register) = (RwLock::new(current), RwLock::new(register));
-        Live { current, register, prepared: Mutex::new(None) }
+        Live { health: Health::default(), current, register, prepared: Mutex::new(None) }
     }
 
     /// The keys that this node accepts. They are never older than the rows of the live state.
@@ -44,9 +49,44 @@ impl<S: Clone> Live<S> {
         self.current.read().expect("no code panics while it holds this lock").clone()
     }
 
+    /// Why the state may be wrong. A snapshot of it could then give it the majority, and a pack that it
+    /// lacks may still be needed.
+    pub fn doubt(&self) -> Option<String> {
+        let own = self.health.status();
+        let scrubbed = self.current().map(|(_, db)| {
+            scrub::status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
+        });
+        [own.damage, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
+    }
+
+    /// Notes the damage that any reader of the live state has met.
+    pub fn note_failed_reads(&self) {
+        let current = self.current.read().expect("no code panics while it holds this lock");
+        if let Some(error) = current.as_ref().and_then(|(_, db)| db.damage()) {
+            self.health.note_damage(Cause::Unreadable, error);
+        }
+    }
+
+    /// Stops applying entries if the state is damaged, and other nodes can repair it. Otherwise, returns
+    /// the error, which halts the node.
+    pub(super) fn freeze(&self, error: ReplicaError) -> Result<(), ReplicaError> {
+        let is_damage = match &error {
+            ReplicaError::Kv(error) | ReplicaError::State(StateError::Store(error)) => {
+                error.fault == StoreFault::Corrupt
+            }
+            other => matches!(other, ReplicaError::State(StateError::Corrupt { .. })),
+        };
+        if !is_damage || self.register().keyring.nodes.len() < 2 {
+            return Err(error);
+        }
+        self.health.freeze(error);
+        Ok(())
+    }
+
     /// Replaces the live state, and returns the old one.
     pub fn switch(&self, generation: u64, db: S) -> Option<S> {
         let mut current = self.current.write().expect("no code panics while it holds this lock");
+        self.health.reset();
         current.replace((generation, db)).map(|(_, old)| old)
     }
 

@@ -1,6 +1,6 @@
 //! Decides whether a node is ready for linearizable requests, and how old its data may be.
 
-use crate::raft::RaftStatus;
+use crate::raft::{Condition, RaftStatus};
 use crate::types::{Now, Role};
 
 /// A node that was not up to date for this long is not ready. Longer than a usual election.
@@ -14,13 +14,25 @@ pub struct Readiness {
     pub caught_up_ms: Option<u64>,
     pub has_state: bool,
     pub is_pulling: bool,
+    pub condition: Condition,
 }
 
 impl Readiness {
+    /// A node that has just started refuses even stale reads. A crash may have undone what it has served
+    /// before, and its chain is not compared yet. After `wait_ms` without a leader, old data is better than
+    /// none. 0: it never refuses.
+    pub fn is_starting(&self, uptime_ms: u64, wait_ms: u64) -> bool {
+        self.caught_up_ms.is_none()
+            && wait_ms > 0
+            && (uptime_ms < wait_ms || self.raft_status.leader.is_some())
+    }
+
     /// Why the node is not ready; None when it is.
     pub fn problem(&self, now: Now) -> Option<String> {
         let age_ms = self.caught_up_ms.map(|at| now.monotonic_ms.saturating_sub(at));
-        let problem = if !self.has_state {
+        let problem = if self.condition >= Condition::Quarantined {
+            "quarantined, because its state is damaged"
+        } else if !self.has_state {
             "waiting for the first snapshot"
         } else if self.raft_status.leader.is_none() {
             let age = age_ms.map(|age_ms| format!("; its data is {} s old", age_ms / 1000));
@@ -68,6 +80,7 @@ mod tests {
             caught_up_ms: Some(5_000),
             has_state: true,
             is_pulling: false,
+            condition: Condition::Intact,
         };
         let at = |monotonic_ms| Now { monotonic_ms, unix_ms: 0 };
         assert_eq!(ready.problem(at(15_000)), None);
@@ -75,6 +88,9 @@ mod tests {
         let restarted = Readiness { caught_up_ms: None, ..ready.clone() };
         assert!(restarted.problem(at(5_000)).is_some());
         let raft_status = RaftStatus { leader: None, ..ready.raft_status.clone() };
+        let alone = Readiness { raft_status: raft_status.clone(), ..restarted.clone() };
+        assert!(restarted.is_starting(9_000, 5_000) && alone.is_starting(4_000, 5_000));
+        assert!(!alone.is_starting(9_000, 5_000) && !ready.is_starting(0, 5_000));
         let cut_off = Readiness { raft_status, ..ready };
         let problem = cut_off.problem(at(70_000)).unwrap_or_default();
         assert_eq!(problem, "no leader is known; its data is 65 s old");

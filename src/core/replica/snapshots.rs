@@ -30,7 +30,7 @@ pub struct Snapshots<S: Storage, T: ?Sized> {
     node: NodeId,
     cluster: ClusterId,
     storage: Arc<S>,
-    live: Arc<Live<S::State>>,
+    pub(super) live: Arc<Live<S::State>>,
     store: Arc<T>,
     logger: Logger,
     /// Receivers that have a pin in the store.

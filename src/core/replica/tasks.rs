@@ -62,8 +62,9 @@ impl Task {
 }
 
 pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
+    let nothing = Input::Flushed { index: 0, state_bytes: 0 };
     let Some((generation, db)) = live.current() else {
-        return Ok(Input::Flushed { index: 0, state_bytes: 0 });
+        return Ok(nothing);
     };
     let flushed = db.flush().and_then(|()| {
         let row = db.get_persisted(Family::Meta, &state::applied_key())?;
@@ -83,7 +84,7 @@ pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
         (Err(_), Some((live, db))) if live != generation => {
             Ok(Input::Flushed { index: 0, state_bytes: db.approximate_bytes()? })
         }
-        (Err(error), _) => Err(error.into()),
+        (Err(error), _) => live.freeze(error.into()).map(|()| nothing),
     }
 }
 

@@ -41,7 +41,7 @@ pub struct Execution<'a> {
 /// Applies the entry that follows the last applied one.
 pub fn apply(
     state: &mut State,
-    transaction: Transaction<'_>,
+    mut transaction: Transaction<'_>,
     committed: &Committed,
 ) -> Result<Outcome, StateError> {
     let applied = &mut state.applied;
@@ -53,6 +53,7 @@ pub fn apply(
             applied_term: applied.term,
         });
     }
+    transaction.chain = applied.chain;
     applied.index = committed.index;
     applied.term = committed.term;
     let counters = state.counters.clone();
@@ -194,6 +195,7 @@ impl Execution<'_> {
             Command::SetRemote { name, remote, replace } => self.set_remote(name, remote, *replace),
             Command::File(command) => self.file_command(command),
             Command::Backup(command) => self.backup_command(command),
+            Command::Scrub(command) => self.scrub_command(command),
             Command::DeleteRange(range) => self.delete_range(range),
             Command::Write(batch) => self.write(batch),
             Command::OpenSession => Ok(self.open_session()),
@@ -286,12 +288,12 @@ impl Execution<'_> {
 
     /// Writes the rows that every entry changes.
     fn close(&mut self, counters_before: &stored::Counters) {
-        let applied = self.state.applied;
         if self.state.counters != *counters_before {
             self.transaction.put(&Key::Counters, &self.state.counters);
         }
-        let (key, row) = time_row(&applied);
+        let (key, row) = time_row(&self.state.applied);
         self.transaction.put(&key, &row);
-        self.transaction.put(&Key::Applied, &applied);
+        self.state.applied.chain = self.transaction.chain;
+        self.transaction.put(&Key::Applied, &self.state.applied);
     }
 }

@@ -5,7 +5,8 @@ use crate::codec::stored::AuditEntry;
 use crate::limits::AUDIT_ENTRIES_MAX;
 use crate::types::{
     BackupCommand, ChangeCommand, ClientCommand, CollectionCommand, Command, Digest, FileCommand,
-    LinkAction, LinkCommand, NamespaceCommand, Reply, RetentionCommand, Scope, TokenId, escape,
+    LinkAction, LinkCommand, NamespaceCommand, Reply, RetentionCommand, Scope, ScrubCommand,
+    TokenId, escape,
 };
 
 use super::apply::Execution;
@@ -25,12 +26,15 @@ impl Execution<'_> {
             | Command::Change(_)
             | Command::Link(..)
             | Command::DeleteRange(_) => AuditPart::Data,
+            // An operator must not be able to displace changes of access.
+            Command::Scrub(_) => AuditPart::Data,
             Command::File(it) if matches!(**it, FileCommand::DropBucket(_)) => AuditPart::Data,
             _ => AuditPart::Access,
         };
         // Commands of nodes are routine, unless they give access.
         let is_routine = matches!(command, Command::PromoteNode(_) | Command::StepClock { .. });
-        if client.is_empty() && (is_routine || part == AuditPart::Data) {
+        let is_event = matches!(command, Command::Scrub(_));
+        if client.is_empty() && !is_event && (is_routine || part == AuditPart::Data) {
             return Ok(());
         }
         match self.state.counters.audited[part as usize] >= AUDIT_ENTRIES_MAX {
@@ -73,6 +77,7 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             BackupCommand::Set(set) => ("set backup", format!("{} ({:?})", set.url, set.action())),
             BackupCommand::Start(_) | BackupCommand::Report(_) => return None,
         },
+        Command::Scrub(it) => describe_scrub_command(it).filter(|_| *reply == Reply::Started)?,
         Command::SetRemote { name, remote, .. } => (
             if remote.endpoints.is_empty() { "drop remote" } else { "set remote" },
             name.to_string(),
@@ -183,6 +188,21 @@ fn describe_link_command(scope: &Scope, command: &LinkCommand) -> Option<(&'stat
         }
     };
     Some((action, scope.to_string()))
+}
+
+fn describe_scrub_command(command: &ScrubCommand) -> Option<(&'static str, String)> {
+    let scope =
+        |collection: &str| if collection.is_empty() { "all data" } else { collection }.to_owned();
+    Some(match command {
+        ScrubCommand::Start(request) => ("start scrub", scope(&request.collection)),
+        ScrubCommand::Advance(progress) => {
+            let scrub = progress.scrub.as_ref()?;
+            ("end scrub", format!("{}: {}", scope(&scrub.collection), scrub.outcome()))
+        }
+        ScrubCommand::Repair(it) => {
+            ("repair node", format!("{} {}: {}", it.node, it.event, it.reason))
+        }
+    })
 }
 
 fn shortened(key: &[u8]) -> String {

@@ -10,7 +10,7 @@
 //! `DigestRun` works in steps, so that the caller controls the rate. Between steps it has no cursor
 //! and uses a bounded amount of memory.
 
-use crate::codec::stored::{self, Applied, Outcome, Session};
+use crate::codec::stored::{Applied, Session};
 use crate::kv::{Family, View};
 use crate::limits::KIB;
 use crate::types::{Digest, Index};
@@ -129,8 +129,8 @@ impl DigestRun {
             self.hasher.frame(&key);
             match Key::decode(Family::Meta, &key)? {
                 key @ Key::Session(_) => {
-                    let session = without_wording(rows::decode(&key, &value)?);
-                    self.hasher.frame(&stored::encode(&session));
+                    let compared = rows::decode::<Session>(&key, &value)?.without_wording();
+                    self.hasher.frame(compared.as_deref().unwrap_or(&value));
                 }
                 _ => self.hasher.frame(&value),
             }
@@ -194,16 +194,6 @@ impl DigestRun {
             bytes: self.bytes,
         }
     }
-}
-
-fn without_wording(mut session: Session) -> Session {
-    if let Some(answer) = &mut session.outcome
-        && let Outcome::Failed { message, hint, .. } = &mut answer.outcome
-    {
-        message.clear();
-        hint.clear();
-    }
-    session
 }
 
 #[derive(Default)]

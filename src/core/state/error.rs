@@ -16,7 +16,7 @@ pub enum StateError {
     /// Halt: the store failed. If it was closed, a read can be repeated.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// Halt, and replace the node: a stored row is damaged, or contradicts another.
+    /// The state needs a repair: a stored row is damaged, or contradicts another.
     #[error("the state is damaged: {problem}")]
     Corrupt { problem: String },
     /// Halt: the store is empty.
@@ -65,18 +65,29 @@ impl From<KvError> for RequestError {
 impl From<StateError> for Failure {
     fn from(error: StateError) -> Failure {
         let code = match &error {
-            StateError::Store(KvError { fault, .. }) => match fault {
-                StoreFault::Corrupt => Code::Corrupt,
-                StoreFault::DiskFull => Code::DiskFull,
-                // A snapshot replaced the state during the read.
-                StoreFault::Closed => Code::NotReady,
-                StoreFault::Other => Code::LocalFault,
-            },
+            StateError::Store(KvError { fault, .. }) => {
+                match fault {
+                    StoreFault::Corrupt => {
+                        return Failure::new(Code::Unavailable, format!("this node is damaged: {error}"))
+                        .hint("ask another node; `ratoon status` shows whether this one can be repaired");
+                    }
+                    StoreFault::DiskFull => Code::DiskFull,
+                    // A snapshot replaced the state during the read.
+                    StoreFault::Closed => Code::NotReady,
+                    StoreFault::Other => Code::LocalFault,
+                }
+            }
             StateError::Corrupt { .. } => Code::Corrupt,
             StateError::Missing => Code::NotReady,
             StateError::OutOfOrder { .. } | StateError::TooOld { .. } => Code::Internal,
         };
         Failure::new(code, error.to_string())
+    }
+}
+
+impl From<KvError> for Failure {
+    fn from(error: KvError) -> Failure {
+        StateError::from(error).into()
     }
 }
 
@@ -103,6 +114,6 @@ mod tests {
         let closed = of(StoreFault::Closed);
         assert_eq!((closed.code, closed.retry), (Code::NotReady, Retry::Later));
         assert_eq!(of(StoreFault::Other).code, Code::LocalFault);
-        assert_eq!(of(StoreFault::Corrupt).code, Code::Corrupt);
+        assert_eq!(of(StoreFault::Corrupt).retry, Retry::Later);
     }
 }

@@ -73,6 +73,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
         term: GENESIS_TERM,
         time: CommitTime::new(*created_unix_ms),
         clock: ClockSteps::default(),
+        chain: 0,
     };
     let (key, row) = time_row(&applied);
     put(key, stored::encode(&row));

@@ -31,6 +31,7 @@ pub const APPLIED: u8 = 0x01;
 pub const CONF_STATE: u8 = 0x02;
 pub const CLUSTER: u8 = 0x03;
 pub const COUNTERS: u8 = 0x04;
+pub const SCRUB: u8 = 0x05;
 pub const NAMESPACE: u8 = 0x10;
 pub const COLLECTION: u8 = 0x11;
 pub const DESCRIPTOR: u8 = 0x12;
@@ -86,6 +87,7 @@ pub enum Key {
     ConfState,
     Cluster,
     Counters,
+    Scrub,
     Namespace(Name),
     /// The collection that a name refers to now.
     Collection(CollectionName),
@@ -240,6 +242,7 @@ impl Key {
             Key::ConfState => vec![CONF_STATE],
             Key::Cluster => vec![CLUSTER],
             Key::Counters => vec![COUNTERS],
+            Key::Scrub => vec![SCRUB],
             Key::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
             Key::Collection(name) => tagged(COLLECTION, &[&full_name(name)]),
             Key::Descriptor { collection_id, index } => {
@@ -419,6 +422,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         CONF_STATE => rest.is_empty().then_some(Key::ConfState),
         CLUSTER => rest.is_empty().then_some(Key::Cluster),
         COUNTERS => rest.is_empty().then_some(Key::Counters),
+        SCRUB => rest.is_empty().then_some(Key::Scrub),
         NAMESPACE => name("namespace", rest).map(Key::Namespace),
         COLLECTION => collection_name(rest).map(Key::Collection),
         DESCRIPTOR => two_numbers(rest)

@@ -15,7 +15,7 @@
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
 //! | collect garbage | `gc/` |
-//! | prove that replicas are equal | `digest.rs` |
+//! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
 //! | find the rows of all this | `key.rs`, `rows.rs`, `catalog.rs` |
 
 mod apply;
@@ -38,6 +38,7 @@ pub mod links;
 mod membership;
 pub mod read;
 mod rows;
+pub mod scrub;
 mod sessions;
 mod slots;
 mod tokens;
@@ -57,6 +58,7 @@ use std::sync::Arc;
 
 use crate::codec::stored::{self, Counters};
 use crate::kv::{Batch, View};
+use crate::proto::internal::v1::ChainMark;
 use crate::types::{
     ClusterId, CommitTime, Committed, ConfState, Failure, Index, Node, NodeId, Pin, Register,
     Reply, Term,
@@ -66,6 +68,7 @@ pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
+pub use transaction::chained;
 pub use write::{validate_key, validate_writes};
 
 use self::key::Key;
@@ -101,7 +104,7 @@ pub struct Outcome {
     pub pins_changed: bool,
     /// `nodes()` may have changed.
     pub nodes_changed: bool,
-    /// Every replica computes its content digest at this index.
+    /// Every replica keeps a view at this index, so that they can be compared.
     pub digest_due: bool,
 }
 
@@ -145,6 +148,10 @@ impl State {
 
     pub fn applied(&self) -> Index {
         self.applied.index
+    }
+
+    pub fn mark(&self) -> ChainMark {
+        ChainMark { index: self.applied.index, chain: self.applied.chain }
     }
 
     pub fn applied_term(&self) -> Term {

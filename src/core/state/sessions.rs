@@ -22,6 +22,21 @@ use super::key::Key;
 /// The index at which a command was executed, and its outcome.
 type Executed = (Index, Result<Reply, Failure>);
 
+impl stored::Session {
+    /// The row by which replicas are compared, if it is not the stored one: releases may word a refusal
+    /// differently.
+    pub(super) fn without_wording(&self) -> Option<Vec<u8>> {
+        let stored::Outcome::Failed { .. } = self.outcome.as_ref()?.outcome else { return None };
+        let mut session = self.clone();
+        if let stored::Outcome::Failed { message, hint, .. } =
+            &mut session.outcome.as_mut()?.outcome
+        {
+            (*message, *hint) = Default::default();
+        }
+        Some(stored::encode(&session))
+    }
+}
+
 impl Execution<'_> {
     /// Executes a request, or returns its earlier outcome. `bytes` is the request as encoded in the
     /// log.
@@ -73,7 +88,7 @@ impl Execution<'_> {
         };
         // A client that has dropped itself has no sessions any more.
         if self.state.session_uses.contains_key(&session.client) {
-            self.transaction.put(&key, &session);
+            self.transaction.put_session(&key, &session);
         }
         Ok(executed)
     }

@@ -5,13 +5,23 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use twox_hash::XxHash3_64;
 
 use crate::codec::stored::{self, Row};
+use crate::fault::{self, Point};
 use crate::kv::{Batch, Cursor, Family, FamilyWrites, KeyWrites, KvError, View};
 
 use super::key::Key;
 
+/// Adds a write to the chain, which is the hash of all writes since the cluster was created. A deletion has
+/// an empty value. The chain is to find mistakes, not attacks, so it uses a fast hash.
+pub fn chained(chain: u64, family: Family, key: &[u8], value: &[u8]) -> u64 {
+    let words = [chain, family as u64, XxHash3_64::oneshot(key), XxHash3_64::oneshot(value)];
+    XxHash3_64::oneshot(words.map(u64::to_le_bytes).as_flattened())
+}
+
 pub struct Transaction<'a> {
+    pub chain: u64,
     view: &'a dyn View,
     batch: &'a mut Batch,
     /// For each write, the previous writes of the batch to the same key.
@@ -20,7 +30,7 @@ pub struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     pub fn new(view: &'a dyn View, batch: &'a mut Batch) -> Self {
-        Transaction { view, batch, undo: Vec::new() }
+        Transaction { chain: 0, view, batch, undo: Vec::new() }
     }
 
     pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
@@ -31,7 +41,19 @@ impl<'a> Transaction<'a> {
         self.put(key, &stored::Encoded(message.encode_to_vec()));
     }
 
-    pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+    pub fn put_session(&mut self, key: &Key, session: &stored::Session) {
+        let before = self.chain;
+        self.put(key, session);
+        if let Some(compared) = session.without_wording() {
+            self.chain = chained(before, key.family(), &key.encode(), &compared);
+        }
+    }
+
+    pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, mut value: Vec<u8>) {
+        if family == Family::Records && fault::fail(Point::RecordApplied).is_err() {
+            value.iter_mut().rev().take(1).for_each(|last| *last ^= 1);
+        }
+        self.chain = chained(self.chain, family, &key, &value);
         let previous = self.batch.put(family, key.clone(), value);
         self.undo.push((family, key, previous));
     }
@@ -39,23 +61,26 @@ impl<'a> Transaction<'a> {
     /// Deletes a row that may have been written more than once.
     pub fn delete(&mut self, key: &Key) {
         let (family, key) = (key.family(), key.encode());
+        self.chain = chained(self.chain, family, &key, &[]);
         let previous = self.batch.delete(family, key.clone());
         self.undo.push((family, key, previous));
     }
 
     /// Deletes a row that was written exactly once.
     pub fn single_delete(&mut self, family: Family, key: Vec<u8>) {
+        self.chain = chained(self.chain, family, &key, &[]);
         let previous = self.batch.single_delete(family, key.clone());
         self.undo.push((family, key, previous));
     }
 
-    pub fn savepoint(&self) -> usize {
-        self.undo.len()
+    pub fn savepoint(&self) -> (usize, u64) {
+        (self.undo.len(), self.chain)
     }
 
     /// Undoes all writes since a savepoint.
-    pub fn roll_back(&mut self, savepoint: usize) {
-        for (family, key, previous) in self.undo.drain(savepoint..).rev() {
+    pub fn roll_back(&mut self, (writes, chain): (usize, u64)) {
+        self.chain = chain;
+        for (family, key, previous) in self.undo.drain(writes..).rev() {
             self.batch.set(family, key, previous);
         }
     }
@@ -124,8 +149,11 @@ impl<'a> OverlayCursor<'a> {
     ) {
         let stored = self.store.entry().map(|(key, _)| key);
         let written = written.map(|(key, value)| (key.as_slice(), value.as_slice()));
-        self.written =
-            written.filter(|(key, _)| stored.is_none_or(|stored| is_before(key, stored)));
+        self.written = written.filter(|(key, _)| match stored {
+            Some(stored) => is_before(key, stored),
+            // An unreadable row may come first.
+            None => self.store.status().is_ok(),
+        });
     }
 }
 

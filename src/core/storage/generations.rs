@@ -7,7 +7,9 @@
 
 use super::{LogStorage, StorageError};
 use crate::fault::{self, Point};
+use crate::integrity::Damage;
 use crate::raft::InstallPlan;
+use crate::types::Index;
 
 /// The directory with the states of a node. Each install creates a state with the next generation
 /// number.
@@ -29,6 +31,16 @@ pub trait Generations {
     fn has_state(&self, generation: u64) -> bool;
     /// Removes a generation, if it exists.
     fn remove_generation(&self, generation: u64) -> Result<(), StorageError>;
+    /// Notes durably that the live generation is damaged. The note ends with that state.
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError>;
+    fn saved_damage(&self) -> Result<Option<Damage>, StorageError>;
+    /// The applied index of the state that a repair has finished.
+    fn rebuilt_index(&self) -> Result<Option<Index>, StorageError>;
+    /// Puts that state in the place of the live generation, which must not be open. Deletes the stored
+    /// snapshots, which contain the damage. Can be repeated after a crash.
+    fn adopt_rebuilt(&self) -> Result<(), StorageError>;
+    /// Deletes what a repair has built, finished or not.
+    fn discard_rebuilt(&self) -> Result<(), StorageError>;
 
     /// Makes the first state live, after it was flushed and before the raft log is created. Refused
     /// if a generation is already live: later generations come from installs.

@@ -252,7 +252,7 @@ impl RegisteredClient {
             },
             Command::File(command) => self.permit_file_command(command),
             Command::OpenSession => Ok(()),
-            Command::ComputeDigest => self.require_operate(),
+            Command::ComputeDigest | Command::Scrub(_) => self.require_operate(),
             Command::Collect(_)
             | Command::Backup(_)
             | Command::SetRemote { .. }

@@ -10,6 +10,7 @@ use super::{
 
 pub use crate::proto::internal::v1::backup_command::Kind as BackupCommand;
 pub use crate::proto::internal::v1::file_command::Kind as FileCommand;
+pub use crate::proto::internal::v1::scrub_command::Kind as ScrubCommand;
 pub use crate::proto::v1::SessionSequence;
 
 /// A command and, if the client wants exactly-once retries, its session and sequence number.
@@ -41,6 +42,7 @@ pub enum Command {
     Link(Scope, LinkCommand),
     File(Box<FileCommand>),
     Backup(Box<BackupCommand>),
+    Scrub(Box<ScrubCommand>),
     /// Removes the remote if it has no endpoints.
     SetRemote {
         name: Name,
@@ -137,6 +139,7 @@ impl Command {
             }
             Command::SetRemote { .. }
             | Command::Backup(_)
+            | Command::Scrub(_)
             | Command::DeleteRange(_)
             | Command::Retention(_)
             | Command::Client(_)

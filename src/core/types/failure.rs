@@ -242,7 +242,7 @@ impl Code {
             Code::LocalFault => {
                 "solve the problem with the file, port or permission, then try again"
             }
-            Code::Corrupt => "replace the node: remove it, delete its data, and join it again",
+            Code::Corrupt => "`ratoon scrub --now` repairs what the other nodes have intact",
             Code::Unavailable => "check that a majority of nodes runs, then try again",
             Code::NoMajority => {
                 "`--stale` reads still work; start the other nodes, `ratoon status` shows which are \

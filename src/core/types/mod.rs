@@ -28,7 +28,7 @@ pub use collection::{
     Dependants, NamespaceCommand, OpenLease, Purge, RetentionCommand, SettingsChange, Trim,
 };
 pub use command::{
-    Action, BackupCommand, Command, Condition, Expiry, FileCommand, Reply, Request,
+    Action, BackupCommand, Command, Condition, Expiry, FileCommand, Reply, Request, ScrubCommand,
     SessionSequence, Write, WriteBatch,
 };
 pub use escape::{escape, printable, unescape};

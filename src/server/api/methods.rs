@@ -80,6 +80,8 @@ const CLUSTER: &[Row] = &[
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
     ("Digest", Operator, Nothing),
+    ("StartScrub", Operator, Administration),
+    ("TrustNode", Administrator, Administration),
     ("RotateAuthority", Administrator, Administration),
     ("ConfirmClock", Administrator, Administration),
 ];

@@ -7,7 +7,7 @@ use super::global_flags::GlobalFlags;
 use super::{
     audit, backup, ca, chaos, client, clock, clone, collection, completions, delete, diff, export,
     fetch, file, get, history, import, init, join, lease, mirror, namespace, node, patch, profile,
-    put, scan, snapshot, start, status, tag, token, transfer, watch,
+    put, scan, scrub, snapshot, start, status, tag, token, transfer, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -97,6 +97,8 @@ pub enum Verb {
     Export(export::Arguments),
     /// Compare the content of all nodes at one index.
     Digest,
+    /// Read and compare what all nodes store, and repair what differs.
+    Scrub(scrub::Arguments),
     /// Files of any size.
     #[command(subcommand)]
     File(file::Verb),
@@ -200,6 +202,7 @@ impl Verb {
             | Verb::Watch(_)
             | Verb::Diff(_)
             | Verb::Digest
+            | Verb::Scrub(_)
             | Verb::Audit(_)
             | Verb::Completions(_) => false,
             Verb::Import(arguments) => !arguments.dry_run,
@@ -348,6 +351,8 @@ mod tests {
         "import a b c prod/users --key user.id --prefix p/",
         "export prod/users out --format jsonl --force",
         "digest",
+        "scrub --collection prod/users --now",
+        "scrub --trust 2",
         "snapshot list",
         "snapshot create --node 2",
         "snapshot verify aabb",

@@ -17,7 +17,7 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
         Comparison::Different => Err(CliError::negative(
             "content_differs",
             format!("nodes have different content at index {}", response.index),
-            "replace the node that differs from the majority, and report this as a bug",
+            "`ratoon scrub --now` repairs the node that differs from the majority",
         )),
         Comparison::Incomplete => Err(Failure::new(
             Code::Unavailable,

@@ -57,6 +57,7 @@ mod record_json;
 #[allow(clippy::unwrap_used)]
 mod round_trip_tests;
 mod scan;
+mod scrub;
 mod settings_flags;
 mod snapshot;
 mod start;
@@ -256,6 +257,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Slot(verb) => watch::run_slot(context, verb).await,
         Verb::File(verb) => file::run(context, verb).await,
         Verb::Backup(verb) => backup::run(context, verb).await,
+        Verb::Scrub(arguments) => scrub::run(context, arguments).await,
         Verb::Digest => digest::run(context).await,
         Verb::Token(verb) => token::run(context, verb).await,
         Verb::Node(verb) => node::run(context, verb).await,

@@ -1,5 +1,6 @@
 //! `start`: runs a node until SIGTERM or SIGINT.
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -15,7 +16,7 @@ use super::logging;
 use super::node_flags::NodeFlags;
 use super::parse;
 use crate::config;
-use crate::service;
+use crate::service::{self, Ended};
 
 const EXAMPLES: &str = "\
 Logs go to stderr. SIGTERM or Ctrl-C shuts the node down in order; a second signal stops it at once,
@@ -52,7 +53,7 @@ pub struct Arguments {
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let config = arguments.node.config()?;
     // Dropped last, to write the remaining log messages.
-    let (logger, _guard) = logging::logger(&config.log);
+    let (logger, guard) = logging::logger(&config.log);
     warn_of_unknown_environment(&logger);
     let shutdown = CancellationToken::new();
     let stopping = stop_on_signal(first_signal()?, shutdown.clone(), logger.clone());
@@ -64,24 +65,38 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             let token = through(&context.global.endpoints, token);
             let joined = tokio::select! {
                 joined = service::join(&config, &token) => joined?,
-                () = shutdown.cancelled() => return Ok(()),
+                () = shutdown.cancelled() => return Ok(Ended::Stopped),
             };
             info!(logger, "enrolled"; "node" => joined.0);
         }
         let Some(news) =
             shutdown.run_until_cancelled(arguments.backup.bootstrap(context, &config)).await
         else {
-            return Ok(());
+            return Ok(Ended::Stopped);
         };
         news.iter().for_each(|news| info!(logger, "{news}"));
-        Ok::<_, CliError>(service::start(config, arguments.peers, logger, shutdown).await?)
+        Ok::<_, CliError>(service::start(config, arguments.peers, logger, shutdown.clone()).await?)
     };
-    run.await?;
+    if run.await? == Ended::Rebuilt && !shutdown.is_cancelled() {
+        drop(guard);
+        return Err(restart());
+    }
     // SIGTERM is how a service is stopped. Ctrl-C must also end the loop that runs the command.
     match stopping.await {
         Ok(Some(signal)) if signal != EXIT_TERMINATED => Err(CliError::silent(signal)),
         _ => Ok(()),
     }
+}
+
+/// Runs this command again in the same process, so that a supervisor sees no exit. To the node this is a
+/// crash, which it must survive anyway. Returns only if that fails.
+fn restart() -> CliError {
+    // The file is gone if an upgrade has replaced it.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = std::process::Command::new(program.unwrap_or("/proc/self/exe".into()));
+    let mut arguments = std::env::args_os();
+    let error = command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    CliError::file("the state is repaired, but the node must be started again")(error)
 }
 
 /// Warns of `RATOON_` variables that have no effect, because they may be misspelt settings.

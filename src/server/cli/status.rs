@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Show only the node that the command connects to.
     #[arg(long)]
     local: bool,
-    /// For monitoring: exit with 1 if there is no leader, or if a node or a backup has a problem.
+    /// For monitoring: exit with 1 if there is no leader, or if a node, a scrub or a backup has a problem.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -77,6 +77,7 @@ fn check(status: &v1::StatusResponse) -> Result<(), CliError> {
     let problems: Vec<String> = leader
         .into_iter()
         .chain(nodes)
+        .chain(super::scrub::problems(status))
         .chain(status.files.iter().filter_map(super::file::damage))
         .chain(super::backup::warnings(&status.backups))
         .collect();
@@ -95,6 +96,7 @@ fn status_document(status: &v1::StatusResponse) -> Value {
         "transfers": transfers_of(status),
         "pins": pins_of(status),
         "files": status.files,
+        "scrub": status.scrub,
         "backups": status.backups,
     })
 }
@@ -115,8 +117,10 @@ fn status_text(status: &v1::StatusResponse) -> String {
     }
     let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
     lines.extend(files.map(|it| format!("files    {}", super::file::storage_text(it))));
+    lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
     lines.extend([String::new(), nodes_table(status)]);
     lines.extend(status.nodes.iter().filter_map(problem_text));
+    lines.extend(super::scrub::problems(status));
     lines.extend(files.into_iter().flat_map(super::file::missing_packs));
     lines.extend(super::backup::warnings(&status.backups));
     let mut under_way = transfers_of(status);

@@ -118,6 +118,9 @@ settings! {
         /// A node that receives a snapshot loses its pin after this long without progress: the log
         /// is no longer kept for it. Milliseconds.
         pin_ms_max: u64 = 600_000, in 1_000..=7 * 24 * 3600 * 1000;
+        /// After its start, a node refuses stale reads until it has caught up, or has run this long
+        /// and knows no leader. Milliseconds; 0: it serves them at once.
+        catch_up_ms: u64 = 5_000, in 0..=365 * 24 * 3600 * 1000;
     }
 
     /// Snapshots and their transfer.
@@ -161,6 +164,15 @@ settings! {
         upload_ms: u64 = 24 * 3600 * 1000, in 1_000..=365 * 24 * 3600 * 1000;
         /// Disk space for a cache of files that are in object stores, bytes.
         cache_bytes: u64 = 4 * GIB as u64, in 0..=BYTES_MAX;
+    }
+
+    /// The comparison of all stored data. The settings of the leader count.
+    scrub: Scrub {
+        /// From the end of one full cycle to the next, milliseconds; 0: only on request.
+        every_ms: u64 = 7 * 24 * 3600 * 1000, in 0..=365 * 24 * 3600 * 1000;
+        /// Limit on what each node reads, bytes per second. It also never reads for more than 5 % of
+        /// the time.
+        bytes_per_second_max: u64 = 16 * MIB as u64, in MIB as u64..=BYTES_MAX;
     }
 
     /// The S3 endpoint.

@@ -2,14 +2,13 @@
 //! the next backup needs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use tokio::runtime::Runtime;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Handle;
+use super::{Handle, background};
 use crate::net::LogLimit;
 use crate::objects::{Encrypted, Traffic};
 use ratoon_core::backup::{BackupHost, BackupWorker, OpenParts};
@@ -23,17 +22,6 @@ use ratoon_core::types::{Code, Consistency, Failure, Index};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const SEGMENT_BYTES: u64 = 8 * MIB as u64;
-/// The threads for backups get about a tenth of a processor for which they compete.
-const NICENESS: i32 = 10;
-
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(2).thread_name("backup").enable_all().on_thread_start(|| {
-        // On Linux, this concerns only the thread. It fails if the priority is already lower.
-        let _lowered = rustix::process::setpriority_process(None, NICENESS);
-    });
-    builder.build().expect("the node could start its other threads")
-});
 
 struct Destination {
     handle: Handle,
@@ -108,22 +96,22 @@ async fn work(destination: Destination, url: String) {
 pub(super) async fn supervise(handle: Handle) {
     let mut workers: BTreeMap<String, (Arc<Traffic>, AbortOnDropHandle<()>)> = BTreeMap::new();
     loop {
-        // A node without a state has no backups.
         let listing = handle.inspect(Consistency::Stale { min_index: 0 }, |it| {
             Ok(backups::list(&*it.view, it.now)?)
         });
-        let mut all = listing.await.unwrap_or_default();
-        let after = backups::needed_log(&all, handle.shared.storage.log.start().index);
-        handle.shared.inbox.put(Input::KeepLog { after }).await;
+        let listed = listing.await;
+        if let Ok(all) = &listed {
+            let after = backups::needed_log(all, handle.shared.storage.log.start().index);
+            handle.shared.inbox.put(Input::KeepLog { after }).await;
+        }
+        // A node that cannot read its state writes no backups.
+        let mut all = listed.unwrap_or_default();
         all.retain(|_| handle.leads());
         workers.retain(|url, (_, task)| all.iter().any(|it| it.url == *url) && !task.is_finished());
         for backup in all {
             let (traffic, _) = workers.entry(backup.url).or_insert_with_key(|url| {
                 let destination = Destination { handle: handle.clone(), traffic: Arc::default() };
-                (
-                    destination.traffic.clone(),
-                    AbortOnDropHandle::new(RUNTIME.spawn(work(destination, url.clone()))),
-                )
+                (destination.traffic.clone(), background::spawn(work(destination, url.clone())))
             });
             traffic.rate.store(backup.rate, Ordering::Relaxed);
         }

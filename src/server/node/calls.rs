@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::peers::CallError;
 use super::pending::Outcome;
 use super::shared::Shared;
-use super::{addresses, status};
+use super::{Handle, addresses, status};
 use ratoon_core::codec::peer::encode_call;
 use ratoon_core::limits;
 use ratoon_core::proto::internal::v1::{
@@ -133,6 +133,10 @@ pub(super) async fn answer(
         Ok(Call::Digest(index)) => {
             let digest = status::local_digest(shared, index).await;
             Ok(Some(peer_response::Body::Digest(digest)))
+        }
+        Ok(Call::Scrub(call)) => {
+            let answer = Handle { shared: shared.clone() }.answer_scrub(call).await;
+            answer.map(|answer| Some(peer_response::Body::Scrub(answer)))
         }
         Ok(Call::CancelTransfer) => shared.snapshots.cancel().map(|()| None),
         Ok(Call::Addresses(known)) => addresses::answer(shared, from, caller, known)

@@ -79,8 +79,7 @@ pub(super) async fn collect(shared: Arc<Shared>, clock: Clock) {
                 }
                 Some((result, began.elapsed().as_millis() as u64))
             }
-            // If the state database has failed, the apply thread halts the node. Otherwise the
-            // database was just closed.
+            // The state is damaged, and will be repaired, or it was just closed.
             Err(error) => {
                 slog::warn!(shared.logger, "garbage collection cannot plan a step";
                     "error" => %error);

@@ -52,7 +52,7 @@ pub(super) struct Files {
     pub repaired: AtomicU64,
     cache: Arc<Cache>,
     stores: Mutex<BTreeMap<String, Arc<Store>>>,
-    suspects: Suspects,
+    pub suspects: Suspects,
     /// Bytes of memory for the files that this node cuts into chunks.
     uploads: Semaphore,
     /// Each client gets at most half of them.
@@ -87,6 +87,10 @@ impl Host for Handle {
 
     fn state(&self) -> Result<Arc<dyn View>, Failure> {
         Ok(self.current_view(Consistency::Stale { min_index: 0 })?.view)
+    }
+
+    fn is_doubted(&self) -> bool {
+        self.shared.live.doubt().is_some()
     }
 
     fn now(&self) -> CommitTime {

@@ -15,7 +15,7 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::Readiness;
-use ratoon_core::state::{backups, files, links, read};
+use ratoon_core::state::{backups, files, links, read, scrub};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
@@ -99,6 +99,7 @@ impl Handle {
 
     /// Waits until the state of this node satisfies the consistency.
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Failure> {
+        self.shared.live.health.condition().admit_client()?;
         match consistency {
             Consistency::Linearizable => self.await_read_index().await,
             Consistency::Stale { min_index } => self.await_applied(min_index).await,
@@ -107,6 +108,7 @@ impl Handle {
 
     /// The view after `wait_for`.
     pub fn current_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        self.shared.live.health.condition().admit_client()?;
         let (_, db) = self.shared.live.current().ok_or_else(not_ready)?;
         let view = db.view();
         let index = read::applied(&*view)?;
@@ -182,8 +184,14 @@ impl Handle {
         Ok(v1::StatusResponse {
             files: Some(files),
             backups,
+            scrub: self.scrub_status(),
             ..status::cluster(&self.shared, local).await
         })
+    }
+
+    /// None if this node cannot read it.
+    fn scrub_status(&self) -> Option<v1::ScrubStatus> {
+        scrub::status(&*self.shared.live.current()?.1.view()).ok()
     }
 
     /// A node without a state has none.
@@ -295,17 +303,34 @@ impl Handle {
 
     /// Health for `/healthz` and `/readyz`.
     pub fn health(&self) -> Health {
+        Health { not_ready: self.readiness().problem(self.shared.clock.now()) }
+    }
+
+    /// See `Readiness::is_starting`.
+    pub fn admit_stale_read(&self) -> Result<(), Failure> {
+        let (uptime_ms, wait_ms) =
+            (self.shared.clock.now().monotonic_ms, self.shared.options.catch_up_ms);
+        let has_caught_up = self.shared.published.borrow().caught_up_ms.is_some();
+        if has_caught_up || !self.readiness().is_starting(uptime_ms, wait_ms) {
+            return Ok(());
+        }
+        self.current_view(Consistency::Stale { min_index: 0 })?;
+        Err(Failure::new(Code::NotReady, "this node has not caught up since it started")
+            .hint("ask another node, or try again"))
+    }
+
+    fn readiness(&self) -> Readiness {
         let (raft_status, caught_up_ms) = {
             let published = self.shared.published.borrow();
             (published.raft_status.clone(), published.caught_up_ms)
         };
-        let readiness = Readiness {
+        Readiness {
+            condition: self.shared.live.health.condition(),
             raft_status,
             caught_up_ms,
             has_state: self.shared.live.current().is_some(),
             is_pulling: self.shared.snapshots.is_pulling(),
-        };
-        Health { not_ready: readiness.problem(self.shared.clock.now()) }
+        }
     }
 
     /// Time since this node's state contained everything that was committed, ms. None: there is no
@@ -322,6 +347,7 @@ impl Handle {
         let links = state.as_ref().and_then(|it| links::list_links(&*it.view, it.now).ok());
         let (files, backups) = self.files_and_backups();
         metrics::render(&metrics::Sources {
+            scrub: self.scrub_status().unwrap_or_default(),
             files,
             backups,
             now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),

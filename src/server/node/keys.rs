@@ -27,6 +27,7 @@ impl Handle {
         if let Ok(client) = register.client(name, key_hash) {
             return Ok((client.clone(), validity));
         }
+        self.shared.live.health.condition().admit_client()?;
         if self.shared.live.current().is_none() {
             return Err(not_ready());
         }

@@ -33,6 +33,7 @@ pub(super) struct Sources {
     pub links: Vec<v1::Link>,
     pub slots: Vec<v1::Slot>,
     pub files: v1::FileStorage,
+    pub scrub: v1::ScrubStatus,
     pub repaired_packs: u64,
     pub backups: Vec<v1::Backup>,
     pub now_unix_ms: u64,
@@ -50,6 +51,7 @@ pub(super) fn render(sources: &Sources) -> String {
         collected(&sources.collected),
         links(sources),
         files(sources),
+        integrity(sources),
         pull(&sources.status),
     ];
     for metric in all.into_iter().flatten() {
@@ -130,6 +132,33 @@ fn sizes(sources: &Sources) -> Vec<Metric> {
         ("ratoon_block_cache_bytes", "Bytes used in the block cache.", sources.block_cache_bytes),
         ("ratoon_memtables_bytes", "Bytes of memtables.", sources.memtable_bytes),
         ("ratoon_resident_memory_bytes", "Resident memory.", status.resident_bytes),
+    ]
+}
+
+fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
+    let (own, last) = (
+        status.integrity.clone().unwrap_or_default(),
+        scrub.last_cycle.clone().unwrap_or_default(),
+    );
+    let has_alarm = [&own.alarm, &own.repair_failure, &scrub.alarm].iter().any(|it| !it.is_empty());
+    vec![
+        ("ratoon_state_damaged", "1 while the state is damaged.", (!own.damage.is_empty()).into()),
+        ("ratoon_quarantined", "1 while the node refuses clients.", own.quarantined.into()),
+        ("ratoon_integrity_alarm", "1 while a dispute or a repair needs help.", has_alarm.into()),
+        ("ratoon_repair_rebuilt_bytes", "Progress of the repair.", own.rebuilt_bytes),
+        ("ratoon_repairs_total", "Completed repairs of all nodes.", scrub.completed_repairs),
+        ("ratoon_scrubs_running", "Running scrubs.", scrub.running.len() as u64),
+        (
+            "ratoon_scrub_read_bytes",
+            "Their progress.",
+            scrub.running.iter().map(|it| it.bytes).sum(),
+        ),
+        (
+            "ratoon_scrub_end_time_seconds",
+            "End of the last full cycle.",
+            last.finished_unix_ms / 1000,
+        ),
+        ("ratoon_scrub_missed_nodes", "Nodes that it has missed.", last.missed_nodes.len() as u64),
     ]
 }
 

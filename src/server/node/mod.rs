@@ -5,6 +5,7 @@
 
 mod addresses;
 mod administrators;
+mod background;
 mod backups;
 mod bulk_clock;
 mod bulk_disk;
@@ -23,6 +24,7 @@ mod files;
 mod handle;
 mod inbound;
 mod inbox;
+mod integrity;
 mod keys;
 mod links;
 mod metrics;

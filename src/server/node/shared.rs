@@ -31,6 +31,7 @@ pub(super) struct Shared {
     pub commit_clock: Arc<CommitClock>,
     pub collected: Arc<Collected>,
     pub files: super::files::Files,
+    pub salvage: super::integrity::Salvage,
     pub links: super::links::Links,
     /// Changes when an entry has given the leader new work in the background.
     pub started: watch::Sender<()>,

@@ -28,6 +28,8 @@ use crate::storage::StateDb;
 use ratoon_core::backup::OpenParts;
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::fault::{self, Point};
+use ratoon_core::integrity::Cause;
+use ratoon_core::kv::{KvError, StoreFault};
 use ratoon_core::limits::BULK_RATE_MIN;
 use ratoon_core::manifest::Manifest;
 use ratoon_core::proto::internal::v1::Envelope;
@@ -35,7 +37,7 @@ use ratoon_core::proto::v1;
 use ratoon_core::raft::{Input, Offer};
 use ratoon_core::replica::{self, Live, PrepareError};
 use ratoon_core::snapshots::StoreError;
-use ratoon_core::state::State;
+use ratoon_core::state::{State, StateError};
 use ratoon_core::storage::{StateStorage, StorageError};
 use ratoon_core::transfer::receiver::{self, Event, ReceiverOptions};
 use ratoon_core::transfer::sender::SenderOptions;
@@ -381,6 +383,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// Creates a checkpoint with its manifest and adds it to the store. Blocks.
 fn build(shared: &Shared) -> Result<Offer, String> {
     let snapshots = &shared.snapshots;
+    if let Some(doubt) = shared.live.doubt() {
+        return Err(format!("the state of this node may be wrong: {doubt}"));
+    }
     let (generation, db) = shared.live.current().ok_or("there is no state yet")?;
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let directory = snapshots.store.building_directory().map_err(|e| text(&e))?;
@@ -388,6 +393,8 @@ fn build(shared: &Shared) -> Result<Offer, String> {
     if built.is_err() {
         // Free disk space: the hard links keep files that compaction has already replaced.
         snapshots.store.remove_building(&directory);
+        // The cause may be damage of the live files.
+        shared.live.health.note_checked(false);
     }
     built
 }
@@ -403,9 +410,14 @@ fn build_in(
     db.checkpoint(directory).map_err(|e| text(&e))?;
     let facts = {
         let options = &shared.options.storage;
-        let checkpoint =
-            StateDb::open_read_only(directory, &shared.databases, options).map_err(|e| text(&e))?;
-        State::load(&*checkpoint.view()).map_err(|e| text(&e))?
+        let opened =
+            StateDb::open_read_only(directory, &shared.databases, options).map_err(KvError::from);
+        let loaded = opened.map_err(StateError::from).and_then(|it| State::load(&*it.view()));
+        if let Err(StateError::Store(error @ KvError { fault: StoreFault::Corrupt, .. })) = &loaded
+        {
+            shared.live.health.note_damage(Cause::Unreadable, error);
+        }
+        loaded.map_err(|e| text(&e))?
     };
     let options = BuildOptions {
         cluster: facts.cluster(),

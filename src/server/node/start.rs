@@ -27,15 +27,16 @@ use super::{addresses, administrators, calls, collector, disk, inbound, worker};
 use crate::net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
 use crate::storage::{self, DataDir, RaftLog, StateDb};
 use ratoon_core::fault::{self, Point};
+use ratoon_core::integrity::{OpenedState, ScrubOptions, open_state};
 use ratoon_core::kv::{KvError, StoreFault};
-use ratoon_core::raft::{self, Boot, Core, Halt, HardState, Input, LogStart, LogStore};
+use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore};
 use ratoon_core::replica::{
-    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, Live,
+    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
 use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
-use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
+use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
     Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Reply, Role, ShownDuration,
 };
@@ -54,9 +55,9 @@ pub struct Options {
     pub listen_bulk: SocketAddr,
     /// Addresses at which others reach this node. The start replaces the hosts `0.0.0.0` and `[::]`.
     pub addresses: Addresses,
-    /// The members when this node enrolled. They count until it has state.
+    /// The members that this node last knew of. They count while it has no state.
     pub seeds: Vec<EnrolledNode>,
-    /// The keys when this node enrolled. They count until it has state.
+    /// Their keys.
     pub seed_keys: Arc<Register>,
     /// More addresses where nodes of the cluster may be, `host:port`.
     pub peers: Vec<String>,
@@ -66,6 +67,9 @@ pub struct Options {
     pub files: ratoon_core::files::FileOptions,
     /// Disk space for chunks from object stores.
     pub cache_bytes: u64,
+    pub scrub: ScrubOptions,
+    /// See `Readiness::is_starting`.
+    pub catch_up_ms: u64,
 }
 
 /// Timeouts and budgets of consensus; see `raft::Config`.
@@ -122,6 +126,9 @@ pub enum NodeError {
     /// A thread of the node could not start, panicked, or ended without an error: halt.
     #[error("thread {0}: {1}")]
     Thread(&'static str, String),
+    /// A repair has built a new state: start the node again.
+    #[error("the state was rebuilt, and the node must restart")]
+    Rebuilt,
     /// This node was removed from its cluster.
     #[error("this node was removed from the cluster")]
     Removed,
@@ -250,9 +257,9 @@ impl Node {
         bulk_runtime: &tokio::runtime::Handle,
         logger: Logger,
     ) -> Result<Node, NodeError> {
-        let disk = open_disk(&options, &data, &logger)?;
-        let register = disk.state.as_ref().map_or(&options.seed_keys, State::register).clone();
-        let keyring = watch::Sender::new(own_keyring(&register, &identity)?);
+        let disk = open_disk(&options, data, &logger)?;
+        let (live, storage) = (disk.opened.live.clone(), disk.storage.clone());
+        let keyring = watch::Sender::new(own_keyring(&live.register(), &identity)?);
         let bind =
             |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
         let raft_endpoint = bind(Channel::Raft, options.listen_raft)?;
@@ -264,28 +271,27 @@ impl Node {
         let (failures, failures_receiver) = mpsc::unbounded_channel();
         let (inbox, inbox_receiver) = Inbox::new();
         let (inbound_sender, inbound_receiver) = mpsc::channel::<Inbound>(INBOUND_MAX);
-        let nodes = disk.state.as_ref().map(State::nodes).unwrap_or_default();
+        let nodes = disk.opened.state.as_ref().map(State::nodes).unwrap_or_default();
         let known = if nodes.is_empty() { &options.seeds } else { &nodes };
         let own = addresses::own(&options, &raft_endpoint, identity.node(), known).await;
         slog::info!(logger, "others reach this node at"; "raft" => &own.raft, "bulk" => &own.bulk,
             "api" => &own.api);
         let addresses = Arc::new(AddressBook::new(identity.node(), own.clone(), known));
         let options = Options { addresses: own, ..options };
-        let live = Arc::new(Live::new(disk.generation.zip(disk.db.clone()), register));
         let peers = Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
         let channel = Bulk { endpoint: bulk_endpoint.clone(), runtime: bulk_runtime };
-        let storage = NodeStorage { data, log: disk.log.clone() };
         let (snapshots, offer) =
             Snapshots::start(&options, &storage, &live, &identity, channel, &logger)?;
         let clock = Clock::new();
         let core = start_core(&options, &identity, &disk, offer, clock, &logger)?;
         let published = Published::of(&core);
         snapshots.replica.log_starts_at(published.first_index.saturating_sub(1));
-        let last_time = disk.state.as_ref().map(State::time).unwrap_or_default();
-        disk.state.iter().for_each(|state| report_clock(state, &logger));
+        let last_time = disk.opened.state.as_ref().map(State::time).unwrap_or_default();
+        disk.opened.state.iter().for_each(|state| report_clock(state, &logger));
         let shared = Arc::new(Shared {
-            digests: Arc::new(Digests::new(logger.clone(), runtime.clone())),
+            digests: Arc::new(Digests::new(logger.clone())),
+            salvage: Default::default(),
             live,
             keyring,
             api_certificate: Mutex::default(),
@@ -346,7 +352,9 @@ impl Node {
             Ok(())
         });
         joined.await.map_err(|e| NodeError::Thread("stop", e.to_string()))??;
-        if let Ok(error) = self.failures.try_recv() {
+        if let Ok(error) = self.failures.try_recv()
+            && !matches!(error, NodeError::Rebuilt)
+        {
             // A thread failed during the shutdown.
             unless_the_disk_is_full(&shared, Err(error))?;
         }
@@ -357,6 +365,10 @@ impl Node {
         let flushed = tokio::task::spawn_blocking(move || flush(&flushing.live));
         let flushed = flushed.await.map_err(|e| NodeError::Thread("stop", e.to_string()))?;
         unless_the_disk_is_full(&shared, flushed.map(|_| ()).map_err(NodeError::from))?;
+        if shared.live.health.is_checked() {
+            // Without the mark, the next start only reads more.
+            let _marked = shared.storage.data.mark_clean();
+        }
         slog::info!(shared.logger, "stopped");
         Ok(())
     }
@@ -401,7 +413,8 @@ impl Node {
             })
         })?;
         let (live, options) = (shared.live.clone(), ApplierOptions::default());
-        let mut applier = Applier::new(Arc::new(shared.storage.clone()), live, disk.state, options);
+        let mut applier =
+            Applier::new(Arc::new(shared.storage.clone()), live, disk.opened.state, options);
         self.spawn("apply", shared, move |shared| {
             worker::run(&apply_receiver, |jobs| {
                 if let Some(output) = applier.step(jobs)? {
@@ -451,6 +464,7 @@ impl Node {
         until_stopped(Box::pin(super::links::supervise(shared.clone())));
         until_stopped(Box::pin(super::pack_transport::serve(self.handle())));
         until_stopped(Box::pin(self.handle().keep_packs()));
+        until_stopped(Box::pin(self.handle().keep_integrity()));
         until_stopped(Box::pin(super::backups::supervise(self.handle())));
         until_stopped(Box::pin(collector::flush_deletions(shared.clone())));
     }
@@ -458,9 +472,6 @@ impl Node {
 
 /// Executes the result of one step of the applier.
 fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
-    for (index, view) in output.digests {
-        shared.digests.keep(index, view);
-    }
     let keyring = &shared.live.register().keyring;
     if !Arc::ptr_eq(keyring, &shared.keyring.borrow()) {
         let before = shared.keyring.send_replace(keyring.clone());
@@ -498,11 +509,8 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
 
 struct Disk {
     databases: storage::Shared,
-    log: RaftLog,
-    hard_state: HardState,
-    generation: Option<u64>,
-    db: Option<StateDb>,
-    state: Option<State>,
+    storage: NodeStorage,
+    opened: OpenedState<StateDb>,
 }
 
 /// A node that lost acknowledged entries may not vote. Record that on disk: otherwise a restarted
@@ -516,7 +524,7 @@ fn remember_loss(shared: &Shared, halt: &Halt) {
 }
 
 /// Opens log and state, after completing an install that a crash interrupted.
-fn open_disk(options: &Options, data: &DataDir, logger: &Logger) -> Result<Disk, NodeError> {
+fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<Disk, NodeError> {
     data.check_not_lost()?;
     if data.is_removed() {
         return Err(NodeError::Removed);
@@ -526,21 +534,21 @@ fn open_disk(options: &Options, data: &DataDir, logger: &Logger) -> Result<Disk,
     databases.set_reserve(storage::Reserve::new(data.path(), reserve_bytes));
     // A node with an identity must have a log. If it restarted with an empty one, it would break
     // votes and acknowledgements that other nodes have counted.
-    let (log, mut hard_state) = RaftLog::open(&data.raft(), &databases, &options.storage)?;
+    let (log, _) = RaftLog::open(&data.raft(), &databases, &options.storage)?;
     if let Some(plan) = data.redo_install_at_boot(&log)? {
         slog::info!(logger, "completed an install that a crash interrupted";
             "index" => plan.start.index, "generation" => plan.generation);
-        hard_state = log.hard_state();
     }
-    let generation = data.current_generation()?;
-    let mut disk = Disk { databases, log, hard_state, generation, db: None, state: None };
-    if let Some(generation) = generation {
-        let directory = data.generation(generation);
-        let db = StateDb::open(&directory, &disk.databases, &options.storage)?;
-        disk.state = Some(State::load(&*db.view())?);
-        disk.db = Some(db);
+    let (was_clean, storage) = (data.begin_run()?, NodeStorage { data, log });
+    let opened =
+        open_state(&storage, &options.seed_keys, options.seeds.is_empty(), |generation| {
+            StateDb::open(&storage.data.generation(generation), &databases, &options.storage)
+        })?;
+    if opened.is_rebuilt {
+        slog::info!(logger, "the repaired state is live"; "index" => opened.applied);
     }
-    Ok(disk)
+    opened.live.health.note_checked(was_clean);
+    Ok(Disk { databases, storage, opened })
 }
 
 /// The keyring, if the identity belongs to it.
@@ -592,24 +600,8 @@ fn start_core(
         promotion_lag_max: 1000,
         promote: raft.promote,
     };
-    let state = disk.state.as_ref();
-    let state_bytes = match &disk.db {
-        Some(db) => db.approximate_bytes()?,
-        None => 0,
-    };
-    let boot = Boot {
-        hard_state: disk.hard_state,
-        applied: state.map_or(0, State::applied),
-        conf_state: state.map(|state| state.conf_state().clone()).unwrap_or_default(),
-        time: state.map(State::time).unwrap_or_default(),
-        generation: disk.generation.unwrap_or(0),
-        offer,
-        pins: state.map(State::pins).unwrap_or_default(),
-        nodes: state.map(State::nodes).unwrap_or_default(),
-        log_bytes: disk.log.bytes(),
-        state_bytes,
-    };
-    Ok(Core::new(config, boot, Box::new(disk.log.clone()), now, logger)?)
+    let log = disk.storage.log.clone();
+    Ok(Core::new(config, disk.opened.boot(&log, offer)?, Box::new(log), now, logger)?)
 }
 
 /// Asks the cluster to admit this node and to store its addresses. Stops the node if it was

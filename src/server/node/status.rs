@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::links::lock;
 use super::shared::{Published, Shared};
 use super::{calls, process};
 use ratoon_core::proto::v1;
@@ -52,6 +53,10 @@ pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
         clock_unconfirmed_ms: clock_unconfirmed_ms(shared),
         clock_ahead_ms: clock_ahead_ms(shared),
         ca_rotations: shared.keyring.borrow().rotations,
+        integrity: Some(v1::Integrity {
+            suspect_packs: lock(&shared.files.suspects).len() as u64,
+            ..shared.live.health.status()
+        }),
     }
 }
 
@@ -66,7 +71,7 @@ fn clock_ahead_ms(shared: &Shared) -> i64 {
 
 fn clock_unconfirmed_ms(shared: &Shared) -> u64 {
     let Some((_, db)) = shared.live.current() else { return 0 };
-    // If the state cannot be read, the apply thread halts the node.
+    // The status shows the damage if the state cannot be read.
     read::clock_unconfirmed_ms(&*db.view()).unwrap_or(0)
 }
 
@@ -81,8 +86,7 @@ pub(super) fn data_age_ms(shared: &Shared) -> Option<u64> {
     Some(replica::data_age_ms(caught_up_ms, last_unix_ms, shared.clock.now()))
 }
 
-/// Pins in the state. If the state cannot be read, the apply thread halts the node, and this
-/// function returns no pins.
+/// Pins in the state. None if the state cannot be read.
 fn pins(shared: &Shared) -> Vec<v1::Pin> {
     let Some((_, db)) = shared.live.current() else { return Vec::new() };
     let now = shared.commit_clock.now(shared.clock.now());
@@ -165,9 +169,12 @@ pub(super) fn nodes(shared: &Shared) -> Vec<v1::Node> {
 pub(super) async fn local_digest(shared: &Shared, index: Index) -> v1::NodeDigest {
     let mut answer = v1::NodeDigest { id: shared.id().0, ..v1::NodeDigest::default() };
     for _ in 0..DIGEST_POLLS_MAX {
+        if let Err(failure) = shared.live.health.condition().admit_client() {
+            return v1::NodeDigest { error: failure.message, ..answer };
+        }
         // Read first: the view is kept before a later applied index is published.
         let is_past = shared.published.borrow().applied_index > index;
-        match shared.digests.compute(index).await {
+        match shared.digests.compute(&shared.live.health, index).await {
             Some(Ok(digest)) => {
                 answer.digest = bytes::Bytes::copy_from_slice(&digest.digest.0);
                 answer.records = digest.records;

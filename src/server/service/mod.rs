@@ -26,7 +26,9 @@ use crate::net::{
     CertificateAuthority, Identity, NetError, PrivateKey, advertised, api_tls, encryption_key,
     probe_ca,
 };
-use crate::node::{Node, Options, RaftOptions, SnapshotOptions, create_first, create_joiner};
+use crate::node::{
+    Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first, create_joiner,
+};
 use crate::storage::{self, DataDir};
 use crate::{api, http};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -280,6 +282,14 @@ async fn ask_to_join(
     Err(last)
 }
 
+/// Why a node has ended without a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ended {
+    Stopped,
+    /// A repair has built a new state, which the next process opens. This one must not run a node again.
+    Rebuilt,
+}
+
 /// Runs the node in `config.data` until `shutdown`, or until it cannot continue. `peers`: more
 /// addresses where nodes of the cluster may be.
 pub async fn start(
@@ -287,7 +297,7 @@ pub async fn start(
     peers: Vec<String>,
     logger: Logger,
     shutdown: CancellationToken,
-) -> Result<(), Failure> {
+) -> Result<Ended, Failure> {
     let data = open_data(&config)?;
     if !data.identity().exists() {
         let message = format!("{} contains no node", config.data.display());
@@ -332,7 +342,7 @@ async fn serve(
     config: &Config,
     logger: &Logger,
     shutdown: CancellationToken,
-) -> Result<(), Failure> {
+) -> Result<Ended, Failure> {
     let listeners = CancellationToken::new();
     let handle = node.handle();
     // This fails only for a node that was removed, and that is about to stop.
@@ -352,7 +362,10 @@ async fn serve(
     };
     let failure = tokio::select! {
         () = shutdown.cancelled() => None,
-        error = node.failed() => Some(of_node(error)),
+        error = node.failed() => match error {
+            NodeError::Rebuilt => return Ok(Ended::Rebuilt),
+            error => Some(of_node(error)),
+        },
         result = &mut api_task => Some(ended("API", format!("{result:?}"))),
         result = &mut http_task => Some(ended("HTTP", format!("{result:?}"))),
     };
@@ -366,7 +379,7 @@ async fn serve(
                 info!(logger, "the task of the API listener failed during shutdown";
                     "error" => %error);
             }
-            node.stop().await.map_err(of_node)
+            node.stop().await.map(|()| Ended::Stopped).map_err(of_node)
         }
     }
 }
@@ -401,6 +414,12 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             grace_ms: config.files.grace_ms,
         },
         cache_bytes: config.files.cache_bytes,
+        scrub: ratoon_core::integrity::ScrubOptions {
+            every_ms: config.scrub.every_ms,
+            bytes_per_second: config.scrub.bytes_per_second_max,
+            range_bytes: ratoon_core::limits::SCRUB_RANGE_BYTES,
+        },
+        catch_up_ms: raft.catch_up_ms,
         snapshots: SnapshotOptions {
             embedded: config.snapshot.mode == SnapshotMode::Embedded,
             chunk_bytes: config.snapshot.chunk_bytes,

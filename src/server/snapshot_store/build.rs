@@ -92,7 +92,7 @@ fn sum_part(
     let identity = identify(options.generation, &file.metadata()?);
     if cache.is_damaged(identity) {
         return Err(std::io::Error::other(
-            "it is corrupt, and the live state shares it: replace this node",
+            "it is corrupt, and the live state shares it: run `ratoon scrub --now`",
         ));
     }
     if let Some(sums) = cache.get(name, identity, options.chunk_bytes) {

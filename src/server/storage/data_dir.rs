@@ -5,12 +5,17 @@
 //! DATA/
 //!   LOCK                 locked by the running process (flock)
 //!   JOINING              the key of a node whose join has not finished
-//!   SEEDS                of a node that joined: addresses of members to contact first
+//!   SEEDS                addresses and keys of the other nodes, for a start without a readable state
+//!   CLEAN                the node was stopped in order, and has read all its data since its last crash
 //!   raft/                the raft log; `init` creates it after the first state
 //!   identity/            0700; created last: if it exists, the node is complete
 //!   state/<generation>/  one state database each
 //!   state/CURRENT        the live generation
 //!   state/PLAN           an install in progress
+//!   state/<generation>/DAMAGED   what the node knows about damage of this state
+//!   state/rebuilt-<index>/       the result of a repair, until the next start
+//!   state/replaced/      the last state that a majority or an operator has overruled; may be deleted
+//!   state/rebuilding/  state/scratch/   unfinished work of scrubs and repairs
 //!   snapshots/  incoming/
 //!   clients/             certificates of new administrators, which the node registers
 //!   RESERVE              disk space that the node uses when the disk is full
@@ -27,6 +32,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
+use prost::Message;
 use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
 use super::durable_file;
@@ -34,9 +40,10 @@ use ratoon_core::codec::{
     INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local, stored,
 };
 use ratoon_core::fault::{self, Point};
+use ratoon_core::integrity::{Cause, Damage};
 use ratoon_core::raft::InstallPlan;
 use ratoon_core::storage::{Generations, StorageError};
-use ratoon_core::types::{Node, NodeId, Register};
+use ratoon_core::types::{Index, Node, NodeId, Register};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]
@@ -51,6 +58,8 @@ const CURRENT_VERSION: u8 = 1;
 const CURRENT_BYTES_MAX: usize = 64;
 
 const LOST_BYTES_MAX: usize = 64 * 1024;
+const DAMAGED_BYTES_MAX: usize = 64 * 1024;
+const REBUILT_PREFIX: &str = "rebuilt-";
 
 /// Below this number of files that the disk can still hold, it is full.
 const FREE_FILES_MIN: u64 = 1_000;
@@ -131,6 +140,64 @@ impl DataDir {
     /// Directory of one generation of the state.
     pub fn generation(&self, generation: u64) -> PathBuf {
         self.state().join(generation.to_string())
+    }
+
+    /// A new directory on the disk of the state. It is deleted when it is dropped, or at the next start.
+    pub fn scratch(&self) -> Result<tempfile::TempDir, StorageError> {
+        let parent = self.state().join("scratch");
+        make_directory(&parent, 0o700)?;
+        tempfile::tempdir_in(&parent).map_err(StorageError::io_at("writing to", &parent))
+    }
+
+    /// Where a repair builds its state.
+    pub fn rebuilding(&self) -> PathBuf {
+        self.state().join("rebuilding")
+    }
+
+    pub fn finish_rebuild(&self, index: Index) -> Result<(), StorageError> {
+        durable_file::sync_directory(&self.rebuilding())?;
+        durable_file::rename(&self.rebuilding(), &self.rebuilt(index))?;
+        fault::point(Point::RepairNamed);
+        Ok(())
+    }
+
+    fn rebuilt(&self, index: Index) -> PathBuf {
+        self.state().join(format!("{REBUILT_PREFIX}{index}"))
+    }
+
+    fn live(&self) -> Result<PathBuf, StorageError> {
+        Ok(self.generation(self.current_generation()?.unwrap_or(0)))
+    }
+
+    /// Returns whether the last run has ended with `mark_clean`.
+    pub fn begin_run(&self) -> Result<bool, StorageError> {
+        durable_file::remove_directory(&self.state().join("scratch"))?;
+        let was_clean = self.clean().exists();
+        durable_file::remove(&self.clean()).map(|()| was_clean)
+    }
+
+    pub fn mark_clean(&self) -> io::Result<()> {
+        File::create(self.clean()).map(drop)
+    }
+
+    fn clean(&self) -> PathBuf {
+        self.path.join("CLEAN")
+    }
+
+    /// The numbers in the names of `state/` that have this prefix, sorted.
+    fn numbered(&self, prefix: &str) -> Result<Vec<u64>, StorageError> {
+        let state = self.state();
+        let entries = fs::read_dir(&state).map_err(StorageError::io_at("listing", &state))?;
+        let mut numbers = Vec::new();
+        for entry in entries {
+            let name = entry.map_err(StorageError::io_at("listing", &state))?.file_name();
+            let digits = name.to_str().and_then(|name| name.strip_prefix(prefix));
+            let number = digits.and_then(|digits| digits.parse::<u64>().ok());
+            // `07` or `+7` were created by somebody else.
+            numbers.extend(number.filter(|n| digits == Some(&n.to_string())));
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
     }
 
     /// Records permanently that this node lost acknowledged entries, and how that was detected.
@@ -237,7 +304,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns what `save_seeds` has saved; nothing on the first node of a cluster.
+    /// Returns what `save_seeds` has saved; nothing on a node that has always been alone.
     pub fn load_seeds(&self) -> Result<(Vec<Node>, Register), StorageError> {
         let path = self.seeds();
         let Some(bytes) = durable_file::read(&path, SEEDS_BYTES_MAX)? else {
@@ -391,18 +458,56 @@ impl Generations for DataDir {
     }
 
     fn generations(&self) -> Result<Vec<u64>, StorageError> {
-        let state = self.state();
-        let entries = fs::read_dir(&state).map_err(StorageError::io_at("listing", &state))?;
-        let mut generations = Vec::new();
-        for entry in entries {
-            let name = entry.map_err(StorageError::io_at("listing", &state))?.file_name();
-            let number = name.to_str().and_then(|name| name.parse::<u64>().ok());
-            // Accept only names that `generation` produces: `07` or `+7` were created by somebody
-            // else.
-            generations.extend(number.filter(|n| name.to_str() == Some(&n.to_string())));
+        self.numbered("")
+    }
+
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
+        durable_file::replace(
+            &self.live()?.join("DAMAGED"),
+            &damage.encode_to_vec(),
+            Point::DamageStaged,
+        )
+    }
+
+    fn saved_damage(&self) -> Result<Option<Damage>, StorageError> {
+        let bytes = durable_file::read(&self.live()?.join("DAMAGED"), DAMAGED_BYTES_MAX)?;
+        let unknown = || Damage {
+            cause: Cause::Outvoted.into(),
+            reason: "the file DAMAGED exists".to_owned(),
+            trusted: 0,
+        };
+        let decode =
+            |bytes: Vec<u8>| Damage::decode(&bytes[..]).ok().filter(|it| !it.reason.is_empty());
+        Ok(bytes.map(|bytes| decode(bytes).unwrap_or_else(unknown)))
+    }
+
+    fn rebuilt_index(&self) -> Result<Option<Index>, StorageError> {
+        Ok(self.numbered(REBUILT_PREFIX)?.pop())
+    }
+
+    fn adopt_rebuilt(&self) -> Result<(), StorageError> {
+        let (Some(index), live) = (self.rebuilt_index()?, self.live()?) else { return Ok(()) };
+        durable_file::remove_directory(&self.snapshots())?;
+        make_directory(&self.snapshots(), 0o755)?;
+        // The majority or the operator may have been wrong.
+        if self.saved_damage()?.is_some_and(|damage| damage.cause() != Cause::Unreadable) {
+            let replaced = self.state().join("replaced");
+            durable_file::remove_directory(&replaced)?;
+            durable_file::rename(&live, &replaced)?;
         }
-        generations.sort_unstable();
-        Ok(generations)
+        durable_file::remove_directory(&live)?;
+        fault::point(Point::RepairOldMoved);
+        durable_file::rename(&self.rebuilt(index), &live)
+    }
+
+    fn discard_rebuilt(&self) -> Result<(), StorageError> {
+        durable_file::remove_directory(&self.rebuilding())?;
+        for index in self.numbered(REBUILT_PREFIX)? {
+            // A state that is half deleted must not keep its name.
+            durable_file::rename(&self.rebuilt(index), &self.rebuilding())?;
+            durable_file::remove_directory(&self.rebuilding())?;
+        }
+        Ok(())
     }
 
     fn has_state(&self, generation: u64) -> bool {

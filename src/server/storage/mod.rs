@@ -15,6 +15,7 @@ mod owned_snapshot;
 mod raft_log;
 mod reserve;
 mod rocksdb_error;
+mod salvage;
 mod state_db;
 mod state_view;
 mod wal_check;

@@ -97,6 +97,13 @@ impl Shared {
         Shared { inner: Arc::new(inner) }
     }
 
+    /// After this, every block is read from its file again, and its checksum is verified.
+    pub fn clear_block_cache(&self, options: &Options) {
+        let mut cache = self.inner.block_cache.clone();
+        cache.set_capacity(0);
+        cache.set_capacity(options.block_cache_bytes);
+    }
+
     /// Bytes used in the block cache.
     pub fn block_cache_used_bytes(&self) -> u64 {
         self.inner.block_cache.get_usage() as u64

@@ -5,11 +5,17 @@ use ratoon_core::storage::StorageError;
 /// RocksDB reports a full disk only in the message text.
 pub fn rocksdb_error(attempted: impl Into<String>, error: rocksdb::Error) -> StorageError {
     let (attempted, kind, cause) = (attempted.into(), error.kind(), error.into_string());
-    if kind == rocksdb::ErrorKind::Corruption {
+    let lacks_table = cause.contains("No such file") && cause.contains(".sst");
+    if kind == rocksdb::ErrorKind::Corruption || lacks_table {
         StorageError::Corrupt { attempted, cause }
     } else if cause.contains("No space left on device") || cause.contains("Disk quota") {
         StorageError::DiskFull { attempted, cause }
     } else {
         StorageError::Failed { attempted, cause }
     }
+}
+
+/// The number of the first table file that a message or a path names.
+pub fn table_number(text: &str) -> Option<u64> {
+    text.split_once(".sst")?.0.rsplit('/').next()?.parse().ok()
 }

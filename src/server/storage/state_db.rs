@@ -5,11 +5,13 @@
 //! unflushed writes atomically, and they are replayed from the raft log. The database contains only
 //! replicated data, so that a checkpoint of it is exactly a snapshot. After the first error all
 //! calls fail: a state that may have lost a write must not be served. A full disk is no such error:
-//! RocksDB keeps the data in memory, rejects writes, and continues once there is space.
+//! RocksDB keeps the data in memory, rejects writes, and continues once there is space. Nor is a
+//! damaged block: a repair needs all other rows.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
@@ -18,6 +20,7 @@ use rocksdb::{
 };
 
 use super::owned_snapshot::HoldsDatabase;
+use super::rocksdb_error::table_number;
 use super::state_view::{LatestView, Purpose, SnapshotView};
 use super::{Options, Shared, durable_file, options, rocksdb_error};
 use ratoon_core::fault::{self, Point};
@@ -60,6 +63,11 @@ pub(super) struct Inner {
     shared: Shared,
     /// The first error, or that the database was closed; returned by every later call.
     failed: OnceLock<KvError>,
+    damage: OnceLock<KvError>,
+    /// A read of the applier has failed. Its next batch may be wrong, even if it has overlooked the error.
+    pub(super) misread: OnceLock<KvError>,
+    /// The numbers of the table files that errors have named.
+    damaged_files: Mutex<BTreeSet<u64>>,
 }
 
 impl HoldsDatabase for Inner {
@@ -85,11 +93,25 @@ impl Inner {
         }
     }
 
-    /// Records an error for all later calls and returns it.
+    /// Records the error of a read, and returns it.
     pub(super) fn fail(&self, attempted: &str, error: rocksdb::Error) -> KvError {
         let failure: KvError = rocksdb_error(attempted, error).into();
-        self.failed.get_or_init(|| failure.clone());
+        // A disk reports a bad sector in this way.
+        match failure.cause.contains("Input/output error") {
+            true => self.record(KvError { fault: StoreFault::Corrupt, ..failure }),
+            false => self.record(failure),
+        }
+    }
+
+    fn record(&self, failure: KvError) -> KvError {
+        let first = if failure.fault == StoreFault::Corrupt { &self.damage } else { &self.failed };
+        first.get_or_init(|| failure.clone());
+        self.damaged_files().extend(table_number(&failure.cause));
         failure
+    }
+
+    fn damaged_files(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.damaged_files.lock().expect("no code panics while it holds this lock")
     }
 
     /// Executes a write, and waits while the disk is full.
@@ -103,7 +125,7 @@ impl Inner {
             self.check().map_err(failed)?;
             write().map_err(|error| rocksdb_error(attempted, error))
         });
-        written.map_err(|error| self.failed.get_or_init(|| error.into()).clone())
+        written.map_err(|error| self.check().err().unwrap_or_else(|| self.record(error.into())))
     }
 }
 
@@ -142,15 +164,55 @@ impl StateDb {
         shared: &Shared,
         options: &Options,
     ) -> Result<StateDb, StorageError> {
-        let settings = options::state_database(options, shared, false)?;
+        Self::read(directory, shared, options, true)
+    }
+
+    /// Like `open_read_only`, but a table file that cannot be opened fails only the reads that need it.
+    pub fn open_damaged(
+        directory: &Path,
+        shared: &Shared,
+        options: &Options,
+    ) -> Result<StateDb, StorageError> {
+        Self::read(directory, shared, options, false)
+    }
+
+    fn of(database: DB, shared: &Shared) -> StateDb {
+        let (failed, damage, misread, damaged_files) = Default::default();
+        StateDb {
+            inner: Arc::new(Inner {
+                database,
+                shared: shared.clone(),
+                failed,
+                damage,
+                misread,
+                damaged_files,
+            }),
+        }
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.inner.database.path()
+    }
+
+    pub fn damaged_files(&self) -> BTreeSet<u64> {
+        self.inner.damaged_files().clone()
+    }
+
+    fn read(
+        directory: &Path,
+        shared: &Shared,
+        options: &Options,
+        is_strict: bool,
+    ) -> Result<StateDb, StorageError> {
+        let mut settings = options::state_database(options, shared, false)?;
+        settings.set_paranoid_checks(is_strict);
         let families = options::state_families(options, shared);
         let database = DB::open_cf_descriptors_read_only(&settings, directory, families, false)
             .map_err(|error| {
                 let attempted = format!("reading the state in {}", directory.display());
                 rocksdb_error(attempted, error)
             })?;
-        let inner = Inner { database, shared: shared.clone(), failed: OnceLock::new() };
-        Ok(StateDb { inner: Arc::new(inner) })
+        Ok(StateDb::of(database, shared))
     }
 
     fn start(
@@ -169,8 +231,7 @@ impl StateDb {
         if create {
             durable_file::sync_parent(directory)?;
         }
-        let inner = Inner { database, shared: shared.clone(), failed: OnceLock::new() };
-        Ok(StateDb { inner: Arc::new(inner) })
+        Ok(StateDb::of(database, shared))
     }
 
     fn writes_of(&self, batch: &Batch) -> WriteBatch {
@@ -300,7 +361,7 @@ impl StateStorage for StateDb {
         Arc::new(SnapshotView::new(self.inner.clone(), Purpose::Serving))
     }
 
-    /// A view for full scans: reads far ahead and bypasses the block cache.
+    /// A view for full scans, which do not fill the block cache.
     fn view_for_sweep(&self) -> Arc<dyn View> {
         Arc::new(SnapshotView::new(self.inner.clone(), Purpose::Sweeping))
     }
@@ -313,6 +374,7 @@ impl StateStorage for StateDb {
     /// Writes a batch atomically. Readers see it on return; it is durable after the next flush.
     fn write(&self, batch: &Batch) -> Result<(), KvError> {
         self.inner.check()?;
+        self.inner.misread.get().cloned().map_or(Ok(()), Err)?;
         if batch.is_empty() {
             return Ok(());
         }
@@ -372,6 +434,10 @@ impl StateStorage for StateDb {
             }
         }
         Ok(deletions > 0)
+    }
+
+    fn damage(&self) -> Option<KvError> {
+        self.inner.damage.get().cloned()
     }
 
     /// Bytes of table files and memtables.

@@ -1,7 +1,4 @@
 //! Reads of the state database: point-in-time views, the latest data, and cursors over both.
-//!
-//! A read that fails marks the database as failed, so that the node stops instead of continuing
-//! with a state that it cannot read.
 
 use std::sync::Arc;
 
@@ -11,18 +8,14 @@ use rocksdb::{DBRawIterator, ReadOptions};
 use super::owned_snapshot::OwnedSnapshot;
 use super::state_db::Inner;
 use ratoon_core::kv::{Cursor, Family, KvError, View};
-use ratoon_core::limits::MIB;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     /// Point reads and short scans, through the block cache.
     Serving,
-    /// Full scans: read far ahead and bypass the block cache.
+    /// Full scans, which do not fill the block cache.
     Sweeping,
 }
-
-/// Read-ahead per table file in a full scan.
-const SWEEP_READAHEAD_BYTES: usize = 2 * MIB;
 
 /// A point-in-time view of the state.
 pub(super) struct SnapshotView {
@@ -60,7 +53,7 @@ impl SnapshotView {
     fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
         let inner = self.snapshot.owner();
         let iterator = self.snapshot.snapshot().raw_iterator_cf_opt(inner.family(family), options);
-        Box::new(RocksCursor { iterator, inner })
+        Box::new(RocksCursor { iterator, inner, is_latest: false })
     }
 }
 
@@ -84,6 +77,7 @@ impl View for LatestView {
             .get_pinned_cf_opt(self.inner.family(family), key, &options)
             .map(|value| value.map(|slice| Bytes::copy_from_slice(&slice)))
             .map_err(|error| self.inner.fail("reading a key of the state", error))
+            .map_err(|error| self.inner.misread.get_or_init(|| error).clone())
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
@@ -99,7 +93,7 @@ impl LatestView {
     fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
         let iterator =
             self.inner.database().raw_iterator_cf_opt(self.inner.family(family), options);
-        Box::new(RocksCursor { iterator, inner: &self.inner })
+        Box::new(RocksCursor { iterator, inner: &self.inner, is_latest: true })
     }
 }
 
@@ -118,7 +112,6 @@ fn read_options(purpose: Purpose) -> ReadOptions {
     options.set_total_order_seek(true);
     if purpose == Purpose::Sweeping {
         options.fill_cache(false);
-        options.set_readahead_size(SWEEP_READAHEAD_BYTES);
     }
     options
 }
@@ -126,6 +119,7 @@ fn read_options(purpose: Purpose) -> ReadOptions {
 struct RocksCursor<'a> {
     iterator: DBRawIterator<'a>,
     inner: &'a Inner,
+    is_latest: bool,
 }
 
 impl Cursor for RocksCursor<'_> {
@@ -156,6 +150,13 @@ impl Cursor for RocksCursor<'_> {
 
     fn status(&self) -> Result<(), KvError> {
         self.inner.check()?;
-        self.iterator.status().map_err(|error| self.inner.fail("iterating over the state", error))
+        match self
+            .iterator
+            .status()
+            .map_err(|error| self.inner.fail("iterating over the state", error))
+        {
+            Err(error) if self.is_latest => Err(self.inner.misread.get_or_init(|| error).clone()),
+            status => status,
+        }
     }
 }

@@ -98,6 +98,7 @@ fn boot(hard_state: HardState, applied: Index) -> Boot {
         lacks_packs: false,
     };
     Boot {
+        condition: crate::raft::Condition::Intact,
         hard_state,
         applied,
         conf_state: members(),
@@ -132,7 +133,7 @@ impl Tester {
             core: start(node, boot, &log, now).unwrap(),
             log,
             pins: Vec::new(),
-            clock: Applied { index, term, time, clock: ClockSteps::default() },
+            clock: Applied { index, term, time, clock: ClockSteps::default(), chain: 0 },
             now,
             outputs: Vec::new(),
             holds_writes: false,
@@ -283,7 +284,8 @@ impl Tester {
     fn message_input(&self, message: &Message) -> Input {
         let (from, bytes) = (NodeId(message.from), encode_message(message));
         let sent_unix_ms = self.now.unix_ms.saturating_add_signed(self.ahead_ms);
-        let report = PeerReport { sent_unix_ms, spare_disk_bytes: self.peer_disk_bytes };
+        let report =
+            PeerReport { sent_unix_ms, spare_disk_bytes: self.peer_disk_bytes, is_intact: true };
         Input::Message { from, bytes, report, embedded: None }
     }
 

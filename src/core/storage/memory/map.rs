@@ -31,6 +31,8 @@ pub struct Entry {
     pub value: Bytes,
     /// Number of puts since the key was last removed; at least 1.
     pub puts: u64,
+    /// Reads fail, as if the checksum of its block did not match.
+    pub is_unreadable: bool,
 }
 
 impl Map {
@@ -70,9 +72,18 @@ impl Map {
 
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         let puts = self.get(key).map_or(0, |entry| entry.puts) + 1;
-        let entry =
-            Entry { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), puts };
-        self.root = Some(insert(&self.root, entry, priority(key)));
+        let entry = Entry {
+            key: Bytes::copy_from_slice(key),
+            value: Bytes::copy_from_slice(value),
+            puts,
+            is_unreadable: false,
+        };
+        self.set(entry);
+    }
+
+    pub fn set(&mut self, entry: Entry) {
+        let priority = priority(&entry.key);
+        self.root = Some(insert(&self.root, entry, priority));
     }
 
     pub fn remove(&mut self, key: &[u8]) {

@@ -12,5 +12,5 @@ mod storage;
 
 pub use fuse::Fuse;
 pub use log::MemoryLog;
-pub use state::{MemoryCheckpoint, MemoryState};
+pub use state::{Flip, MemoryCheckpoint, MemoryState};
 pub use storage::{MemoryDirectory, MemoryStorage};

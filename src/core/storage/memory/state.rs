@@ -4,13 +4,13 @@
 //! `SingleDelete` removes a key that was put more than once. RocksDB would not report this mistake,
 //! but might bring back old data later.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 
 use super::Fuse;
 use super::map::{Entry, Map};
-use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KvError, View};
+use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
 use crate::storage::StateStorage;
 
 /// With more unflushed batches, the oldest are flushed automatically, because real memtables are
@@ -29,6 +29,20 @@ pub struct MemoryCheckpoint {
     families: Families,
 }
 
+/// What a flipped bit does to a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flip {
+    /// It was flipped on the disk, so a checksum fails.
+    Unreadable,
+    /// The next ones were flipped before the checksum was computed. This bit of the last byte is wrong.
+    Value(u8),
+    Key(u8),
+    Lost,
+}
+
+/// The first failed read since the last crash.
+type FirstError = Arc<OnceLock<KvError>>;
+
 type Families = [Map; Family::ALL.len()];
 
 #[derive(Default)]
@@ -37,6 +51,7 @@ struct Inner {
     persisted: Families,
     /// The content after each batch since the last flush, oldest first.
     unflushed: Vec<Families>,
+    damage: FirstError,
 }
 
 impl Inner {
@@ -58,7 +73,7 @@ impl MemoryState {
 
     /// A durable state with the content of the checkpoint.
     pub fn from_checkpoint(checkpoint: &MemoryCheckpoint) -> Self {
-        let inner = Inner { persisted: checkpoint.families.clone(), unflushed: Vec::new() };
+        let inner = Inner { persisted: checkpoint.families.clone(), ..Inner::default() };
         MemoryState { inner: Arc::new(Mutex::new(inner)), fuse: Fuse::default() }
     }
 
@@ -76,7 +91,36 @@ impl MemoryState {
 
     /// Drops everything that is not flushed. Existing views do not change.
     pub fn crash(&self) {
-        self.lock().unflushed.clear();
+        let mut inner = self.lock();
+        (inner.unflushed, inner.damage) = Default::default();
+    }
+
+    /// Flushes the state, and damages a row until it is written again. Existing views do not change.
+    pub fn flip(&self, family: Family, key: &[u8], flip: Flip) {
+        let mut inner = self.lock();
+        let all = inner.unflushed.len();
+        inner.flush_batches(all);
+        let map = &mut inner.persisted[position(family)];
+        let Some(entry) = map.get(key).cloned() else { return };
+        let flipped = |bytes: &[u8], bit: u8| {
+            let mut bytes = bytes.to_vec();
+            bytes.iter_mut().rev().take(1).for_each(|last| *last ^= 1 << bit);
+            bytes.into()
+        };
+        map.remove(key);
+        // The row may now be put once more than its writer knows.
+        let entry = Entry { puts: 0, ..entry };
+        match flip {
+            Flip::Unreadable => map.set(Entry { is_unreadable: true, ..entry }),
+            Flip::Value(bit) => map.set(Entry { value: flipped(&entry.value, bit), ..entry }),
+            Flip::Key(bit) => map.set(Entry { key: flipped(key, bit), ..entry }),
+            Flip::Lost => {}
+        }
+    }
+
+    /// A view whose failed reads the node does not learn of.
+    pub fn inspect(&self) -> Arc<dyn View> {
+        MemoryCheckpoint { families: self.lock().newest().clone() }.view()
     }
 
     /// Flushes the state and returns its content, like a real checkpoint.
@@ -92,7 +136,8 @@ impl MemoryState {
 
 impl StateStorage for MemoryState {
     fn view(&self) -> Arc<dyn View> {
-        Arc::new(MemoryView { families: self.lock().newest().clone() })
+        let inner = self.lock();
+        Arc::new(MemoryView { families: inner.newest().clone(), damage: inner.damage.clone() })
     }
 
     fn latest(&self) -> impl View + use<> {
@@ -125,11 +170,16 @@ impl StateStorage for MemoryState {
     }
 
     fn get_persisted(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        Ok(get(&self.lock().persisted, family, key))
+        let inner = self.lock();
+        get(&inner.persisted, family, key, &inner.damage)
     }
 
     fn has_unflushed_deletions(&self) -> Result<bool, KvError> {
         Ok(!self.lock().unflushed.is_empty())
+    }
+
+    fn damage(&self) -> Option<KvError> {
+        self.lock().damage.get().cloned()
     }
 
     fn approximate_bytes(&self) -> Result<u64, KvError> {
@@ -139,7 +189,7 @@ impl StateStorage for MemoryState {
 
 impl MemoryCheckpoint {
     pub fn view(&self) -> Arc<dyn View> {
-        Arc::new(MemoryView { families: self.families.clone() })
+        Arc::new(MemoryView { families: self.families.clone(), damage: Arc::default() })
     }
 }
 
@@ -147,7 +197,7 @@ fn apply(map: &mut Map, family: Family, writes: &FamilyWrites) {
     for (key, deletion) in &writes.deletions {
         let puts = map.get(key).map_or(1, |entry| entry.puts);
         assert!(
-            *deletion == Deletion::Any || puts == 1,
+            *deletion == Deletion::Any || puts <= 1,
             "a single delete of {family:?} {key:?}, which was put {puts} times"
         );
         map.remove(key);
@@ -155,8 +205,23 @@ fn apply(map: &mut Map, family: Family, writes: &FamilyWrites) {
     writes.puts.iter().for_each(|(key, value)| map.put(key, value));
 }
 
-fn get(families: &Families, family: Family, key: &[u8]) -> Option<Bytes> {
-    families[position(family)].get(key).map(|entry| entry.value.clone())
+fn get(
+    families: &Families,
+    family: Family,
+    key: &[u8],
+    damage: &FirstError,
+) -> Result<Option<Bytes>, KvError> {
+    let entry = families[position(family)].get(key);
+    verify(entry, damage).map(|()| entry.map(|entry| entry.value.clone()))
+}
+
+fn verify(entry: Option<&Entry>, damage: &FirstError) -> Result<(), KvError> {
+    let error = || KvError {
+        attempted: "reading the state".to_owned(),
+        cause: "block checksum mismatch".to_owned(),
+        fault: StoreFault::Corrupt,
+    };
+    entry.filter(|it| it.is_unreadable).map_or(Ok(()), |_| Err(damage.get_or_init(error).clone()))
 }
 
 fn position(family: Family) -> usize {
@@ -172,16 +237,21 @@ pub(super) fn mix(seed: u64) -> u64 {
 }
 
 struct MemoryView {
+    damage: FirstError,
     families: Families,
 }
 
 impl View for MemoryView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        Ok(get(&self.families, family, key))
+        get(&self.families, family, key, &self.damage)
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
-        Box::new(MemoryCursor { map: self.families[position(family)].clone(), here: None })
+        Box::new(MemoryCursor {
+            map: self.families[position(family)].clone(),
+            here: None,
+            damage: self.damage.clone(),
+        })
     }
 }
 
@@ -191,18 +261,21 @@ struct LatestMemoryView {
 
 impl View for LatestMemoryView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        Ok(get(self.state.lock().newest(), family, key))
+        let inner = self.state.lock();
+        get(inner.newest(), family, key, &inner.damage)
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
-        let map = self.state.lock().newest()[position(family)].clone();
-        Box::new(MemoryCursor { map, here: None })
+        let inner = self.state.lock();
+        let map = inner.newest()[position(family)].clone();
+        Box::new(MemoryCursor { map, here: None, damage: inner.damage.clone() })
     }
 }
 
 struct MemoryCursor {
     map: Map,
     here: Option<Entry>,
+    damage: FirstError,
 }
 
 impl Cursor for MemoryCursor {
@@ -215,19 +288,22 @@ impl Cursor for MemoryCursor {
     }
 
     fn next(&mut self) {
-        self.here =
-            self.here.take().and_then(|entry| self.map.first_from(&entry.key, false).cloned());
+        if let Some((key, _)) = self.entry() {
+            self.here = self.map.first_from(key, false).cloned();
+        }
     }
 
     fn prev(&mut self) {
-        self.here = self.here.take().and_then(|entry| self.map.last_to(&entry.key, false).cloned());
+        if let Some((key, _)) = self.entry() {
+            self.here = self.map.last_to(key, false).cloned();
+        }
     }
 
     fn entry(&self) -> Option<(&[u8], &[u8])> {
-        self.here.as_ref().map(|entry| (&entry.key[..], &entry.value[..]))
+        self.here.as_ref().filter(|it| !it.is_unreadable).map(|it| (&it.key[..], &it.value[..]))
     }
 
     fn status(&self) -> Result<(), KvError> {
-        Ok(())
+        verify(self.here.as_ref(), &self.damage)
     }
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Fuse, MemoryLog, MemoryState};
+use crate::integrity::Damage;
 use crate::raft::{HardState, InstallPlan, LogStart};
 use crate::storage::{Generations, Storage, StorageError};
+use crate::types::Index;
 
 /// Clones share the disk.
 #[derive(Clone)]
@@ -65,11 +67,17 @@ struct Inner {
     current: Option<u64>,
     plan: Option<InstallPlan>,
     states: BTreeMap<u64, MemoryState>,
+    damage: Option<Damage>,
+    rebuilt: Option<(Index, MemoryState)>,
 }
 
 impl MemoryDirectory {
     pub fn insert(&self, generation: u64, state: &MemoryState) {
         self.lock().states.insert(generation, state.with_fuse(self.fuse.clone()));
+    }
+
+    pub fn finish_rebuild(&self, state: &MemoryState, index: Index) -> Result<(), StorageError> {
+        self.change(|inner| inner.rebuilt = Some((index, state.with_fuse(self.fuse.clone()))))
     }
 
     pub fn state(&self, generation: u64) -> Option<MemoryState> {
@@ -93,7 +101,7 @@ impl Generations for MemoryDirectory {
     }
 
     fn set_current_generation(&self, generation: u64) -> Result<(), StorageError> {
-        self.change(|inner| inner.current = Some(generation))
+        self.change(|inner| (inner.current, inner.damage) = (Some(generation), None))
     }
 
     fn install_plan(&self) -> Result<Option<InstallPlan>, StorageError> {
@@ -110,6 +118,31 @@ impl Generations for MemoryDirectory {
 
     fn generations(&self) -> Result<Vec<u64>, StorageError> {
         Ok(self.lock().states.keys().copied().collect())
+    }
+
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
+        self.change(|inner| inner.damage = Some(damage.clone()))
+    }
+
+    fn saved_damage(&self) -> Result<Option<Damage>, StorageError> {
+        Ok(self.lock().damage.clone())
+    }
+
+    fn rebuilt_index(&self) -> Result<Option<Index>, StorageError> {
+        Ok(self.lock().rebuilt.as_ref().map(|(index, _)| *index))
+    }
+
+    fn adopt_rebuilt(&self) -> Result<(), StorageError> {
+        self.change(|inner| {
+            let rebuilt = inner.rebuilt.take().map(|(_, state)| state).inspect(MemoryState::crash);
+            inner.states.extend(inner.current.zip(rebuilt));
+            inner.damage = None;
+        })
+    }
+
+    fn discard_rebuilt(&self) -> Result<(), StorageError> {
+        self.lock().rebuilt = None;
+        Ok(())
     }
 
     fn has_state(&self, generation: u64) -> bool {

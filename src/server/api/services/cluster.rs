@@ -174,6 +174,29 @@ impl Cluster for ClusterService {
         Ok(Response::new(self.handle.digest().await.map_err(refuse)?))
     }
 
+    async fn start_scrub(
+        &self,
+        request: Request<ScrubRequest>,
+    ) -> Result<Response<ScrubResponse>, Status> {
+        let (client, scrub) = (Some(client_of(&request)?.principal()), request.into_inner());
+        if !scrub.collection.is_empty() {
+            scrub.collection.parse::<types::CollectionName>().map_err(refuse)?;
+        }
+        let command = Command::Scrub(types::ScrubCommand::Start(scrub).into());
+        let request = types::Request { session: None, client, command };
+        propose(&self.handle, request, |index, _| Ok(ScrubResponse { index })).await
+    }
+
+    async fn trust_node(
+        &self,
+        request: Request<TrustNodeRequest>,
+    ) -> Result<Response<TrustNodeResponse>, Status> {
+        let (client, trusted) = (client_of(&request)?, node(request.get_ref().id).map_err(refuse)?);
+        Ok(Response::new(TrustNodeResponse {
+            nodes: self.handle.trust(&client.name, trusted).await.map_err(refuse)?,
+        }))
+    }
+
     async fn rotate_authority(
         &self,
         request: Request<RotateAuthorityRequest>,

@@ -90,6 +90,9 @@ impl Reads {
         consistency: Consistency,
         reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(T, Index), Failure> {
+        if consistency != Consistency::Linearizable {
+            self.handle.admit_stale_read()?;
+        }
         // A view keeps old files of the database, so a read waits without one.
         self.handle.wait_for(consistency).await?;
         client.budget.reserve_read().await;

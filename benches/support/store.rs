@@ -38,8 +38,7 @@ pub struct Store {
 pub struct Cost {
     /// Time to apply the entry and write the changes to the database.
     pub duration: Duration,
-    /// Size of the written keys and values.
-    pub bytes: usize,
+    pub batch: Batch,
 }
 
 pub struct Reads {
@@ -85,7 +84,7 @@ impl Store {
         self.db.write(&batch)?;
         let duration = started.elapsed();
         outcome.reply?;
-        Ok(Cost { duration, bytes: batch.bytes() })
+        Ok(Cost { duration, batch })
     }
 
     /// Creates a collection with `records` random values and flushes them to table files.

@@ -1,0 +1,359 @@
+//! Damages the states of nodes, among all other faults, and compares them with a replica that has no faults.
+//!
+//! Damage never has a majority at one row. It spreads from any row that entries read, so such rows are
+//! damaged only on a minority. All nodes at once are damaged in cold rows, which no entry reads. A snapshot
+//! would copy the damage, so it is built as if the bit had flipped just afterwards.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use ratoon_core::codec::{decode_entry, decode_request};
+use ratoon_core::integrity::{CallKind, ScrubCall, ScrubOptions};
+use ratoon_core::kv::{Batch, Family, KvError, View};
+use ratoon_core::raft::{ClientRequest, Condition, LogStore, RequestId};
+use ratoon_core::state::scrub::compared;
+use ratoon_core::state::{State, read};
+use ratoon_core::storage::memory::{Flip, MemoryCheckpoint, MemoryState};
+use ratoon_core::storage::{Generations, StateStorage, Storage};
+use ratoon_core::types::{Command, Committed, Index, NodeId, Payload};
+
+use super::boot::FOUNDER;
+use super::machine::{Disk, Machine};
+use super::{Ask, Event, World};
+
+/// No collection ever gets this layer.
+const COLD_LAYER: [u8; 8] = [1; 8];
+const COLD_ROWS: u8 = 40;
+/// Meta rows of collections. A node that has wrong members or keys in spite of its checksums is outside
+/// of what raft tolerates.
+const CATALOG_TAGS: std::ops::Range<u8> = 0x10..0x20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Plan {
+    /// There are no scrubs, so the chain must find them.
+    WrongEntries,
+    Minority,
+    ColdRows,
+    /// The last two together. Logs are kept: a node that needs a snapshot lacks rows, too.
+    Both,
+}
+
+pub struct Rot {
+    pub options: ScrubOptions,
+    plan: Plan,
+    every_us: u64,
+    /// Each is damaged at most once.
+    cold_rows: Vec<u8>,
+    reference: (State, MemoryState),
+    /// By index.
+    states: Vec<MemoryCheckpoint>,
+}
+
+/// What was done to the live state of a node.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Taint {
+    /// It may be blamed, even if the damage has been overwritten since.
+    pub was_damaged: bool,
+    pub differs: bool,
+    /// Until the node learns of it, it may answer wrongly.
+    is_silent: bool,
+    is_spreading: bool,
+    skips_next_write: bool,
+}
+
+type Rows = Vec<(Bytes, Bytes)>;
+
+fn rows(view: &dyn View, family: Family) -> Result<Rows, KvError> {
+    let (mut cursor, mut rows) = (view.cursor(family), Rows::new());
+    cursor.seek(b"");
+    while let Some((key, value)) = cursor.entry() {
+        rows.push((key.to_vec().into(), compared(family, key, value).to_vec().into()));
+        cursor.next();
+    }
+    cursor.status().map(|()| rows)
+}
+
+fn cold_key(number: u8) -> Vec<u8> {
+    [&COLD_LAYER[..], &[1 + number, 0, 1], &[0xff; 8]].concat()
+}
+
+impl Disk {
+    pub fn state(&self) -> Option<MemoryState> {
+        self.data.directory().state(self.data.directory().current_generation().ok()??)
+    }
+}
+
+impl Machine {
+    fn condition(&self) -> Option<Condition> {
+        self.process.as_ref().map(|process| process.live.health.condition())
+    }
+}
+
+impl World {
+    /// Call it before the first step.
+    pub fn begin_rot(&mut self) -> Result<()> {
+        let (db, mut batch) =
+            (self.machine(FOUNDER).disk.state().context("no state")?, Batch::default());
+        for number in 0..COLD_ROWS {
+            batch.put(
+                Family::Records,
+                cold_key(number),
+                vec![number; self.random.magnitude(1, 100) as usize],
+            );
+        }
+        db.write(&batch)?;
+        let (first, random) = (db.checkpoint()?, &mut self.random);
+        let plan = *random.pick(&[
+            Plan::WrongEntries,
+            Plan::Minority,
+            Plan::Minority,
+            Plan::ColdRows,
+            Plan::Both,
+        ]);
+        let every_ms = if plan == Plan::WrongEntries { 0 } else { random.between(1_000, 8_000) };
+        self.rot = Some(Rot {
+            options: ScrubOptions {
+                every_ms,
+                bytes_per_second: 1 << 20,
+                range_bytes: random.magnitude(2_000, 400_000),
+            },
+            plan,
+            every_us: random.magnitude(100_000, 2_000_000),
+            // Cursors of other layers stop at the first one.
+            cold_rows: (1..COLD_ROWS).collect(),
+            reference: (State::load(&*db.view())?, MemoryState::from_checkpoint(&first)),
+            states: vec![first; 2],
+        });
+        let settings = &mut self.settings;
+        settings.members_wanted = settings.members_wanted.max(3);
+        settings.learners /= 4;
+        if plan == Plan::Both {
+            (settings.log_bytes_soft, settings.log_bytes_hard) = (1 << 40, 1 << 40);
+        }
+        self.push(1_000, Event::Rot);
+        Ok(())
+    }
+
+    pub(super) fn right_state(&mut self, index: Index) -> Result<MemoryCheckpoint> {
+        let Rot { reference: (state, db), states, .. } =
+            self.rot.as_mut().context("nothing rots")?;
+        while state.applied() < index {
+            let (entry, mut batch) = (self.checks.entry(state.applied() + 1), Batch::default());
+            state.apply(&db.latest(), &mut batch, entry.context("the index is not committed")?)?;
+            db.write(&batch)?;
+            states.push(db.checkpoint()?);
+        }
+        Ok(states[index as usize].clone())
+    }
+
+    /// Compares every stored row.
+    pub(super) fn check_rows(&mut self, node: NodeId) -> Result<()> {
+        let Some(view) = self.machine(node).disk.state().map(|db| db.inspect()) else {
+            return Ok(());
+        };
+        let right = self.right_state(read::applied(&*view)?)?.view();
+        for family in Family::ALL {
+            ensure!(
+                rows(&*view, family) == rows(&*right, family),
+                "node {node} stores wrong rows in {family:?}"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn tainted(&self) -> Vec<NodeId> {
+        let is_tainted = |it: &Machine| {
+            it.disk.taint.differs
+                || (it.disk.taint.was_damaged && it.condition() != Some(Condition::Intact))
+        };
+        self.members().into_iter().filter(|node| is_tainted(self.machine(*node))).collect()
+    }
+
+    pub(super) fn rot(&mut self) -> Result<()> {
+        let Some(Rot { plan, every_us, .. }) = self.rot else { return Ok(()) };
+        let pause = if self.calm { 2_000_000 } else { self.random.interval(every_us) };
+        self.push(pause, Event::Rot);
+        self.tainted().into_iter().try_for_each(|node| self.forget_overwritten(node))?;
+        let Some(members) = self.newest_members(|_| true) else { return Ok(()) };
+        if self.calm {
+            self.end_dispute(&members.voters);
+            return Ok(());
+        }
+        let (nodes, voters) = (self.members(), members.voters.len());
+        let (node, is_shrinking) =
+            (*self.random.pick(&nodes), self.operator_removes() || !self.lost_members().is_empty());
+        let is_installing = self.machine(node).disk.data.directory().install_plan()?.is_some();
+        let Some(db) = self
+            .machine(node)
+            .disk
+            .state()
+            .filter(|_| voters >= 3 && !is_shrinking && !is_installing)
+        else {
+            return Ok(());
+        };
+        let others = nodes
+            .iter()
+            .filter(|it| **it != node && self.machine(**it).disk.taint.is_spreading)
+            .count();
+        if plan == Plan::ColdRows || (plan == Plan::Both && self.random.chance(700)) {
+            self.damage_cold_row(node, &db);
+        } else if 2 * (others + 1) < voters {
+            self.damage_any_row(node, &db, plan);
+        }
+        Ok(())
+    }
+
+    fn damage_cold_row(&mut self, node: NodeId, db: &MemoryState) {
+        let Some(Rot { cold_rows, .. }) = self.rot.as_mut().filter(|it| !it.cold_rows.is_empty())
+        else {
+            return;
+        };
+        let number = cold_rows.swap_remove(self.random.below(cold_rows.len() as u64) as usize);
+        let flip = *self.random.pick(&[Flip::Unreadable, Flip::Value(number % 8), Flip::Lost]);
+        self.flip(node, db, (Family::Records, &cold_key(number)), flip);
+    }
+
+    fn damage_any_row(&mut self, node: NodeId, db: &MemoryState, plan: Plan) {
+        if plan == Plan::WrongEntries || self.random.chance(100) {
+            let taint = &mut self.machine_mut(node).disk.taint;
+            return (taint.skips_next_write, taint.is_spreading) = (true, true);
+        }
+        let family =
+            *self.random.pick(&[&Family::ALL[..], &[Family::Meta, Family::Records]].concat());
+        let mut rows = rows(&*db.inspect(), family).unwrap_or_default();
+        rows.retain(|(key, _)| !key.starts_with(&COLD_LAYER));
+        if rows.is_empty() {
+            return;
+        }
+        let ((key, _), bit) = (self.random.pick(&rows), self.random.below(8) as u8);
+        let is_silent =
+            self.random.chance(500) && (family != Family::Meta || CATALOG_TAGS.contains(&key[0]));
+        let silent = *self.random.pick(&[Flip::Value(bit), Flip::Key(bit), Flip::Lost]);
+        self.flip(node, db, (family, key), if is_silent { silent } else { Flip::Unreadable });
+        let taint = &mut self.machine_mut(node).disk.taint;
+        (taint.is_silent, taint.is_spreading) = (taint.is_silent || is_silent, true);
+    }
+
+    fn flip(&mut self, node: NodeId, db: &MemoryState, (family, key): (Family, &[u8]), flip: Flip) {
+        self.trace
+            .describe(self.now_us, node, || format!("flip: {flip:?} in {family:?} at {key:02x?}"));
+        db.flip(family, key, flip);
+        let taint = &mut self.machine_mut(node).disk.taint;
+        (taint.was_damaged, taint.differs) = (true, true);
+        self.figures.rows_damaged += 1;
+        self.figures.all_damaged += u64::from(self.tainted() == self.members());
+    }
+
+    /// A defect of one node, which ignores a write.
+    pub(super) fn maybe_skip_write(&mut self, node: NodeId, entries: &mut [Committed]) {
+        let is_write = |entry: &&mut Committed| {
+            let Payload::Command(bytes) = &entry.payload else { return false };
+            let request =
+                decode_entry(bytes.clone()).and_then(|(_, request)| decode_request(request));
+            request.is_ok_and(|it| matches!(it.command, Command::Write(_)))
+        };
+        let taint = self.machine(node).disk.taint;
+        if taint.skips_next_write
+            && let Some(entry) = entries.iter_mut().find(is_write)
+        {
+            self.trace.note(self.now_us, node, "skips", [entry.index]);
+            entry.payload = Payload::Empty;
+            self.figures.wrong_entries += 1;
+            self.machine_mut(node).disk.taint = Taint {
+                was_damaged: true,
+                differs: true,
+                is_silent: true,
+                skips_next_write: false,
+                ..taint
+            };
+        }
+    }
+
+    /// Whether the loss of a node could give damage the majority.
+    pub(super) fn needs_all_nodes(&self) -> bool {
+        let is_needed = |taint: Taint| taint.was_damaged || taint.is_spreading;
+        self.members().into_iter().any(|node| is_needed(self.machine(node).disk.taint))
+    }
+
+    /// A later write or a crash may undo damage before anybody finds it.
+    fn forget_overwritten(&mut self, node: NodeId) -> Result<()> {
+        let machine = self.machine(node);
+        let is_idle = machine
+            .process
+            .as_ref()
+            .is_some_and(|it| it.inbox.is_empty() && it.workers.apply_jobs.is_empty());
+        if is_idle
+            && machine.condition() == Some(Condition::Intact)
+            && self.check_rows(node).is_ok()
+        {
+            let disk = &mut self.machine_mut(node).disk;
+            if disk.state().is_some_and(|db| db.flush().is_ok()) {
+                (disk.taint.differs, disk.taint.is_silent) = (false, false);
+            }
+            self.halts_by_disk(node)?;
+        }
+        Ok(())
+    }
+
+    /// The operator acts only if there is an alarm, and the voter that would decide needs a snapshot first.
+    fn end_dispute(&mut self, voters: &[u64]) {
+        let (tainted, log) = (self.tainted(), |node| self.machine(node).disk.data.log());
+        let mut alarmed = self.members();
+        alarmed.retain(|node| {
+            self.machine(*node).process.as_ref().is_some_and(|it| it.live.doubt().is_some())
+        });
+        let start = alarmed.iter().map(|node| log(*node).start().index).max().unwrap_or(0);
+        let lags = |voter: &u64| {
+            self.machine(NodeId(*voter))
+                .process
+                .as_ref()
+                .is_some_and(|it| it.core.commit_index() < start)
+        };
+        let right = alarmed.into_iter().find(|node| !tainted.contains(node));
+        let Some(trusted) = right.filter(|_| voters.iter().any(lags)) else { return };
+        for node in tainted {
+            let call = ScrubCall { kind: Some(CallKind::Trust(trusted.0)), ..ScrubCall::default() };
+            self.figures.overruled += u64::from(self.answer_scrub(node, call).is_ok());
+        }
+    }
+
+    /// Fails if a node is blamed without a reason.
+    pub(super) fn check_blame(&self, node: NodeId) -> Result<()> {
+        let machine = self.machine(node);
+        let Some(health) = machine.process.as_ref().map(|it| &it.live.health) else {
+            return Ok(());
+        };
+        let is_blamed = health.condition() != Condition::Intact;
+        ensure!(
+            !is_blamed || machine.disk.taint.was_damaged,
+            "an intact node is blamed: {:?}",
+            health.status()
+        );
+        ensure!(self.rot.is_some() || !health.has_mismatch(), "the chains of intact nodes differ");
+        Ok(())
+    }
+
+    /// Whether an answer is withheld from the checks, because the node could not know that it is wrong. Fails
+    /// if a quarantined node serves a client.
+    pub(super) fn is_unreliable(
+        &self,
+        node: NodeId,
+        id: RequestId,
+        ask: &Ask,
+        is_ok: bool,
+    ) -> Result<bool> {
+        let machine = self.machine(node);
+        let Some(tasks) = machine.process.as_ref().and_then(|it| it.integrity.as_ref()) else {
+            return Ok(false);
+        };
+        let is_of_client = match ask {
+            Ask::Request(ClientRequest::Propose(bytes)) => !matches!(
+                decode_request(bytes.clone()).map(|it| it.command),
+                Ok(Command::ComputeDigest | Command::Scrub(_) | Command::SetNodeAddresses { .. })
+            ),
+            other => matches!(other, Ask::Get(_) | Ask::Request(ClientRequest::ProposeData(_))),
+        };
+        let is_known = tasks.refuses_after.is_some_and(|last| id > last);
+        ensure!(!(is_of_client && is_known && is_ok), "a quarantined node serves {ask:?}");
+        Ok(is_of_client && !is_known && machine.disk.taint.is_silent)
+    }
+}

@@ -1,0 +1,54 @@
+//! Crashes while a node repairs its state, and a node that applies an entry wrongly.
+
+use anyhow::{Context, Result, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use ratoon_core::proto::v1::Repair;
+use ratoon_core::state::scrub::REPAIR_COMPLETED;
+use ratoon_harness::files::{files_ending, flip_bit};
+
+use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint};
+
+const WRITERS: usize = 32;
+const WRITES: u32 = 3_000;
+/// A wrong entry must be found within this many further ones.
+const ENTRIES_MAX: u64 = 1_000;
+
+pub async fn repair(test: &mut TestCluster, failpoint: &str) -> Result<String> {
+    let number = test.kill_follower().await?;
+    let files = files_ending(&test.node(number).data.join("state"), ".sst");
+    let largest = files.first().context("the state has no table file")?;
+    // Without its last bytes, a table file cannot be opened.
+    flip_bit(largest, largest.metadata()?.len() - 1)?;
+    test.write_batch().await?;
+    test.crash_at(number, failpoint).await?;
+    test.write_batch().await?;
+    test.restart_and_check(number).await?;
+    Ok("repaired; all nodes are equal; no write lost".to_owned())
+}
+
+/// The leader writes one wrong value while many clients write.
+pub async fn wrong_entry(test: &mut TestCluster, failpoint: &str) -> Result<String> {
+    let (number, client) = (test.kill_follower().await?, test.cluster.client.clone());
+    test.restart_and_check(number).await?;
+    // Nothing is replayed after an orderly stop.
+    test.node(number).stop()?;
+    start_with_failpoint(test.node(number), &format!("{failpoint}=error"))?;
+    test.node(number).wait_until_ready(TIMEOUT).await?;
+    test.cluster.make_leader(number).await?;
+    let (name, id) = ("faults/wrong".parse()?, test.node(number).id);
+    client.create_collection(&name).await?;
+    let writes =
+        stream::iter(0..WRITES).map(|number| client.put(&name, number.to_string(), "right"));
+    writes.buffer_unordered(WRITERS).try_collect::<Vec<_>>().await?;
+    let is_it = |it: &Repair| it.event == REPAIR_COMPLETED && it.reason.contains("applied entry");
+    let repair = test.cluster.wait_for("the repair", async |cluster| {
+        cluster.client.status(true).await.ok()?.scrub?.repairs.into_iter().find(is_it)
+    });
+    let Repair { node, reason, .. } = repair.await?;
+    let numbers: Vec<u64> = reason.split([' ', ')']).filter_map(|it| it.parse().ok()).collect();
+    let late = numbers[numbers.len() - 1] - numbers[0];
+    ensure!(node == id && late <= ENTRIES_MAX, "node {id} was wrong; node {node}: {reason}");
+    test.node(number).kill()?;
+    test.restart_and_check(number).await?;
+    Ok(format!("named after {late} entries, and repaired: {reason}"))
+}

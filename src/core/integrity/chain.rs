@@ -1,0 +1,73 @@
+//! The recent values of this node's chain, and their comparison with the marks in raft messages.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::proto::internal::v1::ChainMark;
+use crate::types::{Index, NodeId};
+
+/// The entries of a few seconds under full load.
+const VALUES_MAX: usize = 1 << 16;
+
+#[derive(Default)]
+pub(super) struct Chain {
+    /// The newest first.
+    values: VecDeque<u64>,
+    pub last: Index,
+    /// Marks of nodes that were ahead.
+    waiting: BTreeMap<NodeId, ChainMark>,
+    /// Another node has another value at this index.
+    pub mismatch: Option<Index>,
+}
+
+impl Chain {
+    pub fn extend(&mut self, marks: &[ChainMark]) {
+        for mark in marks {
+            self.values.truncate(if mark.index == self.last + 1 { VALUES_MAX } else { 0 });
+            self.values.push_front(mark.chain);
+            self.last = mark.index;
+        }
+        for (node, mark) in std::mem::take(&mut self.waiting) {
+            self.compare(node, mark);
+        }
+    }
+
+    pub fn compare(&mut self, node: NodeId, mark: ChainMark) {
+        if mark.index > self.last {
+            // The newest mark of a leader would always be ahead.
+            self.waiting.entry(node).or_insert(mark);
+        } else if self.back_from(mark.index).next().is_some_and(|own| own != mark.chain) {
+            self.mismatch = Some(mark.index);
+        }
+    }
+
+    pub fn mark(&self) -> Option<ChainMark> {
+        self.values.front().map(|chain| ChainMark { index: self.last, chain: *chain })
+    }
+
+    /// The value at an index, and the earlier ones.
+    pub fn back_from(&self, index: Index) -> impl Iterator<Item = u64> {
+        let newer = self.last.checked_sub(index).unwrap_or(u64::MAX);
+        self.values.range(self.values.len().min(newer as usize)..).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_compared_only_at_their_own_index() {
+        let (mut own, mark) = (Chain::default(), |index, chain| ChainMark { index, chain });
+        own.extend(&[mark(5, 50), mark(6, 60)]);
+        for other in [mark(4, 1), mark(5, 50), mark(7, 1), mark(99, 1)] {
+            own.compare(NodeId(2), other);
+        }
+        assert_eq!(own.mismatch, None);
+        own.extend(&[mark(7, 70), mark(8, 80)]);
+        assert_eq!(own.mismatch.take(), Some(7));
+        // A snapshot skips entries.
+        own.extend(&[mark(20, 200)]);
+        own.compare(NodeId(2), mark(19, 190));
+        assert_eq!(own.mismatch, None);
+    }
+}

@@ -1,0 +1,204 @@
+//! What a node knows about the integrity of its live state, and the views that it keeps for comparisons.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
+
+use futures::task::AtomicWaker;
+
+use super::chain::Chain;
+use super::{Cause, Damage};
+use crate::kv::View;
+use crate::limits::NODES_MAX;
+use crate::proto::internal::v1::ChainMark;
+use crate::proto::v1;
+use crate::raft::Condition;
+use crate::types::{Code, Failure, Index, NodeId};
+
+/// A view keeps old versions of rows, so it is dropped when it was not used for this time.
+pub(super) const VIEW_IDLE_MS: u64 = 120_000;
+/// Each node runs at most one repair and one content digest.
+const VIEWS_MAX: usize = 2 * NODES_MAX;
+
+#[derive(Default)]
+pub struct Health {
+    findings: Mutex<Findings>,
+    monitor: AtomicWaker,
+}
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub damage: Option<Damage>,
+    /// The state cannot apply further entries.
+    pub is_frozen: bool,
+    pub repair_failure: String,
+    pub rebuilt_bytes: u64,
+    pub alarm: String,
+    pub chain: Chain,
+    /// All rows and packs were read since the last crash or install.
+    pub is_checked: bool,
+    /// By index and `ScrubCall::is_stale`, each with the time since its last use.
+    pub views: BTreeMap<(Index, bool), (Arc<dyn View>, u64)>,
+}
+
+impl Findings {
+    pub fn condition(&self) -> Condition {
+        match &self.damage {
+            None => Condition::Intact,
+            Some(_) if self.is_frozen => Condition::Frozen,
+            Some(it) if it.cause() != Cause::Unreadable || self.repair_failure.is_empty() => {
+                Condition::Quarantined
+            }
+            // One bad block on every node must not make all other rows unavailable.
+            Some(_) => Condition::Damaged,
+        }
+    }
+
+    pub fn trusted(&self) -> Option<NodeId> {
+        self.damage.as_ref().filter(|it| it.trusted > 0).map(|it| NodeId(it.trusted))
+    }
+
+    /// The trusted node has turned out to be damaged, so the nodes vote again.
+    pub fn end_trust(&mut self) {
+        if let Some(damage) = &mut self.damage {
+            damage.trusted = 0;
+            if damage.cause() == Cause::Overruled {
+                damage.set_cause(Cause::Unreadable);
+            }
+        }
+    }
+
+    pub fn keep_view(&mut self, key: (Index, bool), view: Arc<dyn View>) {
+        let oldest = self.views.iter().rev().max_by_key(|(_, (_, idle_ms))| *idle_ms);
+        if let Some((&oldest, _)) = oldest.filter(|_| self.views.len() >= VIEWS_MAX) {
+            self.views.remove(&oldest);
+        }
+        self.views.entry(key).or_insert((view, 0));
+    }
+
+    /// Fails with `not_ready` if the node may still get there.
+    pub fn view(&mut self, index: Index, is_stale: bool) -> Result<Arc<dyn View>, Failure> {
+        // Overruled nodes must not outvote the trusted one.
+        let may_vote = is_stale || self.trusted().is_none();
+        let Some((view, idle_ms)) = self.views.get_mut(&(index, is_stale)).filter(|_| may_vote)
+        else {
+            return Err(self.not_at(if is_stale { 0 } else { index }));
+        };
+        *idle_ms = 0;
+        Ok(view.clone())
+    }
+
+    pub fn not_at(&self, index: Index) -> Failure {
+        match self.is_frozen || self.trusted().is_some() {
+            true => Failure::new(Code::Corrupt, "its state is too damaged to be compared"),
+            false if index > self.chain.last => Failure::new(Code::NotReady, "it lags behind"),
+            false => Failure::new(Code::ConditionFailed, "it no longer has that state"),
+        }
+    }
+}
+
+impl Health {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Findings> {
+        self.findings.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Wakes the monitor if the change concerns it.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Findings)) {
+        let mut findings = self.lock();
+        let before = (findings.condition(), findings.chain.mismatch.is_some());
+        change(&mut findings);
+        if before != (findings.condition(), findings.chain.mismatch.is_some()) {
+            self.monitor.wake();
+        }
+    }
+
+    /// Only for the task of the monitor.
+    pub(super) async fn until(&self, holds: impl Fn(&Findings) -> bool) {
+        poll_fn(move |context| {
+            self.monitor.register(context.waker());
+            if holds(&self.lock()) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    pub fn note_damage(&self, cause: Cause, reason: impl ToString) {
+        self.update(|findings| {
+            if findings.damage.as_ref().is_none_or(|known| known.cause() < cause) {
+                let damage = findings.damage.get_or_insert_default();
+                (damage.cause, damage.reason) = (cause.into(), reason.to_string());
+            }
+        });
+    }
+
+    pub(super) fn note_trusted(&self, node: NodeId) {
+        self.note_damage(Cause::Overruled, format!("an operator trusts node {node}"));
+        self.update(|findings| {
+            findings.damage.iter_mut().for_each(|damage| damage.trusted = node.0);
+            findings.repair_failure.clear();
+        });
+    }
+
+    /// The state cannot apply further entries.
+    pub fn freeze(&self, reason: impl ToString) {
+        self.note_damage(Cause::Unreadable, reason);
+        self.update(|findings| findings.is_frozen = true);
+    }
+
+    /// A snapshot has replaced the state.
+    pub fn reset(&self) {
+        self.update(|findings| *findings = Findings::default());
+    }
+
+    pub fn note_applied(&self, marks: &[ChainMark]) {
+        self.update(|findings| findings.chain.extend(marks));
+    }
+
+    pub fn note_peer(&self, node: NodeId, mark: ChainMark) {
+        self.update(|findings| findings.chain.compare(node, mark));
+    }
+
+    /// For raft messages. None: this node has no state, or a damaged one.
+    pub fn mark(&self) -> Option<ChainMark> {
+        let findings = self.lock();
+        findings.chain.mark().filter(|_| findings.damage.is_none())
+    }
+
+    /// Whether a mark of another node has differed, and is not judged yet.
+    pub fn has_mismatch(&self) -> bool {
+        self.lock().chain.mismatch.is_some()
+    }
+
+    pub fn keep_view(&self, index: Index, view: Arc<dyn View>) {
+        self.lock().keep_view((index, false), view);
+    }
+
+    pub fn take_view(&self, index: Index) -> Option<Arc<dyn View>> {
+        self.lock().views.remove(&(index, false)).map(|(view, _)| view)
+    }
+
+    pub fn condition(&self) -> Condition {
+        self.lock().condition()
+    }
+
+    /// See `check_own`.
+    pub fn is_checked(&self) -> bool {
+        self.lock().is_checked
+    }
+
+    pub fn note_checked(&self, is_checked: bool) {
+        self.lock().is_checked = is_checked;
+    }
+
+    pub fn status(&self) -> v1::Integrity {
+        let findings = self.lock();
+        v1::Integrity {
+            damage: findings.damage.iter().map(|it| &*it.reason).collect(),
+            quarantined: findings.condition() >= Condition::Quarantined,
+            alarm: findings.alarm.clone(),
+            rebuilt_bytes: findings.rebuilt_bytes,
+            repair_failure: findings.repair_failure.clone(),
+            suspect_packs: 0,
+        }
+    }
+}

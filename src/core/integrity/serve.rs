@@ -1,0 +1,70 @@
+//! Answers the calls of scrubs and repairs.
+
+use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
+use crate::files::PackId;
+use crate::kv::StoreFault;
+use crate::proto::internal::v1::Verdict;
+use crate::state::scrub::opened;
+use crate::types::{Code, Failure, NodeId};
+
+pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+    let ScrubCall { index, is_stale, kind } = call;
+    let (health, bytes_max) = (&host.live().health, host.options().range_bytes);
+    let (began_ms, mut answer) = (host.elapsed_ms(), ScrubAnswer::default());
+    let view = || health.lock().view(index, is_stale);
+    match kind.ok_or_else(malformed)? {
+        CallKind::Open(refreshes) => {
+            if is_stale {
+                let view = own_view(host).or_else(|failure| host.remains().ok_or(failure))?;
+                health.lock().keep_view((index, true), view);
+            }
+            // The next read reports the damage.
+            answer.opened = opened(&*view()?).ok();
+            match refreshes.then(|| host.refresh()) {
+                Some(Err(error)) if error.fault == StoreFault::Corrupt => {
+                    health.note_damage(Cause::Unreadable, error);
+                }
+                other => other.unwrap_or(Ok(()))?,
+            }
+        }
+        CallKind::Sums(wanted) => {
+            let view = view()?;
+            let sums = wanted.ranges.iter().map(|range| range.sum(&*view, bytes_max));
+            answer.sums = sums.collect::<Result<_, _>>()?;
+        }
+        CallKind::Split(split) => {
+            let range = split.range.ok_or_else(malformed)?;
+            answer.cuts = range.cuts(&*view()?, split.part_bytes, bytes_max)?;
+        }
+        CallKind::Rows(range) => answer.rows = range.rows(&*view()?, bytes_max)?.1,
+        CallKind::VerifyPack(id) => {
+            let id = PackId::from_bytes(&id).ok_or_else(malformed)?;
+            answer.is_pack_damaged = !host.verify_pack(id).await?;
+        }
+        CallKind::Outvoted(Verdict { range, sum, reason }) => {
+            // The node may have been repaired since, and have applied the entry again.
+            let own = range.ok_or_else(malformed)?.sum(&*view()?, bytes_max)?;
+            if own.is_whole() && Some(own) != sum {
+                health.note_damage(Cause::Outvoted, reason);
+            }
+        }
+        CallKind::Trust(node) => health.note_trusted(NodeId(node)),
+        CallKind::Chain(count) => {
+            let findings = health.lock();
+            answer.chain = findings.chain.back_from(index).take(count as usize).collect();
+            if answer.chain.is_empty() || findings.trusted().is_some() {
+                return Err(findings.not_at(index));
+            }
+        }
+    }
+    host.live().note_failed_reads();
+    Ok(ScrubAnswer {
+        work_ms: host.elapsed_ms() - began_ms,
+        is_damaged: health.mark().is_none(),
+        ..answer
+    })
+}
+
+fn malformed() -> Failure {
+    Failure::new(Code::InvalidArgument, "the call of a scrub is malformed")
+}

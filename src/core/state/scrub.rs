@@ -1,0 +1,223 @@
+//! The replicated progress of scrubs, and what scrubs must know about the layout of rows.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::apply::Execution;
+use super::collections::limit_reached;
+use super::error::{RequestError, StateError};
+use super::key::{Key, SESSION};
+use super::{catalog, files, read, rows};
+use crate::codec::stored::{self, Applied, Session};
+use crate::files::PackId;
+use crate::kv::{Family, View};
+use crate::proto::internal::v1::{OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow};
+use crate::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
+use crate::types::{LayerId, Reply, ScrubCommand};
+
+pub const REPAIR_COMPLETED: &str = "completed";
+/// Of running scrubs, of finished ones, and of events of repairs.
+const LISTED_MAX: usize = 8;
+/// Their keys begin with a layer.
+const LAYER_FAMILIES: [Family; 3] = [Family::Records, Family::Ranges, Family::Changes];
+
+impl Scrub {
+    /// Whether every node was compared, and a majority agreed on every row.
+    pub fn is_conclusive(&self) -> bool {
+        self.missed_nodes.is_empty() && self.disputed.is_empty()
+    }
+
+    pub fn outcome(&self) -> String {
+        let damaged = self.damaged_nodes.iter().map(|node| format!("node {node} was damaged"));
+        let mut findings: Vec<_> = damaged.collect();
+        findings.extend(
+            (self.damaged_packs > 0)
+                .then(|| format!("damaged copies of packs: {}", self.damaged_packs)),
+        );
+        findings.extend(
+            self.missed_nodes.iter().map(|node| format!("node {node} was not fully compared")),
+        );
+        findings.extend((!self.disputed.is_empty()).then(|| self.disputed.clone()));
+        if findings.is_empty() { "no damage".to_owned() } else { findings.join("; ") }
+    }
+}
+
+impl Execution<'_> {
+    /// Replies `Started` if the command is an event for the audit.
+    pub fn scrub_command(&mut self, command: &ScrubCommand) -> Result<Reply, RequestError> {
+        let mut row = row(&self.transaction)?;
+        let is_event = match command {
+            ScrubCommand::Start(request) => self.start_scrub(&mut row, request)?,
+            ScrubCommand::Advance(progress) => self.advance_scrub(&mut row, progress),
+            ScrubCommand::Repair(repair) => {
+                let status = row.status.get_or_insert_default();
+                let last = status.repairs.iter().rfind(|it| it.node == repair.node);
+                let is_new = last.is_none_or(|it| Repair { unix_ms: 0, ..it.clone() } != *repair);
+                if is_new {
+                    status.completed_repairs += u64::from(repair.event == REPAIR_COMPLETED);
+                    push(
+                        &mut status.repairs,
+                        Repair { unix_ms: self.time().unix_ms, ..repair.clone() },
+                    );
+                }
+                is_new
+            }
+        };
+        self.transaction.put_message(&Key::Scrub, &row);
+        Ok(if is_event { Reply::Started } else { Reply::Done })
+    }
+
+    fn start_scrub(
+        &self,
+        row: &mut ScrubRow,
+        request: &ScrubRequest,
+    ) -> Result<bool, RequestError> {
+        let ScrubRequest { collection, now } = request.clone();
+        if !collection.is_empty() {
+            catalog::collection(&self.transaction, &collection.parse()?)?;
+        }
+        let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.collection == collection);
+        if !now && row.running.iter().any(is_same) {
+            return Ok(false);
+        }
+        row.running.retain(|it| !is_same(it));
+        if row.running.len() >= LISTED_MAX {
+            return Err(limit_reached("running scrubs", LISTED_MAX as u64).into());
+        }
+        let (index, started_unix_ms) = (self.index(), self.time().unix_ms);
+        let scrub = Some(Scrub { index, collection, now, started_unix_ms, ..Scrub::default() });
+        row.running.push(ScrubProgress { scrub, position: Some(ScrubPosition::default()) });
+        Ok(true)
+    }
+
+    /// Ignores a scrub that has ended or was replaced.
+    fn advance_scrub(&self, row: &mut ScrubRow, progress: &ScrubProgress) -> bool {
+        let (status, scrub) =
+            (row.status.get_or_insert_default(), progress.scrub.clone().unwrap_or_default());
+        let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.index == scrub.index);
+        let Some(at) = row.running.iter().position(is_same) else { return false };
+        let is_cycle_end = progress.position.is_none() && scrub.collection.is_empty();
+        let voters = &self.state.conf_state.voters;
+        let has_majority =
+            2 * voters.iter().filter(|it| scrub.missed_nodes.contains(it)).count() < voters.len();
+        if !scrub.disputed.is_empty() || (is_cycle_end && has_majority) {
+            status.alarm.clone_from(&scrub.disputed);
+        }
+        if progress.position.is_some() {
+            row.running[at] = progress.clone();
+            return false;
+        }
+        row.running.remove(at);
+        let scrub =
+            Scrub { end_index: self.index(), finished_unix_ms: self.time().unix_ms, ..scrub };
+        if is_cycle_end {
+            (status.last_cycle, row.cycle_ms) = (Some(scrub.clone()), self.time().monotonic_ms);
+        }
+        push(&mut status.finished, scrub);
+        true
+    }
+}
+
+fn push<T>(list: &mut Vec<T>, newest: T) {
+    list.push(newest);
+    list.drain(..list.len().saturating_sub(LISTED_MAX));
+}
+
+pub fn row(view: &dyn View) -> Result<ScrubRow, StateError> {
+    if let Some(row) = rows::message(view, &Key::Scrub)? {
+        return Ok(row);
+    }
+    let cluster: stored::Cluster = rows::required(view, &Key::Cluster)?;
+    Ok(ScrubRow { cycle_ms: cluster.created_unix_ms, ..ScrubRow::default() })
+}
+
+pub fn status(view: &dyn View) -> Result<ScrubStatus, StateError> {
+    let ScrubRow { status, running, .. } = row(view)?;
+    let running = running.into_iter().filter_map(|it| it.scrub).collect();
+    Ok(ScrubStatus { running, ..status.unwrap_or_default() })
+}
+
+pub fn opened(view: &dyn View) -> Result<OpenedView, StateError> {
+    let Applied { index, term, chain, .. } = rows::required(view, &Key::Applied)?;
+    Ok(OpenedView { index, term, chain, voters: read::conf_state(view)?.voters })
+}
+
+/// The part of a value that must be equal on all replicas.
+pub fn compared<'a>(family: Family, key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
+    let is_session = family == Family::Meta && key.first() == Some(&SESSION);
+    let session = is_session.then(|| stored::decode::<Session>(value).ok()).flatten();
+    session.and_then(|it| it.without_wording()).map_or(value.into(), Cow::Owned)
+}
+
+/// All layers that a collection reads, now or in its history. None if it has been dropped or renamed.
+fn layers(view: &dyn View, collection: &str) -> Result<BTreeSet<LayerId>, RequestError> {
+    let mut layers = match catalog::collection(view, &collection.parse()?) {
+        Err(RequestError::Refused(_)) => BTreeSet::new(),
+        entry => catalog::layers_of(view, entry?.collection_id)?,
+    };
+    for id in layers.clone() {
+        let layer: Option<stored::Layer> = rows::find(view, &Key::Layer(id))?;
+        layers.extend(layer.iter().flat_map(|it| &it.below).map(|it| it.layer));
+    }
+    Ok(layers)
+}
+
+/// The rows that a scrub compares, in order. `collection` is empty for a full cycle.
+pub fn ranges(view: &dyn View, collection: &str) -> Result<Vec<RowRange>, RequestError> {
+    if collection.is_empty() {
+        return Ok(Family::ALL.map(RowRange::whole).into());
+    }
+    let (layers, mut ranges) = (layers(view, collection)?, vec![RowRange::whole(Family::Meta)]);
+    let bound = |layer: LayerId| Bytes::copy_from_slice(&layer.to_be_bytes());
+    for family in LAYER_FAMILIES.map(|it| it as u32) {
+        ranges.extend(layers.iter().map(|id| RowRange {
+            family,
+            start: bound(*id),
+            end: bound(id + 1),
+        }));
+    }
+    Ok(ranges)
+}
+
+/// The packs that a scrub verifies, in order.
+pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestError> {
+    if collection.is_empty() || files::storage(view)?.packs == 0 {
+        return Ok(files::packs(view, |_, row| row.store.is_empty())?
+            .into_iter()
+            .map(|it| it.0)
+            .collect());
+    }
+    let (mut packs, mut lists) = (BTreeSet::new(), BTreeSet::new());
+    for row in layers(view, collection)?.into_iter().flat_map(|it| rows::records(it).rows(view)) {
+        let (_, value) = row?;
+        let record = stored::decode(&value).map_err(|it| StateError::row(Family::Records, it))?;
+        let mut chunks = files::references(&record)?;
+        while let Some(chunk) = chunks.pop() {
+            if !chunk.is_list() {
+                packs.extend(
+                    files::chunk(view, &chunk)?.and_then(|it| PackId::from_bytes(&it.pack)),
+                );
+            } else if lists.insert(chunk.digest.clone()) {
+                chunks.extend(files::list(view, &chunk)?.children());
+            }
+        }
+    }
+    Ok(packs.into_iter().collect())
+}
+
+/// Names a range for operators. They may have no right to read its keys.
+pub fn describe(view: Option<&dyn View>, range: &RowRange) -> String {
+    let family = range.column_family();
+    let layer = |key: &Bytes| key.first_chunk().copied().map(LayerId::from_be_bytes);
+    let layer = layer(&range.start)
+        .filter(|it| LAYER_FAMILIES.contains(&family) && layer(&range.end) == Some(*it));
+    // A damaged state may not know the name.
+    let name = view.zip(layer).and_then(|(view, layer)| read::collection_of(view, layer).ok()?);
+    format!(
+        "the `{}` rows{}",
+        family.name(),
+        name.map(|it| format!(" of {it}")).unwrap_or_default()
+    )
+}

@@ -1,0 +1,67 @@
+//! Reads a state without its damaged table files.
+//!
+//! An iterator positions itself in every sorted run. So one damaged block in a small, new file fails every
+//! seek before it, and a repair would fetch rows that are intact in other files. RocksDB has no call to skip
+//! a file. This module links the files into another directory, and appends the deletion of the damaged ones
+//! to a copy of the manifest. The formats are those of `db/log_format.h` and `db/version_edit.cc`. A
+//! mistake here costs only traffic, because a repair uses no row that the majority does not confirm.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use prost::encoding::encode_varint;
+
+use super::rocksdb_error::table_number;
+use super::{Options, Shared, StateDb};
+use ratoon_core::kv::Family;
+
+const BLOCK_BYTES: usize = 32_768;
+const FULL_RECORD: u8 = 1;
+const CRC_MASK: u32 = 0xa282_ead8;
+const DELETED_FILE_TAG: u64 = 6;
+const COLUMN_FAMILY_TAG: u64 = 200;
+
+impl StateDb {
+    /// Opens what is flushed, without the `damaged` files. `scratch` must be empty, and may be deleted
+    /// afterwards. Fails if a compaction changes the files meanwhile.
+    pub fn salvage(
+        &self,
+        damaged: &BTreeSet<u64>,
+        scratch: &Path,
+        shared: &Shared,
+        options: &Options,
+    ) -> io::Result<StateDb> {
+        let source = self.directory();
+        let current = fs::read_to_string(source.join("CURRENT"))?;
+        let mut manifest = fs::read(source.join(current.trim()))?;
+        for file in self.live_files().map_err(io::Error::other)? {
+            let Some(number) = table_number(&file.name).filter(|it| damaged.contains(it)) else {
+                fs::hard_link(source.join(&file.name), scratch.join(&file.name))?;
+                continue;
+            };
+            // The families were created in this order, after the default one.
+            let family =
+                Family::ALL.iter().position(|it| it.name() == file.family).map_or(0, |at| at + 1);
+            append_edit(
+                &mut manifest,
+                [DELETED_FILE_TAG, file.level as u64, number, COLUMN_FAMILY_TAG, family as u64],
+            );
+        }
+        fs::write(scratch.join(current.trim()), manifest)?;
+        fs::write(scratch.join("CURRENT"), current)?;
+        StateDb::open_damaged(scratch, shared, options).map_err(io::Error::other)
+    }
+}
+
+fn append_edit(manifest: &mut Vec<u8>, fields: [u64; 5]) {
+    let mut body = vec![FULL_RECORD];
+    fields.into_iter().for_each(|field| encode_varint(field, &mut body));
+    let crc = crc32c::crc32c(&body).rotate_right(15).wrapping_add(CRC_MASK);
+    let record = [&crc.to_le_bytes()[..], &(body.len() as u16 - 1).to_le_bytes(), &body].concat();
+    if manifest.len() % BLOCK_BYTES + record.len() > BLOCK_BYTES {
+        manifest.resize(manifest.len().next_multiple_of(BLOCK_BYTES), 0);
+    }
+    manifest.extend(record);
+}

@@ -1,0 +1,252 @@
+//! Damaged states and packs. The node must find the damage, never serve it, and fetch little.
+
+use std::path::PathBuf;
+
+use ratoon::storage::{DataDir, LiveFile, Options, Shared, StateDb};
+use ratoon_core::kv::{Batch, Family};
+use ratoon_core::storage::{Generations, StateStorage};
+use ratoon_harness::files::{files_ending, flip_bit};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+
+/// The records have 10 MB.
+const WIRE_BYTES_MAX: u64 = 400_000;
+
+fn succeed(cluster: &Cluster, script: &str) -> String {
+    let outcome = cluster.script(&format!("set -eo pipefail\n{script}"));
+    assert_eq!(outcome.code, Some(0), "{script}: {}", outcome.stdout);
+    outcome.stdout
+}
+
+fn filled(mut cluster: Cluster) -> Cluster {
+    succeed(
+        &cluster,
+        r#"head -c 7500000 /dev/urandom | base64 -w 500 | awk '{printf "{\"id\":\"%05d\",\"v\":\"%s\"}\n", NR, $0}' > rows.jsonl
+        ratoon import rows.jsonl lab/rows --key id --create
+        ratoon export lab/rows right --format jsonl"#,
+    );
+    cluster.wait_until_equal();
+    cluster
+}
+
+fn state_directory(cluster: &Cluster, number: usize) -> PathBuf {
+    let data = DataDir::unlocked(&cluster.node(number).data);
+    data.generation(data.current_generation().unwrap().unwrap())
+}
+
+/// Flushes the state, and returns the table files of a family, the oldest first.
+fn tables(cluster: &Cluster, number: usize, family: Family) -> Vec<(PathBuf, u64)> {
+    cluster.compact_log(number);
+    let state =
+        ratoon::node::read_state(&cluster.node(number).data, &Options::small()).unwrap().unwrap();
+    let files = state.live_files().unwrap().into_iter().filter(|it| it.family == family.name());
+    files
+        .map(|LiveFile { name, bytes, .. }| (state_directory(cluster, number).join(name), bytes))
+        .collect()
+}
+
+/// Flips a bit in a data block of the largest table file.
+fn flip(cluster: &Cluster, number: usize, family: Family, percent: u64) {
+    let (path, bytes) = tables(cluster, number, family).into_iter().max_by_key(|it| it.1).unwrap();
+    flip_bit(&path, bytes * percent / 100).unwrap();
+}
+
+/// Changes the first record behind the back of a node, with valid checksums.
+fn forge(cluster: &mut Cluster, number: usize, last_byte: u8) {
+    cluster.stop(number);
+    let shared = Shared::new(&Options::small(), slog::Logger::root(slog::Discard, slog::o!()));
+    let db = StateDb::open(&state_directory(cluster, number), &shared, &Options::small()).unwrap();
+    let (view, mut batch) = (db.view(), Batch::default());
+    let mut cursor = view.cursor(Family::Records);
+    cursor.seek(b"");
+    let (key, value) = cursor.entry().unwrap();
+    batch.put(Family::Records, key.to_vec(), [&value[..value.len() - 1], &[last_byte]].concat());
+    db.write(&batch).and_then(|()| db.close()).unwrap();
+    drop(cursor);
+    drop(view);
+    cluster.start(number);
+}
+
+/// Waits for the repair with this count, which must be of this node.
+fn repaired(cluster: &mut Cluster, count: u64, number: usize) -> Value {
+    let repair = cluster.wait_for("the repair", |cluster| {
+        let scrub = cluster.try_ok(&["status", "--check"])?["scrub"].take();
+        (scrub["completed_repairs"] == count)
+            .then(|| scrub["repairs"].as_array()?.last().cloned())?
+    });
+    println!("{repair}");
+    assert_eq!(repair["node"], cluster.node(number).id);
+    repair
+}
+
+fn assert_right(cluster: &Cluster, number: usize) {
+    let endpoint = cluster.node(number).addresses.api;
+    succeed(
+        cluster,
+        &format!(
+            "ratoon export lab/rows out --format jsonl --force --stale --endpoint {endpoint}; cmp out right"
+        ),
+    );
+}
+
+fn assert_clean(cluster: &Cluster) {
+    assert!(
+        succeed(cluster, "ratoon scrub --now; ratoon status --check").contains("node: no damage")
+    );
+}
+
+#[test]
+fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    cluster.ok(&["collection", "create", "lab/busy"]);
+    for (family, count) in [Family::Records, Family::Meta, Family::Changes].into_iter().zip(1..) {
+        let leader = cluster.leader();
+        // The block cache must not hide the damage.
+        tables(&cluster, leader, family);
+        assert_right(&cluster, leader);
+        flip(&cluster, leader, family, 5);
+        succeed(
+            &cluster,
+            "rm -f done; (ratoon scrub --now && touch done || { touch done; false; }) &
+            until [ -e done ]; do ratoon put lab/busy k$((++n)) $n; [ $(ratoon get lab/busy k$n) = $n ]; done
+            wait $!",
+        );
+        assert!(
+            repaired(&mut cluster, count, leader)["wire_bytes"].as_u64().unwrap() < WIRE_BYTES_MAX
+        );
+        assert_right(&cluster, leader);
+    }
+    assert_clean(&cluster);
+    assert_eq!(succeed(&cluster, "ratoon audit").matches(" completed: ").count(), 3);
+}
+
+#[test]
+fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    flip(&cluster, 2, Family::Records, 50);
+    assert_right(&cluster, 2);
+    repaired(&mut cluster, 1, 2);
+
+    // The only block of a new file hides all earlier rows from iterators.
+    cluster.ok(&["collection", "create", "lab/last"]);
+    for (family, at_end, count) in
+        [(Family::Records, false, 2), (Family::Records, true, 3), (Family::Meta, false, 4)]
+    {
+        cluster.put("lab/last", "key", "value");
+        cluster.wait_until_equal();
+        let (path, bytes) = tables(&cluster, 2, family).pop().unwrap();
+        cluster.kill(2);
+        flip_bit(&path, if at_end { bytes - 1 } else { 10 }).unwrap();
+        cluster.launch(2);
+        assert!(repaired(&mut cluster, count, 2)["wire_bytes"].as_u64().unwrap() < WIRE_BYTES_MAX);
+    }
+
+    cluster.stop(1);
+    std::fs::remove_dir_all(state_directory(&cluster, 1)).unwrap();
+    cluster.launch(1);
+    repaired(&mut cluster, 5, 1);
+    assert_right(&cluster, 1);
+    assert_clean(&cluster);
+}
+
+#[test]
+fn all_nodes_repair_each_other_if_they_are_damaged_at_different_rows() {
+    let cluster = filled(Cluster::of_three(&[]));
+    (1..=3).for_each(|number| flip(&cluster, number, Family::Records, 25 * number as u64));
+    succeed(&cluster, "ratoon scrub --now");
+    assert_clean(&cluster);
+    (1..=3).for_each(|number| assert_right(&cluster, number));
+}
+
+#[test]
+fn a_leader_with_a_wrong_row_is_outvoted_but_not_while_a_voter_is_down() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    forge(&mut cluster, 2, b'x');
+    cluster.ok(&["node", "transfer-leader", &cluster.node(2).id.to_string()]);
+    cluster.ok(&["collection", "create", "lab/other"]);
+    assert!(succeed(&cluster, "ratoon scrub --collection lab/other --now").contains("no damage"));
+    cluster.stop(3);
+    assert_eq!(cluster.run(&["scrub", "--collection", "lab/other", "--now"]).code, Some(4));
+    assert_eq!(cluster.run(&["scrub", "--collection", "lab/rows", "--now"]).code, Some(1));
+    cluster.start(3);
+    succeed(&cluster, "ratoon scrub --now");
+    assert!(repaired(&mut cluster, 1, 2)["wire_bytes"].as_u64().unwrap() < WIRE_BYTES_MAX / 10);
+    assert_right(&cluster, 2);
+}
+
+#[test]
+fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    let trust = format!("ratoon scrub --trust {}", cluster.node(3).id);
+    assert!(cluster.script(&trust).stdout.contains("no dispute"));
+    forge(&mut cluster, 1, b'x');
+    forge(&mut cluster, 2, b'y');
+    for command in ["ratoon scrub --now", "ratoon status --check"] {
+        let outcome = cluster.script(command);
+        assert!(
+            outcome.code == Some(1) && outcome.stdout.contains("rows of lab/rows"),
+            "{outcome:?}"
+        );
+    }
+    for (number, end) in [(1, 'x'), (2, 'y'), (3, '}')] {
+        let get = format!(
+            "ratoon get lab/rows 00001 --stale --endpoint {}",
+            cluster.node(number).addresses.api
+        );
+        assert!(succeed(&cluster, &get).trim_end().ends_with(end), "a node has guessed");
+    }
+    succeed(&cluster, &trust);
+    assert_clean(&cluster);
+    for number in [1, 2] {
+        assert_right(&cluster, number);
+        assert!(cluster.node(number).data.join("state/replaced/CURRENT").exists());
+    }
+}
+
+#[test]
+fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    for number in [1, 2] {
+        cluster.stop(number);
+    }
+    for number in [1, 2] {
+        std::fs::write(state_directory(&cluster, number).join("CURRENT"), "rot").unwrap();
+        cluster.launch(number);
+    }
+    cluster.wait_for("the alarm", |it| {
+        it.script("ratoon status").stdout.contains("ALARM").then_some(())
+    });
+    assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());
+    cluster.ok(&["collection", "create", "lab/meanwhile"]);
+    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(3).id));
+    (1..=2).for_each(|number| assert_right(&cluster, number));
+}
+
+#[test]
+fn a_single_node_reports_its_damage_and_serves_the_other_rows() {
+    let cluster = filled(Cluster::of_one(&[]));
+    flip(&cluster, 1, Family::Records, 50);
+    assert_eq!(cluster.run(&["scrub", "--now"]).code, Some(1));
+    succeed(&cluster, "ratoon get lab/rows 00001; ratoon put lab/rows new value");
+}
+
+#[test]
+fn a_scheduled_scrub_replaces_a_damaged_pack_that_nobody_reads() {
+    let mut cluster = Cluster::of_three(&["scrub.every_ms=1000"]);
+    succeed(
+        &cluster,
+        "ratoon collection create default/files; head -c 5M /dev/urandom | ratoon file put default/files a -",
+    );
+    let pack = cluster.wait_for("the pack", |it| {
+        let files = it.status()?["files"].take();
+        let is_held = files["held_packs"][it.node(3).id.to_string()] == files["packs"];
+        is_held.then(|| files_ending(&it.node(3).data.join("packs"), "").remove(0))
+    });
+    let right = std::fs::read(&pack).unwrap();
+    flip_bit(&pack, 100_000).unwrap();
+    cluster.wait_for("the repair", |_| (std::fs::read(&pack).ok()? == right).then_some(()));
+    flip_bit(&pack, 20).unwrap();
+    succeed(&cluster, "ratoon scrub --collection default/files --now");
+    assert!(std::fs::read(&pack).unwrap() == right);
+}
