@@ -15,6 +15,8 @@ use crate::random_bytes;
 const VALUE_BYTES: u64 = 10_000;
 const BATCH_RECORDS: u64 = 100;
 const PARTS: u64 = 20;
+/// A part has one cut and at most one kill. Each may lose the answer that is being applied, and the next.
+const PART_EXTRA_BYTES_MAX: u64 = 4 * PAGES_BYTES_MAX as u64;
 
 pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Result<String> {
     let [source, target] = pair.clusters.each_ref().map(|cluster| cluster.client.clone());
@@ -26,7 +28,7 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
         at => format!("{at:09}+"),
     });
     pair.link(1, name, false).await?;
-    let (mut cuts, mut kills) = (0, 0);
+    let (mut cuts, mut kills, mut extras) = (0, 0, vec![0]);
     for part in 1..PARTS {
         let due = records * VALUE_BYTES * part / PARTS;
         pair.wait_for(1, name, |link| link.received.is_some_and(|it| it.bytes >= due)).await?;
@@ -41,6 +43,7 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
         );
         cuts += u64::from(is_hidden);
         tokio::time::sleep(Duration::from_millis(300)).await;
+        extras.push(extra_bytes(pair, name).await?);
         pair.cut(false);
         if part % 3 == 0 {
             // In the middle of a transfer.
@@ -64,20 +67,30 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
         copy == content(&source, name, Moment::Index(link.source_index)).await?,
         "the copy differs"
     );
-    // This includes all headers, requests and sums.
-    let extra = pair.proxies[0].bytes().saturating_sub(received.bytes);
+    let extra = extra_bytes(pair, name).await?;
+    extras.push(extra);
+    let most = extras.windows(2).map(|it| it[1].saturating_sub(it[0])).max().unwrap_or(0);
+    let overhead = format!(
+        "{} more on the wire than in the records, at most {} in one part",
+        shown(extra),
+        shown(most)
+    );
     ensure!(
-        extra <= (cuts + kills) * PAGES_BYTES_MAX as u64,
-        "{} more than the records were sent",
-        shown(extra)
+        extra <= (cuts + kills) * PAGES_BYTES_MAX as u64 && most <= PART_EXTRA_BYTES_MAX,
+        "{overhead}"
     );
     Ok(format!(
         "{} records, {}, equal by sums and by a scan; {written} writes meanwhile; {cuts} cuts while it was \
-         hidden, {kills} kills; {} more on the wire than in the records",
+         hidden, {kills} kills; {overhead}",
         copy.len(),
         shown(received.bytes),
-        shown(extra),
     ))
+}
+
+/// What was sent so far besides the applied records: repetitions, headers, requests and sums.
+async fn extra_bytes(pair: &Pair, name: &CollectionName) -> Result<u64> {
+    let link = pair.clusters[1].client.link(&name.into()).await?;
+    Ok(pair.proxies[0].bytes().saturating_sub(link.received.unwrap_or_default().bytes))
 }
 
 async fn fill(source: &Client, name: &CollectionName, megabytes: u64) -> Result<()> {
