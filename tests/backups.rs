@@ -57,7 +57,7 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
     back_up(&cluster, "schedule");
     run(
         &cluster,
-        "ratoon clone default/c default/d; ratoon client create app --grant default=read",
+        "ratoon clone default/c default/d; ratoon client create app --grant default=read; ratoon scrub --now",
     );
     let last = cluster.ok(&["put", "default/d", "last", "1"])["version"].as_u64();
     cluster.wait_for("a scheduled backup", |it| {
@@ -71,6 +71,7 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
     let init = format!("init --from {STORE} {}", cluster.node(1).flags().join(" "));
     run(&cluster, &format!("rm -r $RATOON_CONFIG_DIR; ratoon {init}; fails already_exists {init}"));
     cluster.start(1);
+    assert!(cluster.ok(&["status"])["scrub"]["last_cycle"].is_null(), "findings of old nodes");
     let second = cluster.join(&[]);
     cluster.wait_for("a voter", |it| (it.status_of(second)["role"] == "follower").then_some(()));
     run(&cluster, "ratoon merge default/d; ratoon get default/c last; ratoon client renew app

@@ -12,6 +12,8 @@ use crate::cluster::Cluster;
 
 /// The records have 10 MB.
 const WIRE_BYTES_MAX: u64 = 400_000;
+/// RocksDB replaces the files of level 0 when there are this many.
+const COMPACTED_FILES: usize = 4;
 
 fn succeed(cluster: &Cluster, script: &str) -> String {
     let outcome = cluster.script(&format!("set -eo pipefail\n{script}"));
@@ -24,7 +26,8 @@ fn filled(mut cluster: Cluster) -> Cluster {
         &cluster,
         r#"head -c 7500000 /dev/urandom | base64 -w 500 | awk '{printf "{\"id\":\"%05d\",\"v\":\"%s\"}\n", NR, $0}' > rows.jsonl
         ratoon import rows.jsonl lab/rows --key id --create
-        ratoon export lab/rows right --format jsonl"#,
+        ratoon export lab/rows right --format jsonl
+        ratoon profile renew"#,
     );
     cluster.wait_until_equal();
     cluster
@@ -36,18 +39,22 @@ fn state_directory(cluster: &Cluster, number: usize) -> PathBuf {
 }
 
 /// Flushes the state, and returns the table files of a family, the oldest first.
-fn tables(cluster: &Cluster, number: usize, family: Family) -> Vec<(PathBuf, u64)> {
+fn tables(cluster: &mut Cluster, number: usize, family: Family) -> Vec<(PathBuf, u64)> {
     cluster.compact_log(number);
-    let state =
-        ratoon::node::read_state(&cluster.node(number).data, &Options::small()).unwrap().unwrap();
-    let files = state.live_files().unwrap().into_iter().filter(|it| it.family == family.name());
+    let files = cluster.wait_for("the end of compactions", |it| {
+        let state = ratoon::node::read_state(&it.node(number).data, &Options::small()).ok()??;
+        let mut files = state.live_files().ok()?;
+        files.retain(|it| it.family == family.name());
+        (files.iter().filter(|it| it.level == 0).count() < COMPACTED_FILES).then_some(files)
+    });
     files
+        .into_iter()
         .map(|LiveFile { name, bytes, .. }| (state_directory(cluster, number).join(name), bytes))
         .collect()
 }
 
 /// Flips a bit in a data block of the largest table file.
-fn flip(cluster: &Cluster, number: usize, family: Family, percent: u64) {
+fn flip(cluster: &mut Cluster, number: usize, family: Family, percent: u64) {
     let (path, bytes) = tables(cluster, number, family).into_iter().max_by_key(|it| it.1).unwrap();
     flip_bit(&path, bytes * percent / 100).unwrap();
 }
@@ -103,9 +110,9 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
     for (family, count) in [Family::Records, Family::Meta, Family::Changes].into_iter().zip(1..) {
         let leader = cluster.leader();
         // The block cache must not hide the damage.
-        tables(&cluster, leader, family);
+        tables(&mut cluster, leader, family);
         assert_right(&cluster, leader);
-        flip(&cluster, leader, family, 5);
+        flip(&mut cluster, leader, family, 5);
         succeed(
             &cluster,
             "rm -f done; (ratoon scrub --now && touch done || { touch done; false; }) &
@@ -124,7 +131,7 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
 #[test]
 fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
     let mut cluster = filled(Cluster::of_three(&[]));
-    flip(&cluster, 2, Family::Records, 50);
+    flip(&mut cluster, 2, Family::Records, 50);
     assert_right(&cluster, 2);
     repaired(&mut cluster, 1, 2);
 
@@ -135,12 +142,20 @@ fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
     {
         cluster.put("lab/last", "key", "value");
         cluster.wait_until_equal();
-        let (path, bytes) = tables(&cluster, 2, family).pop().unwrap();
+        let (path, bytes) = tables(&mut cluster, 2, family).pop().unwrap();
         cluster.kill(2);
         flip_bit(&path, if at_end { bytes - 1 } else { 10 }).unwrap();
         cluster.launch(2);
         assert!(repaired(&mut cluster, count, 2)["wire_bytes"].as_u64().unwrap() < WIRE_BYTES_MAX);
     }
+
+    // An intact node writes its list of the others again, which it needs below.
+    cluster.stop(1);
+    let seeds = cluster.node(1).data.join("SEEDS");
+    let right = std::fs::read(&seeds).unwrap();
+    flip_bit(&seeds, 20).unwrap();
+    cluster.start(1);
+    cluster.wait_for("the list", |_| (std::fs::read(&seeds).ok()? == right).then_some(()));
 
     cluster.stop(1);
     std::fs::remove_dir_all(state_directory(&cluster, 1)).unwrap();
@@ -152,8 +167,8 @@ fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
 
 #[test]
 fn all_nodes_repair_each_other_if_they_are_damaged_at_different_rows() {
-    let cluster = filled(Cluster::of_three(&[]));
-    (1..=3).for_each(|number| flip(&cluster, number, Family::Records, 25 * number as u64));
+    let mut cluster = filled(Cluster::of_three(&[]));
+    (1..=3).for_each(|number| flip(&mut cluster, number, Family::Records, 25 * number as u64));
     succeed(&cluster, "ratoon scrub --now");
     assert_clean(&cluster);
     (1..=3).for_each(|number| assert_right(&cluster, number));
@@ -205,6 +220,26 @@ fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() 
 }
 
 #[test]
+fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_dispute() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    cluster.stop(3);
+    cluster.ok(&["collection", "create", "lab/meanwhile"]);
+    forge(&mut cluster, 1, b'x');
+    cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
+    (1..=2).for_each(|number| cluster.compact_log(number));
+    assert_eq!(cluster.run(&["scrub", "--collection", "lab/rows", "--now"]).code, Some(1));
+    // A leader looks for alarms four times a second.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    cluster.launch(3);
+    cluster.wait_for("the refusal", |it| {
+        it.node(1).log_since_start().contains("no snapshot could be built").then_some(())
+    });
+    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(2).id));
+    cluster.wait_until_installed(3);
+    (1..=3).for_each(|number| assert_right(&cluster, number));
+}
+
+#[test]
 fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator() {
     let mut cluster = filled(Cluster::of_three(&[]));
     for number in [1, 2] {
@@ -225,8 +260,8 @@ fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator
 
 #[test]
 fn a_single_node_reports_its_damage_and_serves_the_other_rows() {
-    let cluster = filled(Cluster::of_one(&[]));
-    flip(&cluster, 1, Family::Records, 50);
+    let mut cluster = filled(Cluster::of_one(&[]));
+    flip(&mut cluster, 1, Family::Records, 50);
     assert_eq!(cluster.run(&["scrub", "--now"]).code, Some(1));
     succeed(&cluster, "ratoon get lab/rows 00001; ratoon put lab/rows new value");
 }

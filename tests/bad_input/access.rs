@@ -126,6 +126,8 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             RemoveNode(Admin): RemoveNodeRequest { id: 99, force: false };
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
+            StartScrub(Operate): ScrubRequest::default();
+            TrustNode(Admin): TrustNodeRequest { id: 99 };
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();
         }

@@ -38,7 +38,7 @@ enum Effect {
     Sleep(u64, Sender<()>),
     Call(NodeId, ScrubCall, Reply<ScrubAnswer>),
     Propose(Command, Reply<Answer>),
-    Report(Condition),
+    Report { condition: Condition, is_doubted: bool },
     Restart,
 }
 
@@ -130,8 +130,8 @@ impl Host for NodeHost {
         }
     }
 
-    fn report(&self, condition: Condition) {
-        self.lock().effects.push(Effect::Report(condition));
+    fn report(&self, condition: Condition, is_doubted: bool) {
+        self.lock().effects.push(Effect::Report { condition, is_doubted });
     }
 
     fn refresh(&self) -> Result<(), KvError> {
@@ -234,12 +234,14 @@ impl World {
                     process.add_request(Origin::Scrub(reply), Ask::Request(request.clone()));
                 self.report(node, Input::Client { request_id, request, forwarded: false });
             }
-            Effect::Report(condition) => {
+            Effect::Report { condition, is_doubted } => {
                 let last = (condition >= Condition::Quarantined).then_some(process.next_request_id);
-                process.integrity.iter_mut().for_each(|tasks| tasks.refuses_after = last);
+                if let Some(tasks) = &mut process.integrity {
+                    tasks.refuses_after = last.map(|last| tasks.refuses_after.unwrap_or(last));
+                }
                 self.trace.note(self.now_us, node, "condition", [condition as u64]);
                 self.figures.freezes += u64::from(condition == Condition::Frozen);
-                self.report(node, Input::Condition(condition));
+                self.report(node, Input::Condition { condition, is_doubted });
             }
             Effect::Restart => {
                 self.crash(node)?;

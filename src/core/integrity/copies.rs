@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::future::join_all;
 use prost::Message;
 
-use super::health::VIEW_IDLE_MS;
+use super::health::{Findings, VIEW_IDLE_MS};
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
 use crate::kv::View;
 use crate::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
@@ -96,10 +96,21 @@ impl<'a, H: Host> Copies<'a, H> {
         let mut copies = Self::new(host, host.now().monotonic_ms, nodes, SHORT_PATIENCE_MS);
         copies.stale_views.extend(&copies.nodes);
         let answer = copies.ask(&copies.nodes, CallKind::Open(false)).await.remove(&trusted);
-        copies.opened = answer.and_then(|it| it.opened).ok_or_else(|| copies.too_few())?;
+        let Some(opened) = answer.and_then(|it| it.opened) else {
+            copies.end_trust_if_damaged(trusted);
+            return Err(copies.too_few());
+        };
+        copies.opened = opened;
         copies.quorum =
             Quorum { voters: [trusted].into(), stale: [host.id()].into(), is_forked: false };
         Ok(copies)
+    }
+
+    /// Call it after a failure. A damaged node may need the votes of those that trust it.
+    pub fn end_trust_if_damaged(&self, trusted: NodeId) {
+        if self.tally().damaged.contains(&trusted) {
+            self.host.live().health.update(Findings::end_trust);
+        }
     }
 
     /// Lets the nodes that have not reached the index take part with the state that they have.

@@ -75,8 +75,8 @@ pub trait Host: Send + Sync {
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
     /// Returns once the leader has applied the command.
     async fn propose(&self, command: Command) -> Result<Index, Failure>;
-    /// Passes it to the raft core.
-    fn report(&self, condition: Condition);
+    /// Passes `Input::Condition` to the raft core.
+    fn report(&self, condition: Condition, is_doubted: bool);
     /// Verifies what the store reads only when it is opened, and forgets cached blocks.
     fn refresh(&self) -> Result<(), KvError>;
     /// See `Packs::verify`.

@@ -30,10 +30,11 @@ pub async fn monitor(host: &impl Host) {
 async fn publish(host: &impl Host) {
     let (health, mut reported, mut logged, mut is_saved) = (&host.live().health, None, None, true);
     loop {
+        let is_doubted = host.live().doubt().is_some();
         host.live().note_failed_reads();
         let (condition, began_ms) = (health.condition(), host.elapsed_ms());
-        if reported.replace(condition) != Some(condition) {
-            host.report(condition);
+        if reported.replace((condition, is_doubted)) != Some((condition, is_doubted)) {
+            host.report(condition, is_doubted);
         }
         let damage = health.lock().damage.clone();
         let is_new = std::mem::replace(&mut logged, damage.clone()) != damage;

@@ -27,6 +27,28 @@ pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
     rows.iter().map(hash).fold(0, u128::wrapping_add)
 }
 
+/// Reads all rows of a state, one range at a time.
+pub(super) struct Sweep(Option<RowRange>);
+
+impl Sweep {
+    pub fn new() -> Sweep {
+        Sweep(Some(RowRange::default()))
+    }
+
+    /// Returns what was left of the family, and the sum of its first rows.
+    pub fn next(
+        &mut self,
+        view: &dyn View,
+        bytes_max: u64,
+    ) -> Result<Option<(RowRange, RowSum)>, KvError> {
+        let Some(range) = self.0.take() else { return Ok(None) };
+        let sum = range.sum(view, bytes_max)?;
+        let next_family = Family::ALL.get(range.family as usize + 1).copied().map(RowRange::whole);
+        self.0 = range.rest_after(sum.rest.clone()).or(next_family);
+        Ok(Some((range, sum)))
+    }
+}
+
 impl RowSum {
     /// The hash of a range is the sum of those of its rows, so that of a state does not depend on how it
     /// was divided.

@@ -128,6 +128,7 @@ impl<H: Host> Copies<'_, H> {
         for node in &self.quorum.voters {
             let finding = match sums.get(node) {
                 _ if self.quorum.stale.contains(node) => "not up to date".to_owned(),
+                None if self.tally().damaged.contains(node) => "damaged".to_owned(),
                 None => "no answer".to_owned(),
                 Some(sum) if !sum.is_whole() => "unreadable".to_owned(),
                 Some(sum) if sum.rows == 0 => "nothing".to_owned(),

@@ -3,11 +3,10 @@
 
 use slog::{error, info, warn};
 
-use super::Host;
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
-use super::health::Findings;
-use super::ranges::hash_of;
+use super::ranges::{Sweep, hash_of};
 use super::scrub::name_outvoted;
+use super::{Host, own_view};
 use crate::fault::{self, Point};
 use crate::kv::{Batch, Family};
 use crate::proto::internal::v1::{OpenedView, RowRange};
@@ -90,21 +89,40 @@ impl<H: Host> Job<'_, H> {
     }
 
     async fn attempt(&mut self) -> Result<(), Failure> {
-        let (host, trusted) = (self.host, self.host.live().health.lock().trusted());
+        let (host, health) = (self.host, &self.host.live().health);
+        let trusted = health.lock().trusted();
+        if host.nodes().len() < 2 && self.obstacle.is_none() {
+            // The node cannot expect a repair, so it serves its clients during the search.
+            health.update(|it| it.repair_failure = "there is no other node".to_owned());
+            self.obstacle = self.first_unreadable().await?;
+        }
         let mut copies = match trusted {
             Some(node) => Copies::open_trusted(host, node).await?,
             None => Copies::open(host, host.nodes(), false, SHORT_PATIENCE_MS).await?,
         };
         copies.add_stale().await;
         copies.patience_ms = LONG_PATIENCE_MS;
+        // A node that needs a snapshot would copy its state in vain.
+        self.await_log(&copies.opened).await?;
         let rebuilt = self.rebuild(&copies).await;
         self.wire_bytes += copies.tally().wire_bytes;
-        if trusted.is_some_and(|node| copies.tally().damaged.contains(&node)) && rebuilt.is_err() {
-            host.live().health.update(Findings::end_trust);
+        if let Some(node) = trusted.filter(|_| rebuilt.is_err()) {
+            copies.end_trust_if_damaged(node);
         }
         let rebuilt = rebuilt?;
         self.await_log(&copies.opened).await?;
         host.finish_rebuild(rebuilt, copies.opened.index)
+    }
+
+    async fn first_unreadable(&self) -> Result<Option<RowRange>, Failure> {
+        let (view, mut sweep) = (own_view(self.host)?, Sweep::new());
+        while let Some((range, sum)) = sweep.next(&*view, self.host.options().range_bytes)? {
+            if sum.is_unreadable {
+                return Ok(Some(range.rest_after(sum.rest).unwrap_or(range)));
+            }
+            self.host.sleep(0).await;
+        }
+        Ok(None)
     }
 
     async fn rebuild(&mut self, copies: &Copies<'_, H>) -> Result<H::State, Failure> {
@@ -144,33 +162,29 @@ impl<H: Host> Job<'_, H> {
     }
 
     /// Reads the new state back from its files.
-    async fn verify(&self, db: &H::State, hashes: Vec<u128>) -> Result<(), Failure> {
+    async fn verify(&self, db: &H::State, mut hashes: Vec<u128>) -> Result<(), Failure> {
         db.flush()?;
-        let view = db.view_for_sweep();
-        for (family, mut hash) in Family::ALL.into_iter().zip(hashes) {
-            let mut rest = Some(RowRange::whole(family));
-            while let Some(range) = rest {
-                let sum = range.sum(&*view, self.host.options().range_bytes)?;
-                (hash, rest) = (hash.wrapping_sub(sum.number()), range.rest_after(sum.rest));
-                self.host.sleep(0).await;
-            }
-            if hash != 0 {
-                return Err(Failure::new(
-                    Code::LocalFault,
-                    "the disk has damaged the new state, too",
-                ));
-            }
+        let (view, mut sweep) = (db.view_for_sweep(), Sweep::new());
+        while let Some((range, sum)) = sweep.next(&*view, self.host.options().range_bytes)? {
+            let hash = &mut hashes[range.family as usize];
+            *hash = hash.wrapping_sub(sum.number());
+            self.host.sleep(0).await;
+        }
+        if hashes.iter().any(|hash| *hash != 0) {
+            return Err(Failure::new(Code::LocalFault, "the disk has damaged the new state, too"));
         }
         Ok(State::load(&*view).map(drop)?)
     }
 
-    /// A node can start only with a state whose last entry is in its log.
+    /// A node can start only with a state whose last entry is in its log. Waits as long as the log grows.
     async fn await_log(&self, opened: &OpenedView) -> Result<(), Failure> {
-        let ends_ms = self.host.elapsed_ms() + LONG_PATIENCE_MS;
-        while self.host.storage().log().term(opened.index) != Ok(Some(opened.term)) {
-            if self.host.elapsed_ms() > ends_ms
-                || self.host.storage().log().start().index > opened.index
-            {
+        let (log, mut last, mut ends_ms) = (|| self.host.storage().log(), None, 0);
+        while log().term(opened.index) != Ok(Some(opened.term)) {
+            if last != Some(log().last_index()) {
+                last = Some(log().last_index());
+                ends_ms = self.host.elapsed_ms() + SHORT_PATIENCE_MS;
+            }
+            if self.host.elapsed_ms() > ends_ms || log().start().index > opened.index {
                 let message = format!("the log of this node lacks entry {}", opened.index);
                 return Err(Failure::new(Code::Unavailable, message));
             }

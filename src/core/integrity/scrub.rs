@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use slog::{debug, error, info};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
-use super::ranges::after;
+use super::ranges::{Sweep, after};
 use super::{CallKind, Host, own_view};
 use crate::files::PackId;
 use crate::kv::{Family, View};
@@ -55,15 +55,13 @@ pub async fn check_own(host: &impl Host) {
 }
 
 async fn read_own(host: &impl Host) -> Result<u64, Failure> {
-    let mut total = 0;
-    for family in Family::ALL {
-        let mut rest = Some(RowRange::whole(family));
-        while let Some(range) = rest {
-            let began_ms = host.elapsed_ms();
-            let sum = range.sum(&*own_view(host)?, host.options().range_bytes)?;
-            (rest, total) = (range.rest_after(sum.rest), total + sum.bytes);
-            pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
-        }
+    let (mut sweep, mut total) = (Sweep::new(), 0);
+    loop {
+        let began_ms = host.elapsed_ms();
+        let next = sweep.next(&*own_view(host)?, host.options().range_bytes)?;
+        let Some((_, sum)) = next else { break };
+        total += sum.bytes;
+        pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
     }
     let packs = files::packs(&*own_view(host)?, |_, row| row.holders.contains(&host.id().0))?;
     // The newest packs were the last to be written.

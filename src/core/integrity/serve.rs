@@ -5,7 +5,7 @@ use crate::files::PackId;
 use crate::kv::StoreFault;
 use crate::proto::internal::v1::Verdict;
 use crate::state::scrub::opened;
-use crate::types::{Code, Failure, NodeId};
+use crate::types::{Code, Failure, Index, NodeId};
 
 pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
     let ScrubCall { index, is_stale, kind } = call;
@@ -15,7 +15,8 @@ pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Fa
     match kind.ok_or_else(malformed)? {
         CallKind::Open(refreshes) => {
             if is_stale {
-                let view = own_view(host).or_else(|failure| host.remains().ok_or(failure))?;
+                let view = own_view(host).ok().or_else(|| host.remains());
+                let view = view.ok_or_else(|| health.lock().not_at(Index::MAX))?;
                 health.lock().keep_view((index, true), view);
             }
             // The next read reports the damage.

@@ -143,7 +143,9 @@ impl Core {
                 self.proposals.finish_forwarded(cx, request_id, result)
             }
             Input::Read { request_id } => self.take_read(request_id),
-            Input::Condition(condition) => self.take_condition(condition),
+            Input::Condition { condition, is_doubted } => {
+                self.take_condition(condition, is_doubted)
+            }
             Input::Persisted { number, log_bytes } => {
                 self.compaction.log_bytes = log_bytes;
                 let messages = self.writes.note_durable(cx, number);
@@ -213,11 +215,10 @@ impl Core {
         }
     }
 
-    fn take_condition(&mut self, condition: Condition) {
+    fn take_condition(&mut self, condition: Condition, is_doubted: bool) {
         let cx = &mut self.cx;
         cx.condition = condition;
-        // The snapshot may contain the damage.
-        cx.raw.mut_store().offering.offer.take_if(|_| condition != Condition::Intact);
+        self.build.note_doubt(cx, is_doubted);
         if let Err(failure) = condition.admit_client() {
             self.proposals.note_quarantined(cx);
             self.reads.expire(cx, Some(&failure));

@@ -155,7 +155,12 @@ pub enum Input {
     KeepLog {
         after: Index,
     },
-    Condition(Condition),
+    /// What the node knows about its state has changed.
+    Condition {
+        condition: Condition,
+        /// See `Live::doubt`. No snapshot is offered meanwhile.
+        is_doubted: bool,
+    },
 }
 
 /// How far the state of this node can be used. Each variant includes the limits of those before it. The

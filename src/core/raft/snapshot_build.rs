@@ -19,6 +19,7 @@ pub(super) struct SnapshotBuild {
     /// The log after this index is kept until this time. Once the snapshot is offered, a pin keeps
     /// the log.
     kept: Option<(Index, u64)>,
+    is_doubted: bool,
 }
 
 impl SnapshotBuild {
@@ -65,7 +66,16 @@ impl SnapshotBuild {
         }
     }
 
+    /// A snapshot of a wrong state would give that state another vote.
+    pub fn note_doubt(&mut self, cx: &mut Context, is_doubted: bool) {
+        self.is_doubted = is_doubted;
+        cx.raw.mut_store().offering.offer.take_if(|_| is_doubted);
+    }
+
     pub fn note_built(&mut self, cx: &mut Context, offer: Offer) {
+        if self.is_doubted {
+            return self.note_failed(cx, "the state of this node may be wrong");
+        }
         self.is_running = false;
         if let Some((_, until_ms)) = &mut self.kept {
             *until_ms = cx.now.monotonic_ms + cx.config.lease_ms;

@@ -106,6 +106,8 @@ pub fn refound(
         &Key::Counters,
         &Counters { lag_guards: Vec::new(), ..rows::required(view, &Key::Counters)? },
     );
+    // An alarm concerns the old nodes, and would keep the new one from building snapshots.
+    transaction.delete(&Key::Scrub);
     let mut totals = FileStorage::default();
     for (id, mut row) in files::packs(view, |_, _| true)? {
         if !keeps_stores {

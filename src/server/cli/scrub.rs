@@ -52,7 +52,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if let Some(trusted) = arguments.trust {
         let others: Vec<_> =
             client.trust_node(NodeId(trusted)).await?.iter().map(|it| it.0).collect();
-        require_repaired(&await_repairs(context, &client, &others).await?)?;
+        // A node that needs a snapshot gets it only after the scrub has cleared the alarm.
+        await_repairs(context, &client, &others).await?;
     }
     let now = arguments.now || arguments.trust.is_some();
     let index = client.scrub(arguments.collection.as_ref(), now).await?;
@@ -117,7 +118,10 @@ async fn await_repairs(
         let status = client.status(false).await?;
         let findings = || status.nodes.iter().filter_map(|node| node.integrity.as_ref());
         progress.set(findings().map(|it| it.rebuilt_bytes).sum());
-        if findings().any(|it| !it.damage.is_empty() && it.repair_failure.is_empty()) {
+        let mut transfers = status.nodes.iter().flat_map(|node| &node.transfers);
+        if findings().any(|it| !it.damage.is_empty() && it.repair_failure.is_empty())
+            || transfers.any(|it| it.finished_unix_ms == 0 && it.bytes_per_second > 0)
+        {
             worked = Instant::now();
         }
         let is_back = |it: &v1::NodeStatus| it.data_age_ms.is_some_and(|age| age <= it.uptime_ms);

@@ -34,6 +34,14 @@ pub(super) struct Salvage {
     partial: Mutex<(BTreeSet<u64>, Option<StateDb>)>,
 }
 
+impl Salvage {
+    /// Open files keep their disk space, even after a snapshot has replaced their state.
+    pub fn close(&self) {
+        *lock(&self.remains) = None;
+        *lock(&self.partial) = Default::default();
+    }
+}
+
 impl Handle {
     fn damaged_state(&self) -> Option<StateDb> {
         let (shared, mut remains) = (&self.shared, lock(&self.shared.salvage.remains));
@@ -192,8 +200,8 @@ impl Host for Handle {
         Ok(self.execute(command.into()).await?.0)
     }
 
-    fn report(&self, condition: Condition) {
-        self.shared.inbox.report(Input::Condition(condition));
+    fn report(&self, condition: Condition, is_doubted: bool) {
+        self.shared.inbox.report(Input::Condition { condition, is_doubted });
     }
 
     fn refresh(&self) -> Result<(), KvError> {

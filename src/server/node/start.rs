@@ -493,6 +493,9 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     {
         shared.started.send_replace(());
     }
+    if matches!(output.report, Input::Installed { .. }) {
+        shared.salvage.close();
+    }
     shared.commit_clock.note(&output.report, shared.clock.now());
     shared.inbox.report(output.report);
     let Some(replaced) = output.replaced else { return };

@@ -385,7 +385,11 @@ async fn serve(
 }
 
 fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
-    let (seeds, seed_keys) = data.load_seeds().map_err(of_storage)?;
+    let (seeds, seed_keys) = match data.load_seeds() {
+        // A node with a state writes the file again.
+        Err(_) if data.current_generation().is_ok_and(|it| it.is_some()) => Default::default(),
+        loaded => loaded.map_err(of_storage)?,
+    };
     let raft = &config.raft;
     Ok(Options {
         data: config.data.clone(),

@@ -271,7 +271,7 @@ fn a_corrupt_block_shared_with_the_live_state_is_detected() {
     fs::create_dir(&directory).unwrap();
     fs::hard_link(&live, directory.join("000012.sst")).unwrap();
     let error = build_manifest(&directory, build_options(2, 1), store.digests()).unwrap_err();
-    assert!(error.to_string().contains("replace this node"), "{error}");
+    assert!(error.to_string().contains("the live state shares it"), "{error}");
 }
 
 #[test]

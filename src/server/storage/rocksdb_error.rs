@@ -5,7 +5,9 @@ use ratoon_core::storage::StorageError;
 /// RocksDB reports a full disk only in the message text.
 pub fn rocksdb_error(attempted: impl Into<String>, error: rocksdb::Error) -> StorageError {
     let (attempted, kind, cause) = (attempted.into(), error.kind(), error.into_string());
-    let lacks_table = cause.contains("No such file") && cause.contains(".sst");
+    let lacks_table = cause.contains("No such file")
+        && cause.contains(".sst")
+        && !cause.contains("for appending");
     if kind == rocksdb::ErrorKind::Corruption || lacks_table {
         StorageError::Corrupt { attempted, cause }
     } else if cause.contains("No space left on device") || cause.contains("Disk quota") {

@@ -6,7 +6,7 @@ use raft::{ProgressState, Storage as _};
 use super::{LEASE_MS, START, TICK_MS, Tester, message, offer_at, snapshot_at};
 use crate::limits::{BUILD_RETRY_MS, OFFER_PAUSE_MS_MAX};
 use crate::raft::log_view::LogView;
-use crate::raft::{Answer, ClientRequest, HardState, Input, Output, SnapshotMeta};
+use crate::raft::{Answer, ClientRequest, Condition, HardState, Input, Output, SnapshotMeta};
 use crate::storage::memory::MemoryLog;
 use crate::types::{ClusterId, MembershipChange, NodeId, SnapshotSource};
 
@@ -45,6 +45,22 @@ impl Tester {
 
     pub(super) fn report(&mut self, index: u64, ok: bool) {
         self.input(Input::SnapshotReport { from: NodeId(4), index, ok });
+    }
+}
+
+#[test]
+fn a_leader_whose_state_is_doubted_offers_no_snapshot() {
+    let doubt = |is_doubted| Input::Condition { condition: Condition::Intact, is_doubted };
+    let (mut leader, SnapshotMeta { index, .. }) = Tester::with_an_offer();
+    leader.input(doubt(true));
+    leader.report(index, false);
+    for is_doubted in [true, false] {
+        leader.input(doubt(is_doubted));
+        leader.ticks(((OFFER_PAUSE_MS_MAX + BUILD_RETRY_MS) / TICK_MS) as usize);
+        assert_eq!((leader.offers(), leader.builds()), (0, 1));
+        leader.input(Input::SnapshotBuilt(offer_at(leader.core.applied_index())));
+        leader.ticks(5);
+        assert_eq!(leader.offers(), usize::from(!is_doubted));
     }
 }
 
