@@ -162,6 +162,14 @@ fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
     cluster.launch(1);
     repaired(&mut cluster, 5, 1);
     assert_right(&cluster, 1);
+
+    for file in files_ending(&state_directory(&cluster, 3), "") {
+        if file.to_string_lossy().contains("/MANIFEST-") {
+            std::fs::remove_file(file).unwrap();
+        }
+    }
+    succeed(&cluster, "ratoon scrub --now");
+    repaired(&mut cluster, 6, 3);
     assert_clean(&cluster);
 }
 
@@ -220,6 +228,25 @@ fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() 
 }
 
 #[test]
+fn a_new_node_does_not_give_the_majority_to_a_wrong_row_that_it_has_copied() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    forge(&mut cluster, 1, b'x');
+    cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
+    cluster.ok(&["node", "remove", &cluster.node(3).id.to_string()]);
+    let new = cluster.join(&[]);
+    cluster.wait_for("a voter", |it| (it.status_of(new)["role"] == "follower").then_some(()));
+    let outcome = cluster.script("ratoon scrub --now");
+    assert!(outcome.code == Some(1) && outcome.stdout.contains("may have copied"), "{outcome:?}");
+    assert_right(&cluster, 2);
+    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(2).id));
+    [1, new].into_iter().for_each(|number| assert_right(&cluster, number));
+    // That scrub has compared the new node.
+    forge(&mut cluster, 2, b'y');
+    succeed(&cluster, "ratoon scrub --now");
+    assert_right(&cluster, 2);
+}
+
+#[test]
 fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_dispute() {
     let mut cluster = filled(Cluster::of_three(&[]));
     cluster.stop(3);
@@ -252,10 +279,43 @@ fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator
     cluster.wait_for("the alarm", |it| {
         it.script("ratoon status").stdout.contains("ALARM").then_some(())
     });
+    assert_eq!(cluster.ok(&["status"])["nodes"].as_array().unwrap().len(), 3);
     assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());
     cluster.ok(&["collection", "create", "lab/meanwhile"]);
     succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(3).id));
     (1..=2).for_each(|number| assert_right(&cluster, number));
+}
+
+#[test]
+fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    for (number, percent) in [(1, 25), (2, 75), (3, 25)] {
+        // Their blocks may begin at different rows.
+        let (path, bytes) = tables(&mut cluster, number, Family::Records)
+            .into_iter()
+            .max_by_key(|it| it.1)
+            .unwrap();
+        (0..200).for_each(|step| flip_bit(&path, bytes * percent / 100 + step * 2_000).unwrap());
+    }
+    assert_eq!(cluster.run(&["scrub", "--now"]).code, Some(1));
+    let trust = format!("ratoon scrub --trust {}", cluster.node(2).id);
+    succeed(&cluster, &trust);
+    (1..=3).for_each(|number| assert_right(&cluster, number));
+    assert!(succeed(&cluster, "ratoon audit").contains("the client admin trusts node 2"));
+}
+
+#[test]
+fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    // The start writes the log to a table file.
+    cluster.stop(2);
+    cluster.start(2);
+    let table = files_ending(&cluster.node(2).data.join("raft"), ".sst").remove(0);
+    flip_bit(&table, table.metadata().unwrap().len() / 2).unwrap();
+    for command in ["ratoon scrub --now", "ratoon status --check"] {
+        let outcome = cluster.script(command);
+        assert!(outcome.code == Some(1) && outcome.stdout.contains("raft log"), "{outcome:?}");
+    }
 }
 
 #[test]

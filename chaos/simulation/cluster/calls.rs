@@ -218,8 +218,8 @@ impl World {
         let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
         self.seek(node);
         let process = self.machine_mut(node).alive();
-        let raft_status = process.core.status();
-        match process.membership.next(now_ms, raft_status, &process.nodes) {
+        let (raft_status, condition) = (process.core.status(), process.live.health.condition());
+        match process.membership.next(now_ms, raft_status, &process.nodes, condition) {
             None => self.membership_answered(node, None),
             Some(Question::Addresses(to)) => {
                 let known = calls::encode_known(process.known());

@@ -241,7 +241,7 @@ impl World {
                 }
                 self.trace.note(self.now_us, node, "condition", [condition as u64]);
                 self.figures.freezes += u64::from(condition == Condition::Frozen);
-                self.report(node, Input::Condition { condition, is_doubted });
+                self.report(node, Input::Health { condition, is_doubted });
             }
             Effect::Restart => {
                 self.crash(node)?;

@@ -1,13 +1,14 @@
 //! Damages the states of nodes, among all other faults, and compares them with a replica that has no faults.
 //!
 //! Damage never has a majority at one row. It spreads from any row that entries read, so such rows are
-//! damaged only on a minority. All nodes at once are damaged in cold rows, which no entry reads. A snapshot
-//! would copy the damage, so it is built as if the bit had flipped just afterwards.
+//! damaged only on a minority. All nodes at once are damaged in cold rows, which no entry reads; on one
+//! voter, only in ways that its checksums reveal. A snapshot would copy the damage, so it is built
+//! as if the bit had flipped just afterwards.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ratoon_core::codec::{decode_entry, decode_request};
-use ratoon_core::integrity::{CallKind, ScrubCall, ScrubOptions};
+use ratoon_core::integrity::{CallKind, ScrubCall, ScrubOptions, Trust};
 use ratoon_core::kv::{Batch, Family, KvError, View};
 use ratoon_core::raft::{ClientRequest, Condition, LogStore, RequestId};
 use ratoon_core::state::scrub::compared;
@@ -56,6 +57,8 @@ pub struct Taint {
     pub differs: bool,
     /// Until the node learns of it, it may answer wrongly.
     is_silent: bool,
+    /// It has rows that are readable but wrong, so an operator must not trust it.
+    is_wrong: bool,
     is_spreading: bool,
     skips_next_write: bool,
 }
@@ -128,6 +131,7 @@ impl World {
         settings.learners /= 4;
         if plan == Plan::Both {
             (settings.log_bytes_soft, settings.log_bytes_hard) = (1 << 40, 1 << 40);
+            settings.faults.maintenance_ms = 0;
         }
         self.push(1_000, Event::Rot);
         Ok(())
@@ -202,6 +206,12 @@ impl World {
         Ok(())
     }
 
+    /// After a snapshot, a wrong row may need an operator, who needs a voter to trust.
+    fn may_be_wrong(&self, node: NodeId) -> bool {
+        let voters = self.newest_members(|_| true).unwrap_or_default().voters;
+        voters.into_iter().map(NodeId).any(|it| it != node && !self.machine(it).disk.taint.is_wrong)
+    }
+
     fn damage_cold_row(&mut self, node: NodeId, db: &MemoryState) {
         let Some(Rot { cold_rows, .. }) = self.rot.as_mut().filter(|it| !it.cold_rows.is_empty())
         else {
@@ -209,13 +219,16 @@ impl World {
         };
         let number = cold_rows.swap_remove(self.random.below(cold_rows.len() as u64) as usize);
         let flip = *self.random.pick(&[Flip::Unreadable, Flip::Value(number % 8), Flip::Lost]);
+        let flip = if self.may_be_wrong(node) { flip } else { Flip::Unreadable };
         self.flip(node, db, (Family::Records, &cold_key(number)), flip);
     }
 
     fn damage_any_row(&mut self, node: NodeId, db: &MemoryState, plan: Plan) {
-        if plan == Plan::WrongEntries || self.random.chance(100) {
+        let may_be_wrong = self.may_be_wrong(node);
+        if may_be_wrong && (plan == Plan::WrongEntries || self.random.chance(100)) {
             let taint = &mut self.machine_mut(node).disk.taint;
-            return (taint.skips_next_write, taint.is_spreading) = (true, true);
+            return (taint.skips_next_write, taint.is_spreading, taint.is_wrong) =
+                (true, true, true);
         }
         let family =
             *self.random.pick(&[&Family::ALL[..], &[Family::Meta, Family::Records]].concat());
@@ -225,8 +238,9 @@ impl World {
             return;
         }
         let ((key, _), bit) = (self.random.pick(&rows), self.random.below(8) as u8);
-        let is_silent =
-            self.random.chance(500) && (family != Family::Meta || CATALOG_TAGS.contains(&key[0]));
+        let is_silent = may_be_wrong
+            && self.random.chance(500)
+            && (family != Family::Meta || CATALOG_TAGS.contains(&key[0]));
         let silent = *self.random.pick(&[Flip::Value(bit), Flip::Key(bit), Flip::Lost]);
         self.flip(node, db, (family, key), if is_silent { silent } else { Flip::Unreadable });
         let taint = &mut self.machine_mut(node).disk.taint;
@@ -239,6 +253,7 @@ impl World {
         db.flip(family, key, flip);
         let taint = &mut self.machine_mut(node).disk.taint;
         (taint.was_damaged, taint.differs) = (true, true);
+        taint.is_wrong |= flip != Flip::Unreadable;
         self.figures.rows_damaged += 1;
         self.figures.all_damaged += u64::from(self.tainted() == self.members());
     }
@@ -294,7 +309,8 @@ impl World {
         Ok(())
     }
 
-    /// The operator acts only if there is an alarm, and the voter that would decide needs a snapshot first.
+    /// The operator acts only if there is an alarm, and the voter that would decide needs a snapshot first,
+    /// or may have copied the damage with one.
     fn end_dispute(&mut self, voters: &[u64]) {
         let (tainted, log) = (self.tainted(), |node| self.machine(node).disk.data.log());
         let mut alarmed = self.members();
@@ -308,10 +324,17 @@ impl World {
                 .as_ref()
                 .is_some_and(|it| it.core.commit_index() < start)
         };
+        let suspects_copy = |node: &NodeId| {
+            let process = self.machine(*node).process.as_ref();
+            process.and_then(|it| it.live.doubt()).is_some_and(|it| it.contains("may have copied"))
+        };
         let right = alarmed.into_iter().find(|node| !tainted.contains(node));
-        let Some(trusted) = right.filter(|_| voters.iter().any(lags)) else { return };
+        let Some(trusted) = right.filter(|it| voters.iter().any(lags) || suspects_copy(it)) else {
+            return;
+        };
         for node in tainted {
-            let call = ScrubCall { kind: Some(CallKind::Trust(trusted.0)), ..ScrubCall::default() };
+            let trust = Trust { node: trusted.0, client: "admin".to_owned() };
+            let call = ScrubCall { kind: Some(CallKind::Trust(trust)), ..ScrubCall::default() };
             self.figures.overruled += u64::from(self.answer_scrub(node, call).is_ok());
         }
     }

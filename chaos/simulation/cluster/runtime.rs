@@ -151,12 +151,8 @@ impl World {
                 trace.note(now, node, "fetch snapshot", [offer.index, from.0]);
             }
             Output::Changed(raft_status) => {
-                trace.note(
-                    now,
-                    node,
-                    "changed",
-                    [raft_status.term, raft_status.leader.map_or(0, |l| l.0)],
-                );
+                let leader = raft_status.leader.map_or(0, |leader| leader.0);
+                trace.note(now, node, "changed", [raft_status.term, leader]);
                 self.figures.elections += self.checks.raft_status(node, raft_status)?;
             }
             other => trace.describe(now, node, || format!("{other:?}")),

@@ -8,7 +8,7 @@ use std::task::Poll;
 use futures::task::AtomicWaker;
 
 use super::chain::Chain;
-use super::{Cause, Damage};
+use super::{Cause, Damage, Trust};
 use crate::kv::View;
 use crate::limits::NODES_MAX;
 use crate::proto::internal::v1::ChainMark;
@@ -32,6 +32,9 @@ pub(super) struct Findings {
     pub damage: Option<Damage>,
     /// The state cannot apply further entries.
     pub is_frozen: bool,
+    /// An operator has decided that its readable rows are right.
+    pub is_trusted: bool,
+    pub log_damage: String,
     pub repair_failure: String,
     pub rebuilt_bytes: u64,
     pub alarm: String,
@@ -131,10 +134,15 @@ impl Health {
         });
     }
 
-    pub(super) fn note_trusted(&self, node: NodeId) {
-        self.note_damage(Cause::Overruled, format!("an operator trusts node {node}"));
+    pub(super) fn note_trust(&self, own: NodeId, Trust { node, client }: Trust) {
+        if node != own.0 {
+            self.note_damage(Cause::Overruled, format!("the client {client} trusts node {node}"));
+        }
         self.update(|findings| {
-            findings.damage.iter_mut().for_each(|damage| damage.trusted = node.0);
+            if let Some(damage) = &mut findings.damage {
+                findings.is_trusted = node == own.0;
+                damage.trusted = if findings.is_trusted { 0 } else { node };
+            }
             findings.repair_failure.clear();
         });
     }
@@ -148,6 +156,11 @@ impl Health {
     /// A snapshot has replaced the state.
     pub fn reset(&self) {
         self.update(|findings| *findings = Findings::default());
+    }
+
+    /// Empty: the raft log is readable.
+    pub fn note_log_damage(&self, reason: String) {
+        self.lock().log_damage = reason;
     }
 
     pub fn note_applied(&self, marks: &[ChainMark]) {
@@ -199,6 +212,7 @@ impl Health {
             rebuilt_bytes: findings.rebuilt_bytes,
             repair_failure: findings.repair_failure.clone(),
             suspect_packs: 0,
+            log_damage: findings.log_damage.clone(),
         }
     }
 }

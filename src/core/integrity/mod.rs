@@ -35,7 +35,7 @@ pub use serve::answer;
 
 pub use crate::proto::internal::v1::damage::Cause;
 pub use crate::proto::internal::v1::scrub_call::Kind as CallKind;
-pub use crate::proto::internal::v1::{Damage, ScrubAnswer, ScrubCall};
+pub use crate::proto::internal::v1::{Damage, ScrubAnswer, ScrubCall, Trust};
 
 use crate::files::PackId;
 use crate::kv::{KvError, View};
@@ -75,7 +75,7 @@ pub trait Host: Send + Sync {
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
     /// Returns once the leader has applied the command.
     async fn propose(&self, command: Command) -> Result<Index, Failure>;
-    /// Passes `Input::Condition` to the raft core.
+    /// Passes `Input::Health` to the raft core.
     fn report(&self, condition: Condition, is_doubted: bool);
     /// Verifies what the store reads only when it is opened, and forgets cached blocks.
     fn refresh(&self) -> Result<(), KvError>;

@@ -55,7 +55,12 @@ impl<H: Host> Copies<'_, H> {
         wants_rows: bool,
     ) -> Result<Outcome, Failure> {
         let current = || sums.iter().filter(|(node, _)| !self.quorum.stale.contains(node));
-        let Some(right) = self.quorum.verdict(&sums) else {
+        let verdict = self.quorum.verdict(&sums);
+        let may_blame = verdict.is_some_and(|right| self.is_independent(&sums, right));
+        let is_trusted = wants_rows && self.host.live().health.lock().is_trusted;
+        let own =
+            current().find(|(node, sum)| is_trusted && **node == self.host.id() && sum.is_whole());
+        let Some(right) = verdict.filter(|_| may_blame || wants_rows).or(own.map(|it| it.1)) else {
             let mut read = current().map(|(_, sum)| sum).filter(|sum| sum.is_whole());
             let first = read.next();
             if !wants_rows && read.all(|sum| Some(sum) == first) {
@@ -65,7 +70,7 @@ impl<H: Host> Copies<'_, H> {
             let parts = self.split(&range, &self.nodes, bytes / PARTS).await;
             return parts.ok_or_else(|| self.dispute(&range, &sums));
         };
-        for (node, _) in current().filter(|(_, sum)| sum.is_whole() && *sum != right) {
+        for (node, _) in current().filter(|(_, sum)| may_blame && sum.is_whole() && *sum != right) {
             self.tally().outvoted.entry(*node).or_insert_with(|| (range.clone(), right.clone()));
         }
         if !wants_rows || right.rows == 0 {
@@ -89,6 +94,22 @@ impl<H: Host> Copies<'_, H> {
             }
         }
         Err(self.too_few())
+    }
+
+    /// A snapshot copies wrong rows, too. So a majority may overrule voters that seem intact only if it
+    /// outnumbers them without the receivers of recent snapshots.
+    fn is_independent(&self, sums: &Sums, right: &RowSum) -> bool {
+        let (mut agreeing, mut others) = (0, 0);
+        for (node, sum) in sums.iter().filter(|(node, _)| !self.opened.uncompared.contains(&node.0))
+        {
+            if self.quorum.voters.contains(node) && sum.is_whole() {
+                let is_excused =
+                    self.quorum.stale.contains(node) || self.tally().damaged.contains(node);
+                agreeing += usize::from(sum == right);
+                others += usize::from(sum != right && !is_excused);
+            }
+        }
+        others == 0 || agreeing > others || self.opened.uncompared.is_empty()
     }
 
     /// A damaged block hides the rows of other files, too. Without its file, they can be read.
@@ -126,18 +147,24 @@ impl<H: Host> Copies<'_, H> {
     fn dispute(&self, range: &RowRange, sums: &Sums) -> Failure {
         let mut groups = std::collections::BTreeMap::<_, Vec<_>>::new();
         for node in &self.quorum.voters {
-            let finding = match sums.get(node) {
-                _ if self.quorum.stale.contains(node) => "not up to date".to_owned(),
+            let is_stale = self.quorum.stale.contains(node);
+            let finding = match sums.get(node).filter(|_| !is_stale) {
                 None if self.tally().damaged.contains(node) => "damaged".to_owned(),
+                None if is_stale => "not up to date".to_owned(),
                 None => "no answer".to_owned(),
                 Some(sum) if !sum.is_whole() => "unreadable".to_owned(),
-                Some(sum) if sum.rows == 0 => "nothing".to_owned(),
-                Some(sum) => format!("hash {:08x}", sum.number() as u32),
+                Some(sum) if sum.rows == 0 => "readable, no row".to_owned(),
+                Some(sum) => format!("readable, hash {:08x}", sum.number() as u32),
             };
             groups.entry(finding).or_default().push(*node);
         }
-        let groups: Vec<_> =
+        let mut groups: Vec<_> =
             groups.into_iter().map(|(it, nodes)| format!("{}: {it}", listed(nodes))).collect();
+        if self.quorum.verdict(sums).is_some() {
+            let copies =
+                self.quorum.voters.iter().filter(|it| self.opened.uncompared.contains(&it.0));
+            groups.push(format!("{} may have copied it with a snapshot", listed(copies.copied())));
+        }
         let message =
             format!("no majority agrees on {} ({})", self.describe(range), groups.join("; "));
         Failure::new(Code::Diverged, message)

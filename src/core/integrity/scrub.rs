@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use slog::{debug, error, info};
+use slog::{debug, error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
 use super::ranges::{Sweep, after};
@@ -23,7 +23,7 @@ const STEP_MS: u64 = 5_000;
 const PAUSE_FACTOR: u64 = 19;
 /// A disk that has hung once must not stop the scrub for hours.
 const PAUSE_MS_MAX: u64 = 60_000;
-/// A cycle that has missed a node, or found a dispute, is repeated this many times sooner.
+/// The next cycle begins this many times sooner after a missed node, a dispute or a snapshot.
 const REPEAT_DIVISOR: u64 = 7;
 /// The `family` of a position among the packs.
 const PACKS: u32 = Family::ALL.len() as u32;
@@ -128,7 +128,8 @@ impl<H: Host> Scrubber<'_, H> {
             running.min_by_key(|(it, _)| (!it.now, it.collection.is_empty()))
         else {
             let last = row.status.and_then(|it| it.last_cycle);
-            let divisor = if last.is_none_or(|it| it.is_conclusive()) { 1 } else { REPEAT_DIVISOR };
+            let is_settled = last.is_none_or(|it| it.is_conclusive()) && row.uncompared.is_empty();
+            let divisor = if is_settled { 1 } else { REPEAT_DIVISOR };
             let every_ms = host.options().every_ms / divisor;
             self.packs = None;
             if every_ms == 0 || host.now().monotonic_ms < row.cycle_ms + every_ms {
@@ -155,6 +156,9 @@ impl<H: Host> Scrubber<'_, H> {
             position => position?,
         };
         if position.is_none() {
+            for (node, failure) in &copies.tally().lost {
+                warn!(host.logger(), "a scrub has missed a node"; "peer" => node.0, "error" => %failure);
+            }
             info!(host.logger(), "a scrub has ended"; "result" => scrub.outcome());
         }
         self.commit(ScrubCommand::Advance(ScrubProgress { scrub: Some(scrub), position })).await

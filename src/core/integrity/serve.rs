@@ -5,7 +5,7 @@ use crate::files::PackId;
 use crate::kv::StoreFault;
 use crate::proto::internal::v1::Verdict;
 use crate::state::scrub::opened;
-use crate::types::{Code, Failure, Index, NodeId};
+use crate::types::{Code, Failure, Index};
 
 pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
     let ScrubCall { index, is_stale, kind } = call;
@@ -49,7 +49,7 @@ pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Fa
                 health.note_damage(Cause::Outvoted, reason);
             }
         }
-        CallKind::Trust(node) => health.note_trusted(NodeId(node)),
+        CallKind::Trust(trust) => health.note_trust(host.id(), trust),
         CallKind::Chain(count) => {
             let findings = health.lock();
             answer.chain = findings.chain.back_from(index).take(count as usize).collect();

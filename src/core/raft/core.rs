@@ -143,9 +143,7 @@ impl Core {
                 self.proposals.finish_forwarded(cx, request_id, result)
             }
             Input::Read { request_id } => self.take_read(request_id),
-            Input::Condition { condition, is_doubted } => {
-                self.take_condition(condition, is_doubted)
-            }
+            Input::Health { condition, is_doubted } => self.take_health(condition, is_doubted),
             Input::Persisted { number, log_bytes } => {
                 self.compaction.log_bytes = log_bytes;
                 let messages = self.writes.note_durable(cx, number);
@@ -215,7 +213,7 @@ impl Core {
         }
     }
 
-    fn take_condition(&mut self, condition: Condition, is_doubted: bool) {
+    fn take_health(&mut self, condition: Condition, is_doubted: bool) {
         let cx = &mut self.cx;
         cx.condition = condition;
         self.build.note_doubt(cx, is_doubted);

@@ -156,7 +156,7 @@ pub enum Input {
         after: Index,
     },
     /// What the node knows about its state has changed.
-    Condition {
+    Health {
         condition: Condition,
         /// See `Live::doubt`. No snapshot is offered meanwhile.
         is_doubted: bool,

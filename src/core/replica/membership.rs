@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::AddressBook;
 use crate::codec;
-use crate::raft::{ClientRequest, RaftStatus};
+use crate::raft::{ClientRequest, Condition, RaftStatus};
 use crate::types::{Code, Command, Failure, MembershipChange, Node, NodeId, Request, Role};
 
 /// Interval at which a node checks whether it must ask another node about its membership.
@@ -57,6 +57,7 @@ impl MembershipWatch {
         now_ms: u64,
         raft_status: &RaftStatus,
         nodes: &[Node],
+        condition: Condition,
     ) -> Option<Question> {
         self.is_exchanging = false;
         if raft_status.leader.is_some() {
@@ -65,7 +66,9 @@ impl MembershipWatch {
         let own = self.addresses.own();
         let is_enrolled = raft_status.role == Role::Enrolled;
         let has_moved = nodes.iter().any(|node| node.id == self.node && node.addresses != own);
-        let is_lost = now_ms.saturating_sub(self.led_at_ms) >= LEADERLESS_MS;
+        // The list of a frozen state is outdated, but its repair needs the present voters.
+        let is_lost = now_ms.saturating_sub(self.led_at_ms) >= LEADERLESS_MS
+            || condition == Condition::Frozen;
         if !(is_enrolled || has_moved || is_lost) {
             return None;
         }
@@ -73,6 +76,8 @@ impl MembershipWatch {
         // If no other node answers, a leader replicates its addresses without their consent.
         let is_alone = raft_status.role == Role::Leader && self.attempts >= others.len();
         if has_moved && raft_status.leader.is_some() && (self.is_accepted || is_alone) {
+            // A frozen state never shows the new addresses, so the node must also go on asking.
+            self.is_accepted &= condition != Condition::Frozen;
             let command = Command::SetNodeAddresses { node: self.node, addresses: own };
             let request = codec::encode_request(&Request::from(command));
             return Some(Question::Request(None, ClientRequest::Propose(request)));
@@ -151,13 +156,19 @@ mod tests {
     #[test]
     fn new_addresses_are_replicated_only_after_another_node_has_accepted_them() {
         let (mut watch, status, nodes) = moved();
-        assert!(matches!(watch.next(0, &status, &nodes), Some(Question::Addresses(_))));
+        assert!(matches!(
+            watch.next(0, &status, &nodes, Condition::Intact),
+            Some(Question::Addresses(_))
+        ));
         assert_eq!(watch.answered(Some(Ok(()))), Ok(CHECK_MS));
-        assert!(matches!(watch.next(0, &status, &nodes), Some(Question::Request(None, _))));
+        assert!(matches!(
+            watch.next(0, &status, &nodes, Condition::Intact),
+            Some(Question::Request(None, _))
+        ));
         assert_eq!(watch.answered(Some(Ok(()))), Ok(ANSWERED_MS));
 
         let (mut watch, status, nodes) = moved();
-        watch.next(0, &status, &nodes);
+        watch.next(0, &status, &nodes, Condition::Intact);
         let refused = Failure::new(Code::MembershipRefused, "a loopback address");
         assert_eq!(watch.answered(Some(Err(refused.clone()))), Err(refused));
     }
@@ -167,17 +178,24 @@ mod tests {
         let (mut watch, mut status, nodes) = moved();
         (status.role, status.leader) = (Role::Leader, Some(OWN));
         for _ in 0..2 {
-            assert!(matches!(watch.next(0, &status, &nodes), Some(Question::Addresses(_))));
+            assert!(matches!(
+                watch.next(0, &status, &nodes, Condition::Intact),
+                Some(Question::Addresses(_))
+            ));
             watch.answered(Some(Err(Failure::new(Code::Unavailable, "dead")))).expect("it goes on");
         }
-        assert!(matches!(watch.next(0, &status, &nodes), Some(Question::Request(None, _))));
+        assert!(matches!(
+            watch.next(0, &status, &nodes, Condition::Intact),
+            Some(Question::Request(None, _))
+        ));
     }
 
     #[test]
     fn a_node_without_state_asks_every_node_to_admit_it_and_for_addresses() {
         let (mut watch, mut status, _) = moved();
         status.role = Role::Enrolled;
-        let asked: Vec<Question> = (0..4).filter_map(|_| watch.next(0, &status, &[])).collect();
+        let asked: Vec<Question> =
+            (0..4).filter_map(|_| watch.next(0, &status, &[], Condition::Intact)).collect();
         let admits = |question: &Question, to| match question {
             Question::Request(node, ClientRequest::Membership(..)) => *node == Some(NodeId(to)),
             _ => false,
@@ -191,7 +209,7 @@ mod tests {
         let (mut watch, status, nodes) = moved();
         let mut receivers = Vec::new();
         for _ in 0..8 {
-            let answer = match watch.next(0, &status, &nodes) {
+            let answer = match watch.next(0, &status, &nodes, Condition::Intact) {
                 Some(Question::Addresses(to)) => {
                     receivers.push(to);
                     Ok(())

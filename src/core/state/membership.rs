@@ -39,6 +39,7 @@ impl Execution<'_> {
                 if let Some(joining) = self.state.nodes.get(&node).filter(|_| has_packs) {
                     self.put_node(Node { lacks_packs: true, ..joining.clone() });
                 }
+                self.note_uncompared(node)?;
                 self.add_learner(node, &before)
             }
             Command::PromoteNode(node) => match self.state.nodes.contains_key(&node) {
@@ -122,6 +123,7 @@ impl Execution<'_> {
                 format!("a pin at {index} is ahead of the log, which is at {}", self.index());
             return Err(Failure::new(Code::InvalidArgument, message).into());
         }
+        self.note_uncompared(receiver)?;
         let pinned = self.state.pins.get(&receiver);
         let (index, snapshot) = match pinned {
             None => (index, snapshot),

@@ -15,7 +15,7 @@ use crate::files::PackId;
 use crate::kv::{Family, View};
 use crate::proto::internal::v1::{OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow};
 use crate::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
-use crate::types::{LayerId, Reply, ScrubCommand};
+use crate::types::{LayerId, NodeId, Reply, ScrubCommand};
 
 pub const REPAIR_COMPLETED: &str = "completed";
 /// Of running scrubs, of finished ones, and of events of repairs.
@@ -69,6 +69,17 @@ impl Execution<'_> {
         Ok(if is_event { Reply::Started } else { Reply::Done })
     }
 
+    /// A node may receive a snapshot: see `ScrubRow::uncompared`.
+    pub(super) fn note_uncompared(&mut self, node: NodeId) -> Result<(), StateError> {
+        if self.state.counters.collections > 0 {
+            let mut row = row(&self.transaction)?;
+            row.uncompared.insert(node.0, self.index());
+            row.uncompared.retain(|id, _| self.state.nodes.contains_key(&NodeId(*id)));
+            self.transaction.put_message(&Key::Scrub, &row);
+        }
+        Ok(())
+    }
+
     fn start_scrub(
         &self,
         row: &mut ScrubRow,
@@ -114,6 +125,7 @@ impl Execution<'_> {
             Scrub { end_index: self.index(), finished_unix_ms: self.time().unix_ms, ..scrub };
         if is_cycle_end {
             (status.last_cycle, row.cycle_ms) = (Some(scrub.clone()), self.time().monotonic_ms);
+            row.uncompared.retain(|_, index| *index > scrub.index || !scrub.is_conclusive());
         }
         push(&mut status.finished, scrub);
         true
@@ -141,7 +153,8 @@ pub fn status(view: &dyn View) -> Result<ScrubStatus, StateError> {
 
 pub fn opened(view: &dyn View) -> Result<OpenedView, StateError> {
     let Applied { index, term, chain, .. } = rows::required(view, &Key::Applied)?;
-    Ok(OpenedView { index, term, chain, voters: read::conf_state(view)?.voters })
+    let uncompared = row(view)?.uncompared.into_keys().collect();
+    Ok(OpenedView { index, term, chain, voters: read::conf_state(view)?.voters, uncompared })
 }
 
 /// The part of a value that must be equal on all replicas.

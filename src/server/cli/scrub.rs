@@ -50,8 +50,17 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let client = context.patient(&context.default_client()?);
     let before = client.status(true).await?.scrub.unwrap_or_default().repairs;
     if let Some(trusted) = arguments.trust {
-        let others: Vec<_> =
-            client.trust_node(NodeId(trusted)).await?.iter().map(|it| it.0).collect();
+        let trust = async || {
+            client.trust_node(NodeId(trusted)).await.map(|all| all.iter().map(|it| it.0).collect())
+        };
+        let mut others: Vec<_> = trust().await?;
+        if others == [trusted] {
+            let mut status = await_repairs(context, &client, &others).await?;
+            let has_dispute = !problems(&status).is_empty();
+            status.nodes.retain(|it| it.id == trusted);
+            require_repaired(&status)?;
+            others = if has_dispute { trust().await? } else { Vec::new() };
+        }
         // A node that needs a snapshot gets it only after the scrub has cleared the alarm.
         await_repairs(context, &client, &others).await?;
     }
@@ -151,6 +160,10 @@ fn repair_text(repair: &v1::Repair) -> String {
 
 fn damage_text(node: &v1::NodeStatus) -> Option<String> {
     let (id, found) = (node.id, node.integrity.as_ref()?);
+    if !found.log_damage.is_empty() {
+        let advice = "replace it before it restarts";
+        return Some(format!("ALARM: node {id}: {}; {advice}", found.log_damage));
+    }
     if found.damage.is_empty() {
         let packs = text::counted(found.suspect_packs, "damaged pack");
         return (found.suspect_packs > 0).then(|| format!("node {id} has yet to replace {packs}"));

@@ -237,7 +237,9 @@ pub(super) fn connection_error(error: ConnectionError, channel: Channel) -> NetE
         ConnectionError::ConnectionClosed(close) => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED {
-                NetError::PeerBusy("too many concurrent handshakes".to_owned())
+                NetError::PeerBusy(
+                    "it is stopping, or has too many concurrent handshakes".to_owned(),
+                )
             } else if TLS_ALERTS.contains(&u64::from(close.error_code)) {
                 NetError::RefusedByPeer(reason)
             } else {

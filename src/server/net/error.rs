@@ -64,7 +64,7 @@ pub enum NetError {
     #[error("{0}")]
     Removed(String),
     /// Retry later: the peer has reached its limit of connections or handshakes.
-    #[error("the other side has too many connections: {0}")]
+    #[error("the other side refuses the connection: {0}")]
     PeerBusy(String),
     /// Retry: the peer or the network may be down or slow.
     #[error("no answer within {0} ms")]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use prost::Message;
@@ -13,9 +13,10 @@ use super::{Handle, NodeError, background, calls};
 use crate::objects::ended;
 use crate::storage::{self, StateDb};
 use ratoon_core::files::{self, PackId};
-use ratoon_core::integrity::{self, CallKind, Host, ScrubAnswer, ScrubCall, ScrubOptions};
+use ratoon_core::integrity::{self, CallKind, Host, ScrubAnswer, ScrubCall, ScrubOptions, Trust};
 use ratoon_core::kv::{KvError, StoreFault, View};
-use ratoon_core::raft::{Condition, Input};
+use ratoon_core::limits::SCRUB_RANGE_BYTES;
+use ratoon_core::raft::{Condition, Input, LogStore};
 use ratoon_core::replica::Live;
 use ratoon_core::replica::calls::{encode_scrub, scrub_answer};
 use ratoon_core::storage::{Generations, StateStorage, Storage};
@@ -100,7 +101,7 @@ impl Handle {
         }
     }
 
-    /// Returns the nodes that have begun to copy the state of `trusted`.
+    /// Returns the nodes that have begun to replace their state.
     pub async fn trust(&self, client: &Name, trusted: NodeId) -> Result<Vec<u64>, Failure> {
         // This node may not know that the caller has lost its rights.
         self.shared.live.health.condition().admit_client()?;
@@ -120,25 +121,43 @@ impl Handle {
                 "`ratoon scrub --now` compares the nodes",
             );
         }
-        if node.data_age_ms.is_none()
-            || node.integrity.as_ref().is_none_or(|it| !it.damage.is_empty())
-        {
+        if node.data_age_ms.is_none() || node.integrity.as_ref().is_none_or(|it| it.quarantined) {
             return refuse(
-                format!("node {trusted} is damaged itself, or unreachable"),
+                format!("node {trusted} is quarantined, or unreachable"),
                 "trust another node, or restore a backup",
             );
         }
         slog::warn!(self.shared.logger, "an operator trusts one node"; "trusted" => trusted.0, "client" => %client);
+        // A damaged node needs the votes of the others first.
+        let is_damaged = node.integrity.iter().any(|it| !it.damage.is_empty());
         // A node that waits for its first snapshot has nothing to replace.
-        let others = status.nodes.iter().filter(|it| it.id != trusted.0 && it.last_index > 0);
-        let calls: Vec<_> = others.map(|node| self.overrule(NodeId(node.id), trusted)).collect();
+        let called = status
+            .nodes
+            .iter()
+            .filter(|it| (it.id == trusted.0) == is_damaged && it.last_index > 0);
+        let trust = Trust { node: trusted.0, client: client.to_string() };
+        let calls: Vec<_> =
+            called.map(|node| self.send_trust(NodeId(node.id), trust.clone())).collect();
         join_all(calls).await.into_iter().collect()
     }
 
-    async fn overrule(&self, node: NodeId, trusted: NodeId) -> Result<u64, Failure> {
-        let call = ScrubCall { kind: Some(CallKind::Trust(trusted.0)), ..ScrubCall::default() };
+    async fn send_trust(&self, node: NodeId, trust: Trust) -> Result<u64, Failure> {
+        let call = ScrubCall { kind: Some(CallKind::Trust(trust)), ..ScrubCall::default() };
         integrity::ask(self, node, &call, 0).await.map(|_| node.0)
     }
+}
+
+/// A running node rarely reads its log, but could not start again with a damaged one.
+fn log_damage(log: &impl LogStore) -> Option<String> {
+    let (began, mut next, end) = (Instant::now(), 0, log.last_index() + 1);
+    while began.elapsed() < OPEN_TIME_MAX / 3 {
+        next = next.max(log.start().index + 1);
+        match log.entries(next, end, SCRUB_RANGE_BYTES) {
+            Ok(entries) => next = entries.last()?.index + 1,
+            Err(error) => return (error.fault == StoreFault::Corrupt).then(|| error.to_string()),
+        }
+    }
+    None
 }
 
 #[tonic::async_trait]
@@ -201,12 +220,13 @@ impl Host for Handle {
     }
 
     fn report(&self, condition: Condition, is_doubted: bool) {
-        self.shared.inbox.report(Input::Condition { condition, is_doubted });
+        self.shared.inbox.report(Input::Health { condition, is_doubted });
     }
 
     fn refresh(&self) -> Result<(), KvError> {
         let (shared, options) = (&self.shared, &self.shared.options.storage);
         shared.databases.clear_block_cache(options);
+        shared.live.health.note_log_damage(log_damage(&shared.storage.log).unwrap_or_default());
         let Some((_, db)) = shared.live.current() else { return Ok(()) };
         let opened = shared.storage.data.scratch().and_then(|scratch| {
             let directory = scratch.path().join("checkpoint");

@@ -140,7 +140,9 @@ fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
         status.integrity.clone().unwrap_or_default(),
         scrub.last_cycle.clone().unwrap_or_default(),
     );
-    let has_alarm = [&own.alarm, &own.repair_failure, &scrub.alarm].iter().any(|it| !it.is_empty());
+    let has_alarm = [&own.alarm, &own.repair_failure, &own.log_damage, &scrub.alarm]
+        .iter()
+        .any(|it| !it.is_empty());
     vec![
         ("ratoon_state_damaged", "1 while the state is damaged.", (!own.damage.is_empty()).into()),
         ("ratoon_quarantined", "1 while the node refuses clients.", own.quarantined.into()),

@@ -615,7 +615,8 @@ async fn watch_membership(shared: Arc<Shared>) {
     loop {
         let raft_status = shared.published.borrow().raft_status.clone();
         let nodes = shared.nodes.borrow().clone();
-        let answer = match watch.next(now_ms(), &raft_status, &nodes) {
+        let condition = shared.live.health.condition();
+        let answer = match watch.next(now_ms(), &raft_status, &nodes, condition) {
             None => None,
             Some(Question::Addresses(node)) => Some(addresses::exchange(&shared, node).await),
             Some(Question::Request(Some(node), request)) => {

@@ -10,6 +10,7 @@ use super::links::lock;
 use super::shared::{Published, Shared};
 use super::{calls, process};
 use ratoon_core::proto::v1;
+use ratoon_core::raft::Condition;
 use ratoon_core::replica;
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
@@ -107,8 +108,11 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
     let published = shared.published.borrow().clone();
     let mut statuses = vec![local(shared)];
     if !only_local {
-        let others: Vec<Node> =
-            shared.nodes.borrow().iter().filter(|node| node.id != shared.id()).cloned().collect();
+        let mut others = shared.nodes.borrow().clone();
+        if others.is_empty() && shared.live.health.condition() == Condition::Frozen {
+            others.clone_from(&shared.options.seeds);
+        }
+        others.retain(|node| node.id != shared.id());
         let answers = others
             .iter()
             .map(|node| async move { (node, calls::status_of(shared, node.id).await) });

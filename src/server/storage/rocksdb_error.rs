@@ -5,10 +5,10 @@ use ratoon_core::storage::StorageError;
 /// RocksDB reports a full disk only in the message text.
 pub fn rocksdb_error(attempted: impl Into<String>, error: rocksdb::Error) -> StorageError {
     let (attempted, kind, cause) = (attempted.into(), error.kind(), error.into_string());
-    let lacks_table = cause.contains("No such file")
-        && cause.contains(".sst")
-        && !cause.contains("for appending");
-    if kind == rocksdb::ErrorKind::Corruption || lacks_table {
+    let is_of_database = [".sst", "/MANIFEST-", "/OPTIONS-"].iter().any(|it| cause.contains(it));
+    let lacks_file =
+        is_of_database && cause.contains("No such file") && !cause.contains("for appending");
+    if kind == rocksdb::ErrorKind::Corruption || lacks_file {
         StorageError::Corrupt { attempted, cause }
     } else if cause.contains("No space left on device") || cause.contains("Disk quota") {
         StorageError::DiskFull { attempted, cause }

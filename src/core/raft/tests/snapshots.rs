@@ -50,7 +50,7 @@ impl Tester {
 
 #[test]
 fn a_leader_whose_state_is_doubted_offers_no_snapshot() {
-    let doubt = |is_doubted| Input::Condition { condition: Condition::Intact, is_doubted };
+    let doubt = |is_doubted| Input::Health { condition: Condition::Intact, is_doubted };
     let (mut leader, SnapshotMeta { index, .. }) = Tester::with_an_offer();
     leader.input(doubt(true));
     leader.report(index, false);
