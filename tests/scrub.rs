@@ -1,6 +1,7 @@
 //! Damaged states and packs. The node must find the damage, never serve it, and fetch little.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ratoon::storage::{DataDir, LiveFile, Options, Shared, StateDb};
 use ratoon_core::kv::{Batch, Family};
@@ -12,8 +13,8 @@ use crate::cluster::Cluster;
 
 /// The records have 10 MB.
 const WIRE_BYTES_MAX: u64 = 400_000;
-/// RocksDB replaces the files of level 0 when there are this many.
-const COMPACTED_FILES: usize = 4;
+/// A node looks for alarms, and RocksDB for files to rewrite, several times in this time.
+const SETTLING: Duration = Duration::from_millis(1_500);
 
 fn succeed(cluster: &Cluster, script: &str) -> String {
     let outcome = cluster.script(&format!("set -eo pipefail\n{script}"));
@@ -41,14 +42,17 @@ fn state_directory(cluster: &Cluster, number: usize) -> PathBuf {
 /// Flushes the state, and returns the table files of a family, the oldest first.
 fn tables(cluster: &mut Cluster, number: usize, family: Family) -> Vec<(PathBuf, u64)> {
     cluster.compact_log(number);
+    // A compaction would undo damage that it has not read.
     let files = cluster.wait_for("the end of compactions", |it| {
+        let stored = || files_ending(&state_directory(it, number), ".sst");
+        let before = stored();
+        std::thread::sleep(SETTLING);
         let state = ratoon::node::read_state(&it.node(number).data, &Options::small()).ok()??;
-        let mut files = state.live_files().ok()?;
-        files.retain(|it| it.family == family.name());
-        (files.iter().filter(|it| it.level == 0).count() < COMPACTED_FILES).then_some(files)
+        state.live_files().ok().filter(|live| live.len() == before.len() && stored() == before)
     });
     files
         .into_iter()
+        .filter(|it| it.family == family.name())
         .map(|LiveFile { name, bytes, .. }| (state_directory(cluster, number).join(name), bytes))
         .collect()
 }
@@ -233,6 +237,7 @@ fn a_new_node_does_not_give_the_majority_to_a_wrong_row_that_it_has_copied() {
     forge(&mut cluster, 1, b'x');
     cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
     cluster.ok(&["node", "remove", &cluster.node(3).id.to_string()]);
+    cluster.wait_for_exit(3);
     let new = cluster.join(&[]);
     cluster.wait_for("a voter", |it| (it.status_of(new)["role"] == "follower").then_some(()));
     let outcome = cluster.script("ratoon scrub --now");
@@ -255,8 +260,7 @@ fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_disput
     cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
     (1..=2).for_each(|number| cluster.compact_log(number));
     assert_eq!(cluster.run(&["scrub", "--collection", "lab/rows", "--now"]).code, Some(1));
-    // A leader looks for alarms four times a second.
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::thread::sleep(SETTLING);
     cluster.launch(3);
     cluster.wait_for("the refusal", |it| {
         it.node(1).log_since_start().contains("no snapshot could be built").then_some(())

@@ -348,7 +348,8 @@ fn a_checkpoint_is_a_consistent_state_that_opens_on_its_own() {
     let root = tempfile::tempdir().unwrap();
     let state = StateDb::create(&root.path().join("state"), &shared(), &options()).unwrap();
     for number in 0..100u32 {
-        put(&state, Family::Records, &number.to_be_bytes(), &filler(1, 1000));
+        // Different values keep their size when a compaction compresses them.
+        put(&state, Family::Records, &number.to_be_bytes(), &filler(number.into(), 1100));
     }
     let checkpoint = root.path().join("checkpoint");
     state.checkpoint(&checkpoint).unwrap();
