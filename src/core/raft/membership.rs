@@ -402,6 +402,8 @@ impl Membership {
         let leader = NodeId(cx.raw.raft.leader_id);
         let is_led = match leader == cx.config.node {
             true => 2 * self.reachable_voters(cx, 1) > self.conf_state.voters.len(),
+            // A frozen state never learns of new members, so there is no contact for them.
+            false if !self.conf_state.contains(leader) => cx.condition == Condition::Frozen,
             false => self.is_reachable(cx, leader),
         };
         if is_led {
