@@ -265,6 +265,7 @@ fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_disput
     cluster.wait_for("the refusal", |it| {
         it.node(1).log_since_start().contains("no snapshot could be built").then_some(())
     });
+    assert_eq!(cluster.run(&["scrub", "--trust", &cluster.node(3).id.to_string()]).code, Some(1));
     succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(2).id));
     cluster.wait_until_installed(3);
     (1..=3).for_each(|number| assert_right(&cluster, number));

@@ -182,7 +182,7 @@ impl Client {
     /// Returns them once they have begun. If `node` cannot read some of its rows, it repairs only itself,
     /// and is the only one returned: call this again after that repair.
     ///
-    /// Fails with `condition_failed` if there is no dispute, or if `node` is quarantined.
+    /// Fails with `condition_failed` if there is no dispute, or if `node` is quarantined or needs a snapshot.
     pub async fn trust_node(&self, node: NodeId) -> Result<Vec<NodeId>, Failure> {
         let request = v1::TrustNodeRequest { id: node.0 };
         let response = self.call(Kind::Once, request, method!(cluster.trust_node)).await?;

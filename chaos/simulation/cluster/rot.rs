@@ -328,7 +328,7 @@ impl World {
             let process = self.machine(*node).process.as_ref();
             process.and_then(|it| it.live.doubt()).is_some_and(|it| it.contains("may have copied"))
         };
-        let right = alarmed.into_iter().find(|node| !tainted.contains(node));
+        let right = alarmed.into_iter().find(|node| !tainted.contains(node) && !lags(&node.0));
         let Some(trusted) = right.filter(|it| voters.iter().any(lags) || suspects_copy(it)) else {
             return;
         };

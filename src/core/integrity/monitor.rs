@@ -1,7 +1,7 @@
 //! Acts on what the node learns about its state. When two chains differ, each node asks the voters, and
 //! judges only itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use futures::StreamExt;
@@ -55,7 +55,7 @@ async fn publish(host: &impl Host) {
 }
 
 async fn judge_mismatches(host: &impl Host) {
-    let health = &host.live().health;
+    let (health, mut dissenters) = (&host.live().health, BTreeSet::new());
     loop {
         health.until(|it| it.chain.mismatch.is_some() || !it.alarm.is_empty()).await;
         let index = {
@@ -63,11 +63,11 @@ async fn judge_mismatches(host: &impl Host) {
             chain.mismatch.take().unwrap_or(chain.last)
         };
         // Without a readable state, a repair is already under way.
-        if let Ok(Some(alarm)) = judge(host, index).await {
+        if let Ok(Some(alarm)) = judge(host, index, &mut dissenters).await {
             let before = std::mem::replace(&mut health.lock().alarm, alarm.clone());
             match (before.is_empty(), alarm.is_empty()) {
                 (true, false) => error!(host.logger(), "replicas differ"; "alarm" => alarm),
-                (false, true) => info!(host.logger(), "a majority of the replicas agrees again"),
+                (false, true) => info!(host.logger(), "the alarm has ended"),
                 _ => {}
             }
         }
@@ -75,8 +75,13 @@ async fn judge_mismatches(host: &impl Host) {
     }
 }
 
-/// Returns the alarm, which is empty if a majority agrees. None: too few voters have answered.
-async fn judge(host: &impl Host, index: Index) -> Result<Option<String>, Failure> {
+/// Returns the alarm, which is empty if a majority agrees, or if all `dissenters` of earlier votes do. None:
+/// too few voters have answered.
+async fn judge(
+    host: &impl Host,
+    index: Index,
+    dissenters: &mut BTreeSet<NodeId>,
+) -> Result<Option<String>, Failure> {
     let (health, voters) = (&host.live().health, read::conf_state(&*own_view(host)?)?.voters);
     let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
     let history = async |node| (node, ask(host, node, &call, VOTE_MS).await.map(|it| it.chain));
@@ -92,6 +97,10 @@ async fn judge(host: &impl Host, index: Index) -> Result<Option<String>, Failure
         let difference = first_difference(index, &own, &theirs).map(|entry| {
             format!("it has applied {entry} differently than {}", listed(group.clone()))
         });
+        match difference {
+            Some(_) => dissenters.insert(node),
+            None => dissenters.remove(&node),
+        };
         if 2 * group.len() <= voters.len() {
             alarm = alarm.or(difference.map(|it| format!("{it}, and no majority agrees")));
             continue;
@@ -102,9 +111,11 @@ async fn judge(host: &impl Host, index: Index) -> Result<Option<String>, Failure
             let last = health.lock().chain.last;
             health.note_damage(Cause::Outvoted, format!("{difference} (found at index {last})"));
         }
+        dissenters.clear();
         return Ok(Some(String::new()));
     }
-    Ok(alarm)
+    dissenters.retain(|node| voters.contains(&node.0));
+    Ok(alarm.or(dissenters.is_empty().then(String::new)))
 }
 
 /// Both histories go back from `index`.

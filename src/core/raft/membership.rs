@@ -360,8 +360,12 @@ impl Membership {
     /// down or lags.
     pub fn continue_transfer(&mut self, cx: &mut Context) {
         let wanted = self.transfer.iter().map(|transfer| &transfer.to);
-        // A damaged leader gives way to any intact voter.
-        let others = self.contacts.keys().filter(|_| cx.condition != Condition::Intact);
+        // A damaged leader gives way to any intact voter. It builds no snapshot, so the log must suffice.
+        let first = cx.raw.raft.raft_log.first_index();
+        let others = self.contacts.keys().filter(|node| {
+            cx.condition != Condition::Intact
+                && cx.progress(**node).is_some_and(|it| it.matched + 1 >= first)
+        });
         let is_ready = |to: &NodeId| {
             self.is_voter(*to) && self.is_caught_up(cx, *to) && self.contacts[to].is_intact
         };

@@ -127,6 +127,13 @@ impl Handle {
                 "trust another node, or restore a backup",
             );
         }
+        // The others could not continue their logs from its state.
+        if status.nodes.iter().any(|it| it.first_index > node.applied_index + 1) {
+            return refuse(
+                format!("node {trusted} lacks acknowledged writes"),
+                "trust a node that is up to date",
+            );
+        }
         slog::warn!(self.shared.logger, "an operator trusts one node"; "trusted" => trusted.0, "client" => %client);
         // A damaged node needs the votes of the others first.
         let is_damaged = node.integrity.iter().any(|it| !it.damage.is_empty());
