@@ -71,9 +71,9 @@ pub trait View: Send + Sync {
     /// The cursor has no position until the first seek.
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a>;
 
-    /// A cursor over `Family::Records` that only supports `seek`. It may miss rows whose keys
-    /// differ from the requested one in more than the version, so a store can skip files by their
-    /// bloom filters.
+    /// A cursor over `Family::Records` that only supports `seek` and `next`. It may miss rows
+    /// whose keys differ from the requested one in more than the version, so a store can skip files
+    /// by their bloom filters.
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.cursor(Family::Records)
     }

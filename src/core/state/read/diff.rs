@@ -54,7 +54,8 @@ impl Comparison {
         let mut candidates = Candidates { view, start, budget, keys: BTreeSet::new(), end: None };
         candidates.collect(self.base.as_ref().unwrap_or(&self.ours), &self.theirs)?;
         let Candidates { keys, end, .. } = candidates;
-        let (mut lookup, mut differences, mut bytes) = (Lookup::new(view), Vec::new(), 0);
+        let mut lookup = Lookup::with_cursors(view, self.theirs.layers.len());
+        let (mut differences, mut bytes) = (Vec::new(), 0);
         let keys = keys.into_iter().take_while(|key| end.as_ref().is_none_or(|end| key < end));
         for (position, key) in keys.enumerate() {
             let (ours, theirs) =

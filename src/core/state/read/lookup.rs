@@ -61,14 +61,51 @@ impl From<&VisibleRecord<'_>> for Value {
 /// Looks up any number of keys in one view.
 pub struct Lookup<'a> {
     view: &'a dyn View,
-    records: Box<dyn Cursor + 'a>,
+    /// The layers use them in turns, from the lowest up.
+    cursors: Vec<VersionCursor<'a>>,
     /// By layer and maximum version.
     deletions: BTreeMap<(LayerId, Index), RangeDeletionMap>,
 }
 
+/// Avoids the seek if it is asked for an earlier version of the same key.
+struct VersionCursor<'a> {
+    records: Box<dyn Cursor + 'a>,
+    /// The cursor is at the first row from here on.
+    target: Vec<u8>,
+}
+
+impl VersionCursor<'_> {
+    /// The newest version of a key up to the layer's maximum, and its row.
+    fn find(&mut self, layer: &LayerRef, key: &[u8]) -> Result<Option<(Index, &[u8])>, StateError> {
+        let versions = versions_of(layer.layer, key);
+        let target = version_row(&versions, layer.max_version);
+        let is_near = self.target.starts_with(&versions) && self.target <= target;
+        let is_too_new = |records: &dyn Cursor| {
+            records.entry().is_some_and(|(row, _)| row.starts_with(&versions) && *row < *target)
+        };
+        if is_near && is_too_new(&*self.records) {
+            self.records.next();
+        }
+        if !is_near || is_too_new(&*self.records) {
+            self.records.seek(&target);
+        }
+        self.target = target;
+        match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
+            Some((row, value)) => Ok(Some((split_version(row)?.1, value))),
+            None => Ok(self.records.status().map(|()| None)?),
+        }
+    }
+}
+
 impl<'a> Lookup<'a> {
     pub fn new(view: &'a dyn View) -> Self {
-        Lookup { view, records: view.version_cursor(), deletions: BTreeMap::new() }
+        Self::with_cursors(view, 1)
+    }
+
+    /// A cursor for each layer saves seeks if each key is looked up in several read views, the newest first.
+    pub fn with_cursors(view: &'a dyn View, count: usize) -> Self {
+        let cursor = |_| VersionCursor { records: view.version_cursor(), target: Vec::new() };
+        Lookup { view, cursors: (0..count).map(cursor).collect(), deletions: BTreeMap::new() }
     }
 
     /// Finds the value of `key`; `take` extracts what the caller needs from its content type and
@@ -81,17 +118,13 @@ impl<'a> Lookup<'a> {
     ) -> Result<Option<Found<T>>, StateError> {
         for (depth, layer) in read_view.layers.iter().enumerate() {
             let deleted_at = self.deletions_in(layer)?.over(key);
-            let versions = versions_of(layer.layer, key);
-            self.records.seek(&version_row(&versions, layer.max_version));
-            let entry = self.records.entry().filter(|(row, _)| row.starts_with(&versions));
-            let Some((row, value)) = entry else {
-                self.records.status()?;
+            let cursor = (read_view.layers.len() - 1 - depth) % self.cursors.len();
+            let Some((version, value)) = self.cursors[cursor].find(layer, key)? else {
                 match deleted_at {
                     Some(_) => return Ok(None),
                     None => continue,
                 }
             };
-            let (_, version) = split_version(row)?;
             if deleted_at.is_some_and(|index| index > version) {
                 return Ok(None);
             }
@@ -124,13 +157,8 @@ impl<'a> Lookup<'a> {
         read_view: &ReadView,
         key: &[u8],
     ) -> Result<Option<(Index, u64)>, StateError> {
-        let own = read_view.layers[0];
-        let versions = versions_of(own.layer, key);
-        self.records.seek(&version_row(&versions, own.max_version));
-        match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, value)) => Ok(Some((split_version(row)?.1, value.len() as u64))),
-            None => Ok(self.records.status().map(|()| None)?),
-        }
+        let found = self.cursors[0].find(&read_view.layers[0], key)?;
+        Ok(found.map(|(version, value)| (version, value.len() as u64)))
     }
 
     fn deletions_in(&mut self, layer: &LayerRef) -> Result<&RangeDeletionMap, StateError> {
