@@ -6,6 +6,7 @@ usage: s3_client.py PATH/TO/ratoon
 
 import base64
 import hashlib
+import http.client
 import io
 import json
 import os
@@ -17,6 +18,8 @@ import urllib.request
 import zlib
 
 import boto3
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
@@ -117,6 +120,38 @@ class Endpoint(unittest.TestCase):
         self.refused("AccessDenied", "delete_object", "c/k", client=reader)
         ratoon("client", "disable", "reader")
         self.refused("InvalidAccessKeyId", "get_object", "c/k", client=reader)
+
+    def test_an_upload_needs_no_length_but_must_have_the_signed_content(self):
+        content, url = os.urandom(3 * MIB), f"{s3.meta.endpoint_url}/{self.bucket}/c/k"
+        signed = AWSRequest("PUT", url, data=content)
+        S3SigV4Auth(boto3.Session().get_credentials(), "s3", "us-east-1").add_auth(signed)
+
+        def send(*pieces):
+            urllib.request.urlopen(urllib.request.Request(url, iter(pieces), dict(signed.headers), method="PUT"))
+
+        send(content[:MIB], content[MIB:])
+        with self.assertRaisesRegex(urllib.error.HTTPError, "400"):
+            send(content[:MIB])
+        # The library skips such values, so they must not hide the real header from the endpoint.
+        for hidden, more in [("x-amz-content-sha256", ""), ("authorization", f"{self.bucket}/c/k")]:
+            connection = http.client.HTTPConnection(url.split("/")[2])
+            connection.putrequest("PUT", f"/{self.bucket}/c/k")
+            headers = [(hidden, b"AWS4-\xff"), *signed.headers.items(), ("Transfer-Encoding", "chunked")]
+            for header in headers + [("x-amz-copy-source", more), ("x-amz-metadata-directive", "REPLACE")] * bool(more):
+                connection.putheader(*header)
+            connection.endheaders(b"0\r\n\r\n")
+            self.assertEqual(connection.getresponse().status, 400)
+        self.assertTrue(self.read("c/k") == content)
+
+    def test_no_signature_is_valid_for_ever(self):
+        self.call("put_object", "c/k", Body=b"x")
+        old = boto3.client("s3", config=Config(signature_version="s3"))
+        self.refused("NotImplemented", "get_object", "c/k", client=old)
+        place = {"Bucket": self.bucket, "Key": "c/k"}
+        self.assertEqual(urllib.request.urlopen(old.generate_presigned_url("get_object", place)).read(), b"x")
+        for client in [old, s3]:
+            with self.assertRaisesRegex(urllib.error.HTTPError, "403"):
+                urllib.request.urlopen(client.generate_presigned_url("get_object", place, ExpiresIn=8 * 24 * 3600))
 
     def test_a_url_for_an_upload_cannot_copy(self):
         self.call("put_object", "c/secret", Body=b"x")

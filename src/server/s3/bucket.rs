@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use s3s::dto::*;
+use s3s::header::X_AMZ_DELETE_MARKER;
 use s3s::{S3ErrorCode, S3Request};
 
-use super::{Outcome, refusal};
+use super::{Outcome, Refusal, refusal};
 use crate::node::{Handle, LocalChunks};
 use ratoon_core::files::{File, Host, User};
 use ratoon_core::kv::View;
@@ -57,6 +59,15 @@ pub(super) fn or_absent<T: Default>(result: Result<T, RequestError>) -> Outcome<
         }
         result => Ok(result?),
     }
+}
+
+pub(super) fn no_such_key() -> Refusal {
+    let mut absent = refusal(S3ErrorCode::NoSuchKey, "there is no such object");
+    let headers = [(X_AMZ_DELETE_MARKER, "false"), (CONTENT_TYPE, "application/xml")];
+    absent.0.set_headers(
+        headers.map(|it| (it.0, HeaderValue::from_static(it.1))).into_iter().collect(),
+    );
+    absent
 }
 
 fn or_exists(result: Result<(), Failure>) -> Result<(), Failure> {
@@ -115,9 +126,7 @@ impl Bucket {
     /// The present version has the id `null`, and earlier ones have their log index.
     pub fn object(&self, key: &str, version: Option<&str>) -> Outcome<Stored> {
         let Some(version) = version.filter(|it| *it != "null") else {
-            return self
-                .find(&self.locate(key), &Moment::Now)?
-                .ok_or_else(|| refusal(S3ErrorCode::NoSuchKey, "there is no such object"));
+            return self.find(&self.locate(key), &Moment::Now)?.ok_or_else(no_such_key);
         };
         let found = version
             .parse::<u64>()

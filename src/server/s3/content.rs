@@ -1,7 +1,10 @@
 //! Bodies and attributes of objects.
 
+use std::sync::{Arc, Mutex};
+
+use aws_lc_rs::digest;
 use bytes::Bytes;
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
 use futures::{StreamExt, TryStreamExt, stream};
 use hyper::HeaderMap;
 use s3s::dto::{ETag, Metadata, StreamingBlob};
@@ -15,6 +18,12 @@ use ratoon_core::files::File;
 
 const STORED_HEADERS: [&str; 5] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
+
+pub(super) const CONTENT_SHA256: &str = "x-amz-content-sha256";
+
+/// The body of an upload that announces no length. The library has not seen it.
+#[derive(Clone)]
+pub(super) struct UnsizedBody(pub Arc<Mutex<Option<StreamingBlob>>>);
 
 pub(super) fn etag(file: &File) -> Option<ETag> {
     Some(ETag::Strong(file.entity_tag()))
@@ -60,7 +69,12 @@ impl Bucket {
         request: S3Request<(Option<StreamingBlob>, Option<i64>)>,
         attributes: File,
     ) -> Outcome<File> {
-        let S3Request { input: (body, length), headers, trailing_headers, .. } = request;
+        let S3Request { input, headers, trailing_headers, extensions, .. } = request;
+        let diverted = extensions.get().and_then(|UnsizedBody(body)| body.lock().ok()?.take());
+        let signed = text(&headers, CONTENT_SHA256).filter(|it| *it != "UNSIGNED-PAYLOAD");
+        let mut sha256 =
+            diverted.as_ref().and(signed).map(|_| digest::Context::new(&digest::SHA256));
+        let (body, length) = diverted.map_or(input, |body| (Some(body), None));
         let md5 = headers
             .get("content-md5")
             .map(|it| BASE64.decode(it.as_bytes()).ok().filter(|it| it.len() == 16));
@@ -75,7 +89,10 @@ impl Bucket {
         );
         let body = stream::iter(body)
             .flat_map(|body| stream::try_unfold(body, next_piece))
-            .inspect_ok(|it| hasher.1.update(it));
+            .inspect_ok(|it| {
+                hasher.1.update(it);
+                sha256.iter_mut().for_each(|sha256| sha256.update(it));
+            });
         let file = self
             .chunks()
             .write::<Refusal>(attributes, length.unwrap_or(u64::MAX), body.boxed())
@@ -86,10 +103,12 @@ impl Bucket {
                 "the body does not have the announced length",
             ));
         }
-        if md5.is_some_and(|md5| md5 != file.md5) {
+        let is_forged =
+            sha256.is_some_and(|it| Some(&*HEXLOWER.encode(it.finish().as_ref())) != signed);
+        if is_forged || md5.is_some_and(|md5| md5 != file.md5) {
             return Err(refusal(
                 S3ErrorCode::BadDigest,
-                "the body does not have the announced MD5",
+                "the body does not have the announced MD5 or SHA-256",
             ));
         }
         let file = File { checksum: hasher.finish(), ..file };

@@ -180,7 +180,7 @@ impl S3Access for Endpoint {
             let name = name.as_str();
             // Otherwise a URL for an upload could copy any object that its signer may read.
             if name.starts_with("x-amz-")
-                && name != "x-amz-content-sha256"
+                && name != content::CONTENT_SHA256
                 && signed.as_ref().is_some_and(|it| !it.split(';').any(|it| it == name))
             {
                 return Err(s3_error!(AccessDenied, "the header {name} is not signed"));

@@ -154,7 +154,10 @@ impl Bucket {
     }
 
     fn chosen_parts(&self, id: &str, chosen: &[CompletedPart]) -> Outcome<Vec<File>> {
-        if !chosen.is_sorted_by(|one, next| one.part_number < next.part_number) {
+        // Of a part that was sent twice, the client may list both.
+        let same = chosen.chunk_by(|one, next| one.part_number == next.part_number);
+        let chosen: Vec<_> = same.filter_map(<[_]>::last).collect();
+        if !chosen.is_sorted_by_key(|part| part.part_number) {
             return Err(refusal(
                 S3ErrorCode::InvalidPartOrder,
                 "the numbers of the parts must ascend",

@@ -10,7 +10,7 @@ use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Request};
 use sync_wrapper::SyncStream;
 
-use super::bucket::{Bucket, Stored};
+use super::bucket::{Bucket, Stored, no_such_key};
 use super::checksums::{self, with_checksum};
 use super::content::{attributes, etag};
 use super::{Outcome, Refusal, refusal, timestamp};
@@ -209,9 +209,7 @@ impl Bucket {
         let (place, mut condition) = (self.locate(key), Condition::Always);
         if headers.contains_key("if-match") || headers.contains_key("if-none-match") {
             condition = match self.find(&place, &Moment::Now)? {
-                None if headers.contains_key("if-match") => {
-                    return Err(refusal(S3ErrorCode::NoSuchKey, "there is no such object"));
-                }
+                None if headers.contains_key("if-match") => return Err(no_such_key()),
                 None => Condition::Absent,
                 Some(old) if is_modified(headers, "", &old.file)? => {
                     Condition::Version(old.record.version)
