@@ -46,18 +46,21 @@ fn connect(scheme: &str, bucket: &str) -> Result<Box<dyn ObjectStore>, Error> {
         ..RetryConfig::default()
     };
     macro_rules! build {
-        ($builder:ident, $key:ident, $variable:literal) => {{
-            let builder =
-                $builder::from_env().with_url(format!("{scheme}://{bucket}")).with_retry(retry);
+        ($builder:expr, $key:ident, $variable:literal) => {{
+            let builder = $builder.with_url(format!("{scheme}://{bucket}")).with_retry(retry);
             let timeout = std::env::var($variable).unwrap_or(TIMEOUT.to_owned());
             Box::new(builder.with_config($key::Client(ClientConfigKey::Timeout), timeout).build()?)
         }};
     }
     Ok(match scheme {
         "file" => Box::new(LocalFileSystem::new().with_fsync(true)),
-        "gs" => build!(GoogleCloudStorageBuilder, GoogleConfigKey, "GOOGLE_TIMEOUT"),
-        "az" => build!(MicrosoftAzureBuilder, AzureConfigKey, "AZURE_TIMEOUT"),
-        _ => build!(AmazonS3Builder, AmazonS3ConfigKey, "AWS_TIMEOUT"),
+        "gs" => build!(GoogleCloudStorageBuilder::from_env(), GoogleConfigKey, "GOOGLE_TIMEOUT"),
+        "az" => build!(MicrosoftAzureBuilder::from_env(), AzureConfigKey, "AZURE_TIMEOUT"),
+        _ => {
+            // Objects are deleted one at a time, and some servers lack the request for many.
+            let builder = AmazonS3Builder::from_env().with_disable_bulk_delete(true);
+            build!(builder, AmazonS3ConfigKey, "AWS_TIMEOUT")
+        }
     })
 }
 
