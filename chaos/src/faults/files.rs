@@ -17,7 +17,7 @@ use super::test_cluster::{
 };
 
 const COLLECTION: &str = "faults/files";
-/// Three packs.
+/// Four packs.
 const FILE_BYTES: usize = 20 << 20;
 
 fn run(launcher: &Launcher, command: &str) -> Result<()> {

@@ -370,7 +370,7 @@ fn check_resent(transfers: &[Transfer]) -> Check {
         if chain.iter().any(|it| it.resent_bytes > bound) {
             wrong.push(format!("by the receiver's counters: {:?}", chain.last()));
         }
-        if chain.iter().any(|it| it.is_lossy) {
+        if chain.iter().any(|it| it.has_other_payload) {
             continue;
         }
         (passed, wanted, exact) = (passed + payload, wanted + total, exact + 1);

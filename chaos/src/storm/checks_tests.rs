@@ -211,7 +211,7 @@ fn too_many_resent_bytes_are_found_by_the_receivers_counters_and_by_the_proxies(
     breaks(
         |observations| {
             by_proxies(observations);
-            observations.transfers[0].is_lossy = true;
+            observations.transfers[0].has_other_payload = true;
         },
         &[],
     );

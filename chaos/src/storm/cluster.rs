@@ -146,7 +146,7 @@ pub struct ChaosCluster {
     pub dataset: Dataset,
     /// Processes killed or paused so far.
     stopped: u64,
-    launcher: Launcher,
+    pub launcher: Launcher,
     ports: Ports,
     options: ClusterOptions,
     next: NodeNumber,

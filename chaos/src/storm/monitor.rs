@@ -58,9 +58,10 @@ pub struct Transfer {
     #[serde(default)]
     pub overflowed_datagrams: u64,
     /// During the transfer, a link toward the receiver lost, duplicated, reordered or delayed
-    /// datagrams. So `payload_bytes` includes data that QUIC resent, and is not checked.
+    /// datagrams. So `payload_bytes` includes data that QUIC resent, and is not checked. The
+    /// same holds if the link also carries packs.
     #[serde(default)]
-    pub is_lossy: bool,
+    pub has_other_payload: bool,
     /// Faults that hit the receiver or the source during the transfer.
     pub faults: u64,
     /// Power losses of the receiver during the transfer.
@@ -123,11 +124,17 @@ pub struct Monitor {
     /// Dropped datagrams that are already assigned, by the id of the receiver.
     overflowed: Arc<Mutex<BTreeMap<u64, u64>>>,
     peaks: Arc<Mutex<BTreeMap<NodeNumber, Peak>>>,
+    has_packs: Arc<Mutex<bool>>,
 }
 
 impl Monitor {
     pub fn of(net: Net) -> Monitor {
         Monitor { net, ..Monitor::default() }
+    }
+
+    /// Packs share the bulk channel from now on, so its payload tells nothing about snapshots.
+    pub fn expect_packs(&self) {
+        *lock(&self.has_packs) = true;
     }
 
     /// Starts to poll a node.
@@ -264,7 +271,7 @@ impl Monitor {
         let now = seconds(timeline.now_us());
         let mut lines = Vec::new();
         let mut all = lock(&self.transfers);
-        let is_lossy = self.net.is_lossy_to(number);
+        let has_other_payload = self.net.is_lossy_to(number) || *lock(&self.has_packs);
         let passed = self.net.bulk_payload_to(number);
         let overflowed = self.newly_overflowed(id);
         for report in reported.iter().filter(|transfer| transfer.receiver == id) {
@@ -280,7 +287,7 @@ impl Monitor {
             let was_final = known.is_final();
             apply_report(known, report);
             if !was_final {
-                known.is_lossy |= is_lossy;
+                known.has_other_payload |= has_other_payload;
                 known.overflowed_datagrams += overflowed;
                 // Later payload belongs to the next transfer.
                 let mut accounted = lock(&self.accounted);

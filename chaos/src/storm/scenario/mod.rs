@@ -3,6 +3,7 @@
 
 mod disk;
 mod failpoints;
+mod files;
 mod membership;
 mod network;
 mod power;
@@ -243,6 +244,15 @@ pub const SCENARIOS: &[Scenario] = &[
         writes_per_minute_min: 100,
         minimum: at_least(4, 1, 0),
         run: |cluster| Box::pin(membership::everything(cluster)),
+        ..CLUSTER
+    },
+    Scenario {
+        name: "files",
+        about: "files are written, deleted and backed up during the faults of `everything`",
+        settings: files::SETTINGS,
+        writes_per_minute_min: 100,
+        minimum: at_least(2, 1, 0),
+        run: |cluster| Box::pin(files::run(cluster)),
         ..CLUSTER
     },
 ];
