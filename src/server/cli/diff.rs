@@ -193,7 +193,7 @@ impl Printer<'_> {
         for side in [from, to].into_iter().filter(|_| self.values) {
             line += &format!(
                 "\t{}",
-                side.as_ref().map_or("-".to_owned(), |it| text::escape(&it.value))
+                side.as_ref().map_or("-".to_owned(), |it| text::value(it, text::escape))
             );
         }
         line

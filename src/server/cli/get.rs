@@ -74,7 +74,7 @@ async fn get_several(
         let mut line = match context.output.json {
             true => record_json::encode(&record, true).to_string(),
             false => {
-                let mut line = text::value(&record);
+                let mut line = text::value(&record, text::printable);
                 line.insert_str(0, &format!("{}\t", text::escape(&record.key)));
                 line
             }

@@ -88,7 +88,9 @@ fn line(version: &KeyVersion, with_value: bool) -> String {
     let what = match &version.record {
         None => "deleted".to_owned(),
         Some(_) if !with_value => "written".to_owned(),
-        Some(record) => format!("{}\t{}", record.content_bytes(), text::value(record)),
+        Some(record) => {
+            format!("{}\t{}", record.content_bytes(), text::value(record, text::printable))
+        }
     };
     format!("{}\t{time}\t{what}", version.version)
 }

@@ -79,7 +79,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let mut steps = "";
     if let Some(point) = point {
         steps = "\n\nthis is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, \
-                 and replace each old profile with `ratoon client renew`";
+                 and replace each old profile with `ratoon client renew`, which also ends the S3 credentials of that \
+                 client";
         document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms});
         done += &format!(
             "\n  content  all writes up to {}",

@@ -7,12 +7,10 @@ use ratoon_core::types::{ShownDuration, ShownTime};
 
 pub use ratoon_core::types::{escape, printable};
 
-/// The value of a record on one line.
-pub fn value(record: &ratoon_core::types::Record) -> String {
-    record.file().map_or_else(
-        || printable(&record.value),
-        |file| format!("(file with the ETag {})", printable(file.entity_tag().as_bytes())),
-    )
+/// The value of a record on one line, or a description if it is a file.
+pub fn value(record: &ratoon_core::types::Record, show: fn(&[u8]) -> String) -> String {
+    let Some(file) = record.file() else { return show(&record.value) };
+    format!("(file of {} with the ETag {})", size(file.size), show(file.entity_tag().as_bytes()))
 }
 
 /// `12.3 MiB`.

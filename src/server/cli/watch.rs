@@ -152,7 +152,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     let previous = format!("{namespace}/{}", event.previous_name);
     if !as_json {
         let rest = match kind {
-            Kind::Put => format!("\t{key}\t{}", text::escape(&record.value)),
+            Kind::Put => format!("\t{key}\t{}", text::value(&record, text::escape)),
             Kind::Delete => format!("\t{key}"),
             Kind::DeleteRange => format!("\t{key}\t{end}"),
             Kind::Rename => format!("\t{previous}"),

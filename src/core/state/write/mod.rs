@@ -295,6 +295,10 @@ fn patched(
     work_bytes: &Cell<usize>,
 ) -> Result<Effect, Failure> {
     let document = live.and_then(|old| old.taken.document.as_ref());
+    if document.is_some_and(|(content_type, _)| content_type == crate::files::FILE_TYPE) {
+        let message = format!("{} is a file, and only values can be patched", shown(write));
+        return Err(Failure::new(Code::NotJson, message).hint("`ratoon put` writes a value"));
+    }
     let value = merge_patch(document.map(|(_, value)| value.as_slice()), patch, work_bytes)
         .map_err(|problem| Failure::new(Code::NotJson, format!("{}: {problem}", shown(write))))?;
     let default = || match settings.content_type.is_empty() {
