@@ -51,6 +51,9 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
          fails condition_failed file put default/c d/1 part --if-absent; same default/c d/1 tree/d/1
          fails invalid_argument put default/c forged text --content-type application/vnd.ratoon.file");
     assert!(pack_mib(&cluster, 1) <= 28);
+    let shown = run(&cluster, "ratoon diff default/c@first default/c --values || true");
+    assert!(shown.contains("delete\td/1M\t(file of 1.00 MiB with the ETag "), "{shown}");
+    run(&cluster, "fails not_json patch default/d moved {}; grep -q 'is a file' error");
 }
 
 #[test]
@@ -194,4 +197,13 @@ fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
         // An upload has three streams.
         assert!(up <= 3 * FILE_CHUNK_BYTES_MAX && down.max(inserted) <= FILE_CHUNK_BYTES_MAX);
     });
+}
+
+#[test]
+fn a_paused_upload_keeps_the_chunks_that_it_shares_with_a_deleted_file() {
+    let cluster = Cluster::of_one(&["files.grace_ms=9000"]);
+    run(&cluster, "random big 20M; ratoon collection create default/c --history 0s
+         head -c 2M big | ratoon file put default/c old -
+         { cat big; ratoon file delete default/c old >&2; sleep 15; } | ratoon file put default/c new -
+         same default/c new big");
 }

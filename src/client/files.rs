@@ -2,20 +2,24 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use ratoon_core::files::{File, FileReader, FileWriter, Upload};
+use ratoon_core::limits::UPLOAD_RENEWAL_MS;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{
     Action, Code, CollectionName, Failure, Index, Moment, Name, Record, Write,
 };
+use tokio::time::{Instant, timeout_at};
 
 use super::call::{Kind, backups, files, method, missing};
 use super::{Client, RemoteChunks};
 
 /// Concurrent streams of an upload.
 const STREAMS: usize = 2;
+const KEEP_ALIVE: Duration = Duration::from_millis(UPLOAD_RENEWAL_MS);
 
 /// A file that is being read, from [`Client::read_file`]. It verifies every chunk, and continues at another
 /// node if its connection breaks.
@@ -73,7 +77,7 @@ impl Client {
     /// exists once [`File::put`] is [written](Client::write), which should happen within minutes.
     ///
     /// Only chunks that the cluster lacks are sent, so the same call resumes an interrupted one. It needs
-    /// about 32 MiB of buffers, and hashes the content in the calling task.
+    /// about 24 MiB of buffers, and hashes the content in the calling task.
     pub async fn upload_file<E: From<Failure>>(
         &self,
         namespace: &Name,
@@ -83,7 +87,15 @@ impl Client {
         attributes.validate()?;
         let (mut upload, mut writer) = (self.upload(namespace), FileWriter::default());
         let mut content = std::pin::pin!(content);
-        while let Some(data) = content.try_next().await? {
+        let mut due = Instant::now() + KEEP_ALIVE;
+        loop {
+            if due <= Instant::now() {
+                // The cluster may be back when the next content arrives.
+                let _failed = writer.keep_alive(&mut upload).await;
+                due = Instant::now() + KEEP_ALIVE;
+            }
+            let Ok(next) = timeout_at(due, content.try_next()).await else { continue };
+            let Some(data) = next? else { break };
             writer.write(&mut upload, &data).await?;
         }
         let file = writer.finish(&mut upload, attributes).await?;

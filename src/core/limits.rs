@@ -199,6 +199,8 @@ pub const SCRUB_RANGE_BYTES: u64 = 4 * MIB as u64;
 pub const PACK_OPEN_MS_MAX: u64 = 1_000;
 /// A pack must be added within the grace time for files, or within this one if that is longer.
 pub const PACK_ADD_MS_MIN: u64 = 10_000;
+/// Interval at which an upload renews the chunks that it relies on.
+pub const UPLOAD_RENEWAL_MS: u64 = 5_000;
 /// Memory for one upload that a node cuts into chunks itself, and for all of them.
 pub const CUT_UPLOAD_BYTES: u64 = 20 * MIB as u64;
 pub const CUT_UPLOADS_BYTES_MAX: usize = 320 * MIB;

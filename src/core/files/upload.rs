@@ -11,7 +11,7 @@ use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LIST
 use crate::types::Failure;
 
 /// Average chunks in a batch, which becomes one pack.
-const BATCH_CHUNKS: usize = 32;
+const BATCH_CHUNKS: usize = 24;
 /// After this many batches, the chunks without a reference are renewed.
 const RENEWAL_BATCHES: usize = 16;
 
@@ -35,7 +35,7 @@ enum CopyStep {
 }
 
 impl Upload {
-    /// Needs about 8 MiB of memory for each batch in flight, and for one more.
+    /// Needs about 6 MiB of memory for each batch in flight, and for one more.
     pub fn new(sink: Arc<dyn ChunkSink>, in_flight_max: usize) -> Upload {
         let (batch, in_flight) = Default::default();
         Upload {
@@ -89,14 +89,21 @@ impl Upload {
         self.wait(0).await
     }
 
-    /// Keeps the sink from deleting the beginning of an upload that takes days.
+    /// Keeps the sink from deleting these chunks, and those of the lists that it does not have yet.
+    pub(super) async fn keep(&mut self, mut chunks: Vec<ChunkRef>) -> Result<(), Failure> {
+        let waiting = self.in_flight.iter().flat_map(|(_, lists)| lists).chain(&self.batch);
+        chunks.extend(waiting.flat_map(Chunk::children));
+        self.unrenewed_batches = 0;
+        self.missing(&chunks).await.map(drop)
+    }
+
+    /// Keeps the beginning of an upload that takes days.
     pub(super) async fn renew(
         &mut self,
         chunks: impl FnOnce() -> Vec<ChunkRef>,
     ) -> Result<(), Failure> {
         if self.unrenewed_batches >= RENEWAL_BATCHES {
-            self.unrenewed_batches = 0;
-            self.missing(&chunks()).await?;
+            self.keep(chunks()).await?;
         }
         Ok(())
     }

@@ -68,6 +68,12 @@ impl FileWriter {
         Ok(())
     }
 
+    /// Call it every `UPLOAD_RENEWAL_MS`. The upload relies on chunks that the sink
+    /// already had, and their files may be deleted meanwhile.
+    pub async fn keep_alive(&self, upload: &mut Upload) -> Result<(), Failure> {
+        upload.keep(self.tree.0.concat()).await
+    }
+
     async fn cut(&mut self, upload: &mut Upload) -> Result<(), Failure> {
         let average = upload.chunk_bytes;
         let (_, end) =

@@ -209,6 +209,10 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
             "run the command without it",
         ));
     }
+    if matches!(verb, Verb::File(_) | Verb::Import(_) | Verb::Export(_)) {
+        // Huge pages would add a fifth to the memory of a transfer. It works with them, too.
+        let _refused = nix::sys::prctl::set_thp_disable(true);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

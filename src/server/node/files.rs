@@ -22,7 +22,7 @@ use ratoon_core::files::{
     Suspects, Upkeep, Upload, User,
 };
 use ratoon_core::kv::View;
-use ratoon_core::limits::{CUT_UPLOAD_BYTES, CUT_UPLOADS_BYTES_MAX};
+use ratoon_core::limits::{CUT_UPLOAD_BYTES, CUT_UPLOADS_BYTES_MAX, UPLOAD_RENEWAL_MS};
 use ratoon_core::objects::Objects;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{
@@ -201,8 +201,14 @@ impl LocalChunks {
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
         let (mut upload, mut writer, mut content) =
             (self.upload(), FileWriter::default(), std::pin::pin!(content));
+        let mut renewed = self.handle.now();
         while let Some(data) = content.try_next().await? {
             writer.write(&mut upload, &data).await?;
+            if self.handle.now().since(renewed).ms >= UPLOAD_RENEWAL_MS {
+                // The next renewal may succeed.
+                let _failed = writer.keep_alive(&mut upload).await;
+                renewed = self.handle.now();
+            }
         }
         let file = writer.finish(&mut upload, attributes).await?;
         upload.flush().await?;

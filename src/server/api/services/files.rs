@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, FileReader, Host, chunks_of};
+use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, FileReader, Host, chunks_of, first_chunks};
 use ratoon_core::limits::{
     API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX,
     PACK_BYTES_MAX, PACK_OPEN_MS_MAX,
@@ -302,26 +302,21 @@ impl Files for FilesService {
         let (client, request) = (client_of(&request)?, request.into_inner());
         let source = self.requested(&client, &request, Right::Read).map_err(refuse)?;
         let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
-        let reads = stream::try_unfold((source, request.chunks), |(source, mut wanted)| {
+        // The next chunks are read while these are sent.
+        let mut wanted = &request.chunks[..];
+        let groups = std::iter::from_fn(|| {
+            let count = first_chunks(wanted, CHUNKS_READ_BYTES_MAX / 2).len();
+            wanted.split_off(..count).filter(|it| !it.is_empty()).map(<[_]>::to_vec)
+        });
+        let reads = stream::iter(groups.collect::<Vec<_>>()).map(move |wanted| {
+            let LocalChunks { handle, user } = source.clone();
             spawn(async move {
-                if wanted.is_empty() {
-                    return Ok(None);
-                }
-                source
-                    .user
-                    .client
-                    .iter()
-                    .try_for_each(|client| source.handle.confirm_client(client))?;
-                let chunks = source.handle.packs().read_for(&source.user, &wanted).await?;
-                wanted.drain(..chunks.len());
-                let messages: Vec<_> = chunks
-                    .into_iter()
-                    .map(|chunk| Ok(ReadChunksResponse { data: chunk.bytes }))
-                    .collect();
-                Ok(Some((stream::iter(messages), (source, wanted))))
+                user.client.iter().try_for_each(|client| handle.confirm_client(client))?;
+                let chunks = handle.packs().read_for(&user, &wanted).await?;
+                Ok(stream::iter(chunks).map(|chunk| Ok(ReadChunksResponse { data: chunk.bytes })))
             })
         });
-        self.download(&client, bytes, reads.try_flatten())
+        self.download(&client, bytes, reads.buffered(2).try_flatten())
     }
 
     async fn set_file_store(
