@@ -51,3 +51,23 @@ fn a_transfer_continues_when_the_leader_changes() {
     assert_eq!(done.number("discarded_bytes"), 0, "{done:?}");
     cluster.wait_until_equal();
 }
+
+#[test]
+fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
+    let mut cluster = Cluster::of_one(&[]);
+    let input = tree::create_random(cluster.directory(), 80 * MIB, "helpers");
+    cluster.import(&input, "lab/files");
+    let second = cluster.join(&[]);
+    cluster.wait_until_installed(second);
+    let leader = cluster.node(1).id.to_string();
+    cluster.ok(&["transfer", "limit", "16MiB", "--node", &leader]);
+
+    let third = cluster.join(&[]);
+    let done = cluster.wait_until_installed(third);
+    let log = cluster.node(third).log_since_start();
+    let (_, rest) = log.split_once("bytes_from_helpers").expect("the node logs the pull");
+    let helped = rest.split(|it: char| !it.is_ascii_digit()).find_map(|it| it.parse::<u64>().ok());
+    assert!(helped >= Some(16 * MIB) && done.number("resent_bytes") == 0, "{helped:?} {done:?}");
+    cluster.wait_until_equal();
+    tree::assert_equal(&input, &cluster.export_stale(third, "lab/files"));
+}

@@ -118,6 +118,9 @@ figures! {
     Rare installs_redone "installs redone at boot",
     /// Pulls that continued with a source that had crashed in the meantime.
     Rare sources_back "sources back from a crash",
+    /// Chunks that another member than the source has served, and requests that waited for one in vain.
+    Rare chunks_from_helpers "chunks from helpers",
+    Rare helpers_abandoned "helpers abandoned",
     /// Pulls abandoned for another snapshot.
     Rare pulls_switched "pulls switched",
     /// Pulls that requested another snapshot from their leader.

@@ -147,6 +147,7 @@ pub enum MachineEvent {
     /// A task continues when this is dropped.
     Timer(futures::channel::oneshot::Sender<()>),
     ReceiverTimer,
+    Helped(u64),
     SenderTimer,
     StagingDone(DiskQueue),
     OpenStored(SnapshotId),

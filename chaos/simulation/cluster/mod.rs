@@ -239,6 +239,7 @@ impl World {
             MachineEvent::Wake => self.wake(node),
             MachineEvent::Step(worker) => self.step_worker(node, worker),
             MachineEvent::Task(task) => self.finish_task(node, &task),
+            MachineEvent::Helped(request) => self.helped(node, request),
             MachineEvent::BuildSnapshot => self.build_snapshot(node),
             MachineEvent::PrepareSnapshot(id) => self.prepare_snapshot(node, id),
             MachineEvent::CallTimeout(call) => {

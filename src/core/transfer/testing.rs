@@ -45,6 +45,12 @@ impl Content {
         Content { id, manifest, encoded, parts }
     }
 
+    pub(super) fn with_voters(mut self, voters: &[u64]) -> Self {
+        self.manifest.conf_state = ConfState { voters: voters.to_vec(), ..Default::default() };
+        (self.id, self.encoded) = encode_manifest(&self.manifest).expect("a valid manifest");
+        self
+    }
+
     /// The reference that a leader offers.
     pub(super) fn reference(&self, nodes: &[u64]) -> SnapshotReference {
         let source = |node: &u64| SnapshotSource {

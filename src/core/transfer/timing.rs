@@ -79,6 +79,10 @@ impl TokenBucket {
         *self = TokenBucket { bytes_per_second, tokens: 0, filled_at_ms: now_ms };
     }
 
+    pub(super) fn is_limited(&self) -> bool {
+        self.bytes_per_second > 0
+    }
+
     pub(super) fn take(&mut self, now_ms: u64, bytes: u64) {
         if self.bytes_per_second > 0 {
             self.fill(now_ms);

@@ -15,14 +15,18 @@ use tokio_util::task::TaskTracker;
 use super::bulk_clock::BulkClock;
 use super::bulk_disk::BulkDisk;
 use super::bulk_request;
+use super::pack_transport::Connections;
 use crate::net::{Connection, Endpoint};
 use crate::snapshot_store::Staging;
 use ratoon_core::limits::BULK_QUEUE_MAX;
+use ratoon_core::proto::internal::v1::PackRequest;
 use ratoon_core::snapshots::SnapshotStore;
 use ratoon_core::transfer::Receiver;
-use ratoon_core::transfer::receiver::{DiskResult, Event, Input, Output, ReceiverOptions};
+use ratoon_core::transfer::receiver::{
+    DiskResult, Event, HelpRequest, Input, Output, ReceiverOptions,
+};
 use ratoon_core::types::{
-    Now, PullRequest, SnapshotId, SnapshotOffer, SnapshotSource, TransferStatus,
+    ByteRange, NodeId, Now, PullRequest, SnapshotId, SnapshotOffer, SnapshotSource, TransferStatus,
 };
 
 /// Queued messages from the node to the driver.
@@ -47,6 +51,7 @@ impl BulkReceiver {
     pub fn start(
         options: ReceiverOptions,
         endpoint: Endpoint,
+        members: Arc<Connections>,
         staging: Staging,
         store: Arc<dyn SnapshotStore>,
         logger: Logger,
@@ -63,6 +68,8 @@ impl BulkReceiver {
             receiver: Receiver::new(options, last, clock.now()),
             clock,
             endpoint,
+            members,
+            helped_bytes: 0,
             disk,
             links: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -142,6 +149,9 @@ struct Driver {
     receiver: Receiver,
     clock: BulkClock,
     endpoint: Endpoint,
+    members: Arc<Connections>,
+    /// From helpers, since the last durable snapshot.
+    helped_bytes: usize,
     disk: BulkDisk,
     links: BTreeMap<u64, Link>,
     requests: BTreeMap<u64, AbortHandle>,
@@ -221,6 +231,10 @@ impl Driver {
                 debug!(self.logger, "a pull request failed"; "reason" => failure);
             }
         }
+        if let Input::Helped { request, answer } = &input {
+            self.requests.remove(request);
+            self.helped_bytes += answer.iter().flatten().map(|it| it.len()).sum::<usize>();
+        }
         if let Input::Disconnected { attempt, .. } = &input {
             self.links.remove(attempt);
         }
@@ -238,6 +252,7 @@ impl Driver {
                 Output::Request { attempt, request, body } => {
                     self.request(attempt, request, body);
                 }
+                Output::AskHelper { helper, request, body } => self.ask(helper, request, body),
                 Output::Abandon { request } => {
                     if let Some(task) = self.requests.remove(&request) {
                         task.abort();
@@ -309,12 +324,26 @@ impl Driver {
         self.requests.insert(request, link.readers.spawn(task).abort_handle());
     }
 
+    fn ask(&mut self, helper: NodeId, request: u64, body: HelpRequest) {
+        let HelpRequest { name, range: ByteRange { offset, bytes, .. }, crc32c, .. } = body;
+        let (members, data) = (self.members.clone(), self.data.clone());
+        let (start, end, state_crc32c) = (offset, offset + bytes, Some(crc32c));
+        let wanted = PackRequest { name, start, end, is_put: false, state_crc32c };
+        let task = tokio::spawn(async move {
+            let answer = members.call(helper, wanted, Vec::new()).await.map_err(|it| it.message);
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = data.send(Input::Helped { request, answer }).await;
+        });
+        self.requests.insert(request, task.abort_handle());
+    }
+
     fn report(&mut self, event: Event) {
         match &event {
             Event::Progress(_) if self.unsent_events.len() >= EVENTS_MAX => return,
             Event::Progress(_) => {}
             Event::Durable { id, .. } => {
-                info!(self.logger, "a pulled snapshot is durable"; "snapshot" => %id);
+                info!(self.logger, "a pulled snapshot is durable"; "snapshot" => %id,
+                    "bytes_from_helpers" => std::mem::take(&mut self.helped_bytes));
             }
             Event::Failed { id, reason, .. } => {
                 error!(self.logger, "a pull failed"; "snapshot" => %id, "reason" => reason);

@@ -120,8 +120,17 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     let endpoint = endpoint(Channel::Bulk, &identity(founder, 9));
     let mut options = ReceiverOptions::new(NodeId(9), CLUSTER, 1);
     options.disk_retry_ms = 50;
-    let (receiver, events) =
-        BulkReceiver::start(options, endpoint.clone(), staging, Arc::new(store), logger()).unwrap();
+    let addresses = ratoon_core::replica::AddressBook::new(NodeId(9), Default::default(), &[]);
+    let members = super::pack_transport::Connections::new(endpoint.clone(), addresses.into());
+    let (receiver, events) = BulkReceiver::start(
+        options,
+        endpoint.clone(),
+        members.into(),
+        staging,
+        Arc::new(store),
+        logger(),
+    )
+    .unwrap();
     Sink { receiver, events, incoming, endpoint }
 }
 

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::links::lock;
 use super::pack_transport::{Connections, NodePacks};
 use super::{Handle, Options};
-use crate::net::{Endpoint, LogLimit};
+use crate::net::LogLimit;
 use crate::objects::{Cache, PackDirectory, Store, ended};
 use ratoon_core::files::{
     Chunk, ChunkRef, ChunkSink, ChunkSource, File, FileReader, FileWriter, Host, Packs, Place,
@@ -48,7 +48,7 @@ pub fn spawn<T: Send + 'static>(
 
 pub(super) struct Files {
     pub directory: PackDirectory,
-    pub connections: Connections,
+    pub connections: Arc<Connections>,
     pub repaired: AtomicU64,
     cache: Arc<Cache>,
     stores: Mutex<BTreeMap<String, Arc<Store>>>,
@@ -60,12 +60,12 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub fn open(options: &Options, endpoint: Endpoint) -> Result<Files, StorageError> {
+    pub fn open(options: &Options, connections: Arc<Connections>) -> Result<Files, StorageError> {
         let failed = || StorageError::io_at("opening the packs in", &options.data);
         Ok(Files {
             directory: PackDirectory::open(&options.data).map_err(failed())?,
             cache: Cache::open(&options.data, options.cache_bytes).map_err(failed())?.into(),
-            connections: Connections::new(endpoint),
+            connections,
             uploads: Semaphore::new(CUT_UPLOADS_BYTES_MAX),
             shares: Mutex::default(),
             repaired: 0.into(),

@@ -1,8 +1,10 @@
 //! Writes and reads the packs of any node. Requests to other nodes use the bulk endpoint, one stream each.
+//! The helpers of a pull are asked in the same way.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,12 +19,14 @@ use super::links::lock;
 use crate::net::{Connection, Endpoint, NetError, RecvStream, SendStream};
 use ratoon_core::files::{Pack, PackId};
 use ratoon_core::limits::{
-    BULK_FRAME_BYTES_MAX, CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX, PACK_BYTES_MAX,
-    RECONNECT_MS_MAX,
+    BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX,
+    PACK_BYTES_MAX, RECONNECT_MS_MAX,
 };
+use ratoon_core::manifest::is_part_name;
 use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::internal::v1::{PackRequest, PackResponse};
 use ratoon_core::proto::{decode_bounded, failure_from_proto, failure_to_proto};
+use ratoon_core::replica::AddressBook;
 use ratoon_core::types::{Code, Failure, NodeId};
 
 /// A broken connection is noticed much earlier; this is for a node whose disk hangs.
@@ -37,14 +41,59 @@ struct Dial {
     connection: Shared<BoxFuture<'static, Result<Connection, String>>>,
 }
 
-pub(super) struct Connections {
+pub struct Connections {
     endpoint: Endpoint,
+    addresses: Arc<AddressBook>,
     dials: Mutex<BTreeMap<NodeId, Dial>>,
 }
 
+fn unreachable(node: NodeId, problem: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Unavailable, format!("the bulk endpoint of node {node}: {problem}"))
+}
+
 impl Connections {
-    pub fn new(endpoint: Endpoint) -> Connections {
-        Connections { endpoint, dials: Mutex::default() }
+    pub fn new(endpoint: Endpoint, addresses: Arc<AddressBook>) -> Connections {
+        Connections { endpoint, addresses, dials: Mutex::default() }
+    }
+
+    pub async fn call(
+        &self,
+        node: NodeId,
+        request: PackRequest,
+        pieces: Vec<Bytes>,
+    ) -> Result<Option<Bytes>, Failure> {
+        let known = self.addresses.all().into_iter().find(|(other, _)| *other == node);
+        let dial =
+            self.dial(node, known.ok_or_else(|| unreachable(node, "it has no address"))?.1.bulk);
+        let wait = if dial.follows_failure {
+            REDIAL_WAIT.saturating_sub(dial.began.elapsed())
+        } else {
+            REQUEST_TIME_MAX
+        };
+        let connection =
+            timeout(wait, dial.connection).await.unwrap_or(Err("no answer".to_owned()));
+        let connection = connection.map_err(|problem| unreachable(node, problem))?;
+        let exchange = async {
+            let (mut send, mut receive) = connection.open_bi().await?;
+            for frame in
+                [PACK_STREAM.into(), request.encode_to_vec().into()].into_iter().chain(pieces)
+            {
+                send.write_frame_bytes(frame).await?;
+            }
+            send.finish()?;
+            let response = receive
+                .read_frame(BULK_FRAME_BYTES_MAX)
+                .await?
+                .ok_or(NetError::Truncated { missing: 1 })?;
+            let bytes = receive.read_frame((request.end - request.start) as usize).await?;
+            Ok::<_, NetError>((response, bytes))
+        };
+        let answer =
+            timeout(REQUEST_TIME_MAX, exchange).await.map_err(|it| unreachable(node, it))?;
+        let (response, bytes) = answer.map_err(|it| unreachable(node, it))?;
+        decode_bounded::<PackResponse>("answer", response)?
+            .failure
+            .map_or(Ok(bytes), |it| Err(failure_from_proto(it)))
     }
 
     fn dial(&self, node: NodeId, address: String) -> Dial {
@@ -83,10 +132,7 @@ impl NodePacks {
     }
 
     fn unreachable(&self, problem: impl std::fmt::Display) -> Failure {
-        Failure::new(
-            Code::Unavailable,
-            format!("the bulk endpoint of node {}: {problem}", self.node),
-        )
+        unreachable(self.node, problem)
     }
 
     async fn call(
@@ -94,41 +140,28 @@ impl NodePacks {
         request: PackRequest,
         pieces: Vec<Bytes>,
     ) -> Result<Option<Bytes>, Failure> {
+        self.handle.shared.files.connections.call(self.node, request, pieces).await
+    }
+
+    /// Helps a node that pulls a snapshot. None: the live state does not have these bytes.
+    async fn read_state(&self, name: &str, range: Range<u64>, crc: u32) -> Option<Bytes> {
         let shared = &self.handle.shared;
-        let known = shared.addresses.all().into_iter().find(|(node, _)| *node == self.node);
-        let dial = shared
-            .files
-            .connections
-            .dial(self.node, known.ok_or_else(|| self.unreachable("it has no address"))?.1.bulk);
-        let wait = if dial.follows_failure {
-            REDIAL_WAIT.saturating_sub(dial.began.elapsed())
-        } else {
-            REQUEST_TIME_MAX
-        };
-        let connection =
-            timeout(wait, dial.connection).await.unwrap_or(Err("no answer".to_owned()));
-        let connection = connection.map_err(|problem| self.unreachable(problem))?;
-        let exchange = async {
-            let (mut send, mut receive) = connection.open_bi().await?;
-            for frame in
-                [PACK_STREAM.into(), request.encode_to_vec().into()].into_iter().chain(pieces)
-            {
-                send.write_frame_bytes(frame).await?;
-            }
-            send.finish()?;
-            let response = receive
-                .read_frame(BULK_FRAME_BYTES_MAX)
-                .await?
-                .ok_or(NetError::Truncated { missing: 1 })?;
-            let bytes = receive.read_frame((request.end - request.start) as usize).await?;
-            Ok::<_, NetError>((response, bytes))
-        };
-        let answer =
-            timeout(REQUEST_TIME_MAX, exchange).await.map_err(|it| self.unreachable(it))?;
-        let (response, bytes) = answer.map_err(|it| self.unreachable(it))?;
-        decode_bounded::<PackResponse>("answer", response)?
-            .failure
-            .map_or(Ok(bytes), |it| Err(failure_from_proto(it)))
+        let length = range.end.checked_sub(range.start)?;
+        if !is_part_name(name) || length > u64::from(CHUNK_BYTES_MAX) {
+            return None;
+        }
+        let path = shared.storage.data.generation(shared.live.current()?.0).join(name);
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut bytes = vec![0; length as usize];
+            std::fs::File::open(path).ok()?.read_exact_at(&mut bytes, range.start).ok()?;
+            (crc32c::crc32c(&bytes) == crc).then(|| bytes.into())
+        });
+        reading.await.ok()?
+    }
+
+    async fn paced(&self, bytes: Option<Bytes>) -> Option<Bytes> {
+        self.handle.throttle(bytes.as_ref()?.len()).await;
+        bytes
     }
 
     async fn answer(&self, stream: &mut RecvStream) -> Result<Option<Bytes>, Failure> {
@@ -143,14 +176,15 @@ impl NodePacks {
             }
         }
         let mut frames = frames.into_iter();
-        let PackRequest { name, start, end, is_put } =
+        let PackRequest { name, start, end, is_put, state_crc32c } =
             decode_bounded("request", frames.next().unwrap_or_default())?;
+        if let Some(crc) = state_crc32c {
+            return Ok(self.paced(self.read_state(&name, start..end, crc).await).await);
+        }
         let id = PackId::from_name(&name)
             .ok_or_else(|| self.unreachable("the request names no pack"))?;
         if !is_put {
-            let bytes = self.get(&name, Some(start..end)).await?;
-            self.handle.throttle(bytes.as_ref().map_or(0, Bytes::len)).await;
-            return Ok(bytes);
+            return Ok(self.paced(self.get(&name, Some(start..end)).await?).await);
         }
         match (Pack { id, pieces: frames.collect() }) {
             pack if pack.is_intact() => {
@@ -180,7 +214,10 @@ impl Objects for NodePacks {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
         if !self.is_local() {
             return self
-                .call(PackRequest { name: name.to_owned(), is_put: true, start: 0, end: 0 }, pieces)
+                .call(
+                    PackRequest { name: name.to_owned(), is_put: true, ..Default::default() },
+                    pieces,
+                )
                 .await
                 .map(drop);
         }
@@ -200,8 +237,11 @@ impl Objects for NodePacks {
             return self.handle.shared.files.directory.get(name, range).await;
         }
         let Range { start, end } = range.unwrap_or(0..2 * PACK_BYTES_MAX as u64);
-        self.call(PackRequest { name: name.to_owned(), start, end, is_put: false }, Vec::new())
-            .await
+        self.call(
+            PackRequest { name: name.to_owned(), start, end, ..Default::default() },
+            Vec::new(),
+        )
+        .await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {

@@ -90,6 +90,7 @@ struct Memory {
 
 pub(super) struct Bulk<'a> {
     pub endpoint: Endpoint,
+    pub members: Arc<super::pack_transport::Connections>,
     pub runtime: &'a tokio::runtime::Handle,
 }
 
@@ -101,7 +102,7 @@ impl Snapshots {
         storage: &NodeStorage,
         live: &Arc<Live<StateDb>>,
         identity: &Identity,
-        Bulk { endpoint, runtime }: Bulk<'_>,
+        Bulk { endpoint, members, runtime }: Bulk<'_>,
         logger: &Logger,
     ) -> Result<(Self, Option<Offer>), NodeError> {
         let chosen = options.snapshots.clone();
@@ -128,6 +129,7 @@ impl Snapshots {
         let (receiver, events) = BulkReceiver::start(
             receiver_options,
             endpoint.clone(),
+            members,
             staging.clone(),
             store.clone(),
             logger.clone(),

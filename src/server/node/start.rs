@@ -17,6 +17,7 @@ use super::digests::Digests;
 use super::dispatch::ServerRuntime;
 use super::handle::Handle;
 use super::inbox::{Clock, Inbox};
+use super::pack_transport::Connections;
 use super::peers::{Inbound, Peers};
 use super::pending::PendingRequests;
 use super::raft_thread::RaftThread;
@@ -280,7 +281,9 @@ impl Node {
         let options = Options { addresses: own, ..options };
         let peers = Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
-        let channel = Bulk { endpoint: bulk_endpoint.clone(), runtime: bulk_runtime };
+        let members = Arc::new(Connections::new(bulk_endpoint.clone(), addresses.clone()));
+        let channel =
+            Bulk { endpoint: bulk_endpoint, members: members.clone(), runtime: bulk_runtime };
         let (snapshots, offer) =
             Snapshots::start(&options, &storage, &live, &identity, channel, &logger)?;
         let clock = Clock::new();
@@ -296,7 +299,7 @@ impl Node {
             keyring,
             api_certificate: Mutex::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
-            files: super::files::Files::open(&options, bulk_endpoint)?,
+            files: super::files::Files::open(&options, members)?,
             links: super::links::Links::new(options.snapshots.bytes_per_second),
             started: watch::Sender::new(()),
             collected: Arc::new(Collected::default()),

@@ -279,6 +279,7 @@ impl Receiver {
         self.update(now, |pull, context| {
             pull.advance_disk(context, now);
             pull.advance_source(context, now);
+            pull.advance_helpers(context, now);
             Ok(())
         });
     }

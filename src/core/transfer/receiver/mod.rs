@@ -8,6 +8,7 @@
 
 mod chunk_tracker;
 mod disk;
+mod helpers;
 mod machine;
 mod pull;
 mod requests;
@@ -27,8 +28,9 @@ use crate::limits::{
 };
 use crate::manifest::Manifest;
 use crate::types::{
-    ChunkHeader, ChunkSet, ClusterId, Digest, Index, NodeId, PartialChunk, PullRecord, PullRequest,
-    PullResponse, RefusalReason, SnapshotId, SnapshotOffer, SnapshotSource, TransferStatus,
+    ByteRange, ChunkHeader, ChunkSet, ClusterId, Digest, Index, NodeId, PartialChunk, PullRecord,
+    PullRequest, PullResponse, RefusalReason, SnapshotId, SnapshotOffer, SnapshotSource,
+    TransferStatus,
 };
 
 pub use machine::Receiver;
@@ -139,6 +141,11 @@ pub enum Input {
         request: u64,
         failure: Option<String>,
     },
+    /// The answer to `AskHelper`. None: the helper does not have these bytes.
+    Helped {
+        request: u64,
+        answer: Result<Option<Bytes>, String>,
+    },
     Disk {
         ticket: u64,
         result: DiskResult,
@@ -192,7 +199,9 @@ pub enum Output {
     Disconnect { attempt: u64 },
     /// Open a stream on a connection and send the request.
     Request { attempt: u64, request: u64, body: PullRequest },
-    /// Stop reading a stream; no answer.
+    /// Request a chunk from another member. Answered by `Helped`.
+    AskHelper { helper: NodeId, request: u64, body: HelpRequest },
+    /// Stop reading a stream, or waiting for a helper; no answer.
     Abandon { request: u64 },
     /// Answered by `Input::Disk`.
     Disk { ticket: u64, operation: DiskOperation },
@@ -202,6 +211,15 @@ pub enum Output {
     DropDisk { ticket: u64 },
     /// Report to the node.
     Event(Event),
+}
+
+/// A whole chunk. A helper looks for it in the file of its live state that has the name of the part.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HelpRequest {
+    pub snapshot: SnapshotId,
+    pub name: String,
+    pub range: ByteRange,
+    pub crc32c: u32,
 }
 
 /// Answered by `Done` unless noted otherwise. Writes are executed in order; other operations may

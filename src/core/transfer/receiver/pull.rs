@@ -13,6 +13,7 @@ use crate::types::{
 
 use super::chunk_tracker::ChunkTracker;
 use super::disk::{DiskWork, Purpose};
+use super::helpers::Helpers;
 use super::machine::Context;
 use super::requests::Requests;
 use super::source::{Connection, SourceLink};
@@ -32,6 +33,7 @@ pub(super) struct Pull {
     pub(super) embedded: Option<Vec<Bytes>>,
     pub(super) source: SourceLink,
     pub(super) requests: Requests,
+    pub(super) helpers: Helpers,
     pub(super) disk: DiskWork,
     pub(super) progress: Progress,
 }
@@ -70,6 +72,7 @@ impl Pull {
             tracker: None,
             embedded: None,
             requests: Requests::default(),
+            helpers: Helpers::default(),
             disk: DiskWork::default(),
             progress: Progress {
                 counters,
@@ -93,6 +96,7 @@ impl Pull {
                 self.handle_disconnected(context, now, attempt, reason);
             }
             Input::Disk { ticket, result } => self.handle_disk(context, now, ticket, result)?,
+            Input::Helped { request, answer } => self.handle_helped(context, now, request, answer),
             Input::Stepped(id) => {
                 if self.offer.reference.id == id && self.state == TransferState::Durable {
                     self.enter(TransferState::Stepped);
@@ -174,6 +178,7 @@ impl Pull {
         if offered != found || reference.parts as usize != manifest.parts.len() {
             return Err(format!("the manifest says {found:?}, but the offer said {offered:?}"));
         }
+        self.helpers = Helpers::of(&manifest, context.options.receiver);
         let manifest = Arc::new(manifest);
         self.enter(TransferState::Planning);
         self.manifest = Some(Arc::clone(&manifest));
@@ -192,6 +197,7 @@ impl Pull {
         remove: bool,
     ) {
         self.close_connection(context);
+        self.drop_helpers(context, now);
         self.enter(state);
         self.progress.finished_unix_ms = now.unix_ms;
         self.disk.forget_pending(context);
@@ -209,6 +215,7 @@ impl Pull {
         let timers = [
             Some(self.progress.report_due_ms),
             self.disk.next_timer_ms(),
+            self.helpers.due_ms(),
             self.source_timer_ms(context, now),
         ];
         timers.into_iter().flatten().min()
@@ -216,6 +223,9 @@ impl Pull {
 
     pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         self.disk.retry_full(context, now);
+        if self.helpers.due_ms().is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
+            self.drop_helpers(context, now);
+        }
         self.handle_source_timer(context, now)?;
         if self.progress.report_due_ms <= now.monotonic_ms {
             self.progress.report_due_ms = now.monotonic_ms + PROGRESS_MS;
@@ -348,9 +358,13 @@ impl Pull {
             TransferState::Offered | TransferState::FetchingManifest => true,
             TransferState::Planning | TransferState::Pulling if self.embedded.is_some() => false,
             TransferState::Planning => true,
-            TransferState::Pulling => !self.requests.is_empty() || self.wanted_bytes() > 0,
+            TransferState::Pulling => self.has_requests() || self.wanted_bytes() > 0,
             _ => false,
         }
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        !self.requests.is_empty() || !self.helpers.is_idle()
     }
 
     fn has_all_bytes(&self) -> bool {
