@@ -210,7 +210,7 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
         ));
     }
     if matches!(verb, Verb::File(_) | Verb::Import(_) | Verb::Export(_)) {
-        // Huge pages would add a fifth to the memory of a transfer. It works with them, too.
+        // Where the kernel uses huge pages unasked, they would add a fifth to the memory of a transfer.
         let _refused = nix::sys::prctl::set_thp_disable(true);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
