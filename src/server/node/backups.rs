@@ -81,7 +81,8 @@ async fn work(destination: Destination, url: String) {
     let (log, mut started) =
         (LogLimit::new(handle.shared.logger.clone(), 1), handle.shared.started.subscribe());
     let mut worker = BackupWorker::new(handle.packs(), Arc::new(destination), url.clone());
-    loop {
+    // Otherwise a former leader would take the next request away from its successor.
+    while handle.leads() {
         let (result, pause_ms) = worker.step().await;
         if let Err(failure) = result
             && let Some(logger) = log.admit(failure.code.as_str())
