@@ -32,7 +32,7 @@ use crate::types::{Code, Failure, Index};
 const UPLOADS_MS_MAX: u64 = 2_000;
 const UPLOADS: usize = 3;
 /// While it yields to clients, a job uploads one object at a time, and then pauses this many times as long.
-const PAUSE_FACTOR: u64 = 2;
+const PAUSE_FACTOR: u64 = 4;
 const PAUSE_MS_MAX: u64 = 500;
 /// The parts of a snapshot are cut into objects of this many chunks.
 const PIECE_CHUNKS: usize = 8;
