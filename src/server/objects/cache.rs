@@ -12,6 +12,9 @@ use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::types::{Code, Failure};
 use tokio::sync::Mutex;
 
+/// A file takes up whole blocks of the disk.
+const BLOCK_BYTES: u64 = 4096;
+
 pub struct Cache {
     directory: PathBuf,
     bytes_max: u64,
@@ -38,6 +41,7 @@ impl Index {
 
     fn insert(&mut self, name: &str, bytes: u64) {
         self.remove(name);
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         let number = self.by_use.last_key_value().map_or(0, |(last, _)| last + 1);
         self.by_name.insert(name.to_owned(), (number, bytes));
         self.by_use.insert(number, name.to_owned());
