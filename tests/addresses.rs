@@ -78,12 +78,12 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
     cluster.wait_until_equal();
 }
 
-/// Runs `tests/lan/run`, which needs root or user namespaces.
-fn run_on_lan(family: &str) {
+/// Runs a script of `tests/lan`, which needs root or user namespaces.
+fn run_on_lan(script: &str, argument: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory is created");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/lan/run");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/lan").join(script);
     let output = Command::new(script)
-        .args([link_program(directory.path()).as_path(), directory.path(), family.as_ref()])
+        .args([link_program(directory.path()).as_path(), directory.path(), argument.as_ref()])
         .output()
         .expect("bash starts");
     let text =
@@ -93,10 +93,15 @@ fn run_on_lan(family: &str) {
 
 #[test]
 fn nodes_find_their_addresses_on_a_network_without_a_default_route() {
-    run_on_lan("4");
+    run_on_lan("run", "4");
 }
 
 #[test]
 fn nodes_find_their_addresses_on_an_ipv6_network() {
-    run_on_lan("6");
+    run_on_lan("run", "6");
+}
+
+#[test]
+fn bulk_data_fits_a_loopback_device_with_a_small_mtu() {
+    run_on_lan("loopback", "1500");
 }

@@ -21,6 +21,9 @@ use super::congestion::BulkCongestion;
 use super::{Identity, NetError};
 use ratoon_core::limits;
 
+const QUIC_DATAGRAM_BYTES_MIN: u16 = 1_200;
+const IPV6_UDP_HEADER_BYTES: u16 = 48;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Channel {
     /// Raft messages and calls between nodes.
@@ -67,7 +70,9 @@ impl Channel {
         if self == Channel::Bulk {
             // The MTU of loopback is known. Discovery would not start while there is data to send,
             // and would take losses from full buffers for a smaller MTU.
-            near.initial_mtu(self.datagram_bytes_max()).min_mtu(self.datagram_bytes_max());
+            let fitting = loopback_datagram_bytes().unwrap_or(0);
+            let bytes = fitting.clamp(QUIC_DATAGRAM_BYTES_MIN, self.datagram_bytes_max());
+            near.initial_mtu(bytes).min_mtu(bytes);
         }
         Transports { near: Arc::new(near), far: Arc::new(self.transport()) }
     }
@@ -169,6 +174,14 @@ impl Transports {
         let near = address.ip().to_canonical().is_loopback();
         if near { self.near.clone() } else { self.far.clone() }
     }
+}
+
+/// The largest datagram that the loopback device carries. In some containers it has an MTU of 1,500.
+fn loopback_datagram_bytes() -> io::Result<u16> {
+    let probe = std::net::UdpSocket::bind("127.0.0.1:0")?;
+    probe.connect(probe.local_addr()?)?;
+    let mtu = u16::try_from(rustix::net::sockopt::ip_mtu(&probe)?).unwrap_or(u16::MAX);
+    Ok(mtu.saturating_sub(IPV6_UDP_HEADER_BYTES))
 }
 
 fn window(bytes: usize) -> VarInt {
