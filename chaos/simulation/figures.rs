@@ -56,6 +56,9 @@ figures! {
     /// The next ones are counted only for files and backups.
     Usual files "files",
     Usual repacks "repacks",
+    /// Packs that have passed a whole pipeline, and those that stopped on the way.
+    Usual pipelines "pipelines",
+    Usual broken_pipelines "broken pipelines",
     Usual repaired_packs "repaired packs",
     Usual restores "restores",
     Usual wrong_answers "wrong answers",

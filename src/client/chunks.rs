@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -14,6 +15,7 @@ use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, Failure, Name, Retry};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Streaming};
 
 use super::Client;
@@ -39,17 +41,22 @@ pub struct RemoteChunks {
     rate: u64,
     moved_bytes: Arc<AtomicU64>,
     reading: Arc<Mutex<Option<Reading>>>,
+    /// Batches take turns. Otherwise they would arrive together, and leave the link idle while they are stored.
+    turn: Arc<Mutex<()>>,
+    began: Instant,
 }
 
 impl RemoteChunks {
     pub fn new(client: &Client, namespace: &Name, rate: u64) -> RemoteChunks {
-        let (moved_bytes, reading) = Default::default();
+        let (moved_bytes, reading, turn) = Default::default();
         RemoteChunks {
             client: client.clone(),
             namespace: namespace.to_string(),
             rate,
             moved_bytes,
             reading,
+            turn,
+            began: Instant::now(),
         }
     }
 
@@ -105,20 +112,31 @@ impl RemoteChunks {
     }
 
     async fn send(&self, chunks: Vec<Chunk>) -> Result<(), Failure> {
+        let is_content = chunks.iter().any(|it| !it.reference.is_list());
+        let turn = if is_content { Some(self.turn.lock().await) } else { None };
+        let sent = CancellationToken::new();
         let put = |channel, request: Request<Vec<Chunk>>| -> BoxFuture<'static, _> {
-            let this = self.clone();
-            let request =
-                request.map(|chunks| stream::iter(chunks).then(move |it| this.clone().message(it)));
+            let (this, sent) = (self.clone(), sent.clone());
+            let end = stream::poll_fn(move |_| {
+                sent.cancel();
+                Poll::Ready(None)
+            });
+            let request = request.map(|chunks| {
+                stream::iter(chunks).then(move |it| this.clone().message(it)).chain(end)
+            });
             Box::pin(async move { files(channel).put_chunks(request).await })
         };
         let times = Times::slow(Duration::ZERO, Duration::from_millis(API_LONG_REQUEST_MS_MAX));
         // A long call is no reason to report that the node is silent.
         let quiet = Client { on_wait: None, ..self.client.clone() };
-        quiet
-            .attempts(Kind::Once, chunks, times, put)
-            .await
-            .map(drop)
-            .map_err(|failed| failed.failure)
+        let mut sending = std::pin::pin!(quiet.attempts(Kind::Once, chunks, times, put));
+        let early = sent.run_until_cancelled(&mut sending).await;
+        drop(turn);
+        let answer = match early {
+            Some(answer) => answer,
+            None => sending.await,
+        };
+        answer.map(drop).map_err(|failed| failed.failure)
     }
 
     async fn message(self, chunk: Chunk) -> v1::PutChunksRequest {
@@ -204,5 +222,9 @@ impl ChunkSink for RemoteChunks {
         Box::pin(async {
             task.await.map_err(|error| Failure::new(Code::Internal, error.to_string()))?
         })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
     }
 }

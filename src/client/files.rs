@@ -12,13 +12,13 @@ use ratoon_core::proto::v1;
 use ratoon_core::types::{
     Action, Code, CollectionName, Failure, Index, Moment, Name, Record, Write,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::call::{Kind, backups, files, method, missing};
 use super::{Client, RemoteChunks};
 
-/// Concurrent streams of an upload.
-const STREAMS: usize = 2;
+/// Concurrent streams of an upload: one is sent, while the cluster replicates and commits the others.
+const STREAMS: usize = 3;
 const KEEP_ALIVE: Duration = Duration::from_millis(UPLOAD_RENEWAL_MS);
 
 /// A file that is being read, from [`Client::read_file`]. It verifies every chunk, and continues at another
@@ -77,7 +77,7 @@ impl Client {
     /// exists once [`File::put`] is [written](Client::write), which should happen within minutes.
     ///
     /// Only chunks that the cluster lacks are sent, so the same call resumes an interrupted one. It needs
-    /// about 24 MiB of buffers, and hashes the content in the calling task.
+    /// about 20 MiB of buffers, and hashes the content in the calling task.
     pub async fn upload_file<E: From<Failure>>(
         &self,
         namespace: &Name,
@@ -87,15 +87,9 @@ impl Client {
         attributes.validate()?;
         let (mut upload, mut writer) = (self.upload(namespace), FileWriter::default());
         let mut content = std::pin::pin!(content);
-        let mut due = Instant::now() + KEEP_ALIVE;
-        loop {
-            if due <= Instant::now() {
-                // The cluster may be back when the next content arrives.
-                let _failed = writer.keep_alive(&mut upload).await;
-                due = Instant::now() + KEEP_ALIVE;
-            }
-            let Ok(next) = timeout_at(due, content.try_next()).await else { continue };
-            let Some(data) = next? else { break };
+        while let Some(data) =
+            timeout(KEEP_ALIVE, content.try_next()).await.unwrap_or(Ok(Some(Bytes::new())))?
+        {
             writer.write(&mut upload, &data).await?;
         }
         let file = writer.finish(&mut upload, attributes).await?;

@@ -114,7 +114,7 @@ fn boot(sim: &Sim, id: NodeId) {
     let machine = world.machine(id);
     machine.applied =
         random.between(machine.log_start, machine.applied.max(machine.log_start)).max(1);
-    machine.suspects = Default::default();
+    (machine.suspects, machine.pipeline) = Default::default();
     drop(world);
     let node = Node { sim: sim.clone(), id };
     sim.spawn(Some(id), keep_packs(node.clone()));

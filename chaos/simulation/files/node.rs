@@ -74,6 +74,7 @@ impl Node {
             host: Arc::new(self.clone()),
             options: world.options,
             suspects: world.machine(self.id).suspects.clone(),
+            pipeline: world.machine(self.id).pipeline.clone(),
         })
     }
 
@@ -148,6 +149,10 @@ impl ChunkSink for Node {
         let (task, result) = async move { packs.store(&user(), chunks).await }.remote_handle();
         self.sim.spawn(Some(self.id), task.map(Ok));
         result.boxed()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now().monotonic_ms
     }
 }
 
@@ -254,6 +259,17 @@ impl SimObjects {
 #[async_trait]
 impl Objects for SimObjects {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
+        if let Place::Pipeline(nodes) = &self.place {
+            self.sim.lock().figures.broken_pipelines += 1;
+            for node in nodes {
+                let next = SimObjects { place: Place::Node(*node), ..self.clone() };
+                next.put(name, pieces.clone(), mode).await?;
+            }
+            let figures = &mut self.sim.lock().figures;
+            figures.broken_pipelines -= 1;
+            figures.pipelines += 1;
+            return Ok(());
+        }
         let putting = self.call(name, move |stored, name, lies| {
             if mode == PutMode::Create && (lies || stored.contains_key(name)) {
                 return Err(Failure::new(Code::AlreadyExists, "409 or 412"));

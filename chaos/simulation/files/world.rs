@@ -12,7 +12,7 @@ use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use ratoon_core::codec::{decode_request, encode_entry, encode_request};
-use ratoon_core::files::{FileOptions, Place, Suspects};
+use ratoon_core::files::{FileOptions, Pipeline, Place, Suspects};
 use ratoon_core::kv::{Batch, View};
 use ratoon_core::proto::internal::v1::LoggedEntry;
 use ratoon_core::state::{State, genesis};
@@ -39,6 +39,7 @@ pub struct Machine {
     pub log_start: Index,
     pub leads: bool,
     pub suspects: Suspects,
+    pub pipeline: Arc<Pipeline>,
     /// None while it is down.
     pub tasks: Vec<AbortHandle>,
 }

@@ -6,6 +6,7 @@
 mod pack;
 mod reader;
 mod replica;
+mod replication;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -33,6 +34,7 @@ pub use crate::proto::v1::{ChunkRef, File};
 pub use pack::{Pack, PackId, parse_index};
 pub use reader::FileReader;
 pub use replica::{FileOptions, Host, Packs, Place, Suspects, User};
+pub use replication::Pipeline;
 pub use upkeep::Upkeep;
 pub use upload::Upload;
 pub use writer::{FileWriter, concatenate};
@@ -62,6 +64,9 @@ pub trait ChunkSink: Send + Sync {
 
     /// Stores chunks durably. The work goes on while the result is not polled.
     fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>>;
+
+    /// A monotonic clock, by which an upload renews its chunks.
+    fn now_ms(&self) -> u64;
 }
 
 fn malformed(problem: impl std::fmt::Display) -> Failure {

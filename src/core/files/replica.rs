@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use futures::stream::{self, FuturesUnordered};
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::pack::{Pack, PackId, index_bytes, parse_index};
-use super::{Chunk, ChunkRef, ChunkSource, first_chunks};
+use super::{Chunk, ChunkRef, ChunkSource, Pipeline, first_chunks};
 use crate::fault::{self, Point};
 use crate::kv::View;
 use crate::limits::{
@@ -26,8 +25,6 @@ use crate::types::{
     Reply, Request,
 };
 
-/// Added to the time for which a writer waits for the other nodes, once a majority has its pack.
-const LINGER_MS: u64 = 20;
 /// Concurrent reads while a whole pack is fetched, their attempts, and the pause between these.
 const FETCH_READS: usize = 2;
 const FETCH_ATTEMPTS: usize = 3;
@@ -37,6 +34,8 @@ const FETCH_PAUSE_MS: u64 = 1_000;
 pub enum Place {
     /// The packs on the disk of this node, or of another.
     Node(NodeId),
+    /// Only for writes. Each of these other nodes passes a pack on to the next. A write succeeds if all have it.
+    Pipeline(Vec<NodeId>),
     /// An object store, by its URL.
     Store(String),
     /// This node's copies of chunks from object stores. It may forget any.
@@ -103,6 +102,7 @@ pub struct Packs {
     pub host: Arc<dyn Host>,
     pub options: FileOptions,
     pub suspects: Suspects,
+    pub pipeline: Arc<Pipeline>,
 }
 
 /// Packs that this node could not read from its own disk, or from anywhere.
@@ -212,36 +212,6 @@ impl Packs {
             .objects(&place)?
             .put(&pack.id.to_string(), pack.pieces.clone(), PutMode::Overwrite)
             .await
-    }
-
-    /// Returns the nodes that have the pack. Those that are much slower than the majority fetch it later.
-    async fn replicate(&self, pack: &Pack) -> Result<Vec<u64>, Failure> {
-        let (members, began) = (read::conf_state(&*self.host.state()?)?, self.host.now());
-        let put = |node: u64| async move {
-            self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
-        };
-        let mut puts: FuturesUnordered<_> = members.voters.iter().copied().map(put).collect();
-        let (mut holders, mut failure) =
-            (Vec::new(), Failure::new(Code::Unavailable, "there are no voters"));
-        while !files::is_majority(&members.voters, &holders) {
-            match puts.next().await {
-                Some(Ok(node)) => holders.push(node),
-                Some(Err(last)) => failure = last,
-                None => {
-                    let message = format!(
-                        "no majority of the voters has stored the content: {}",
-                        failure.message
-                    );
-                    return Err(Failure { message, ..failure });
-                }
-            }
-        }
-        let mut others =
-            puts.take_until(self.host.sleep(self.host.now().since(began).ms + LINGER_MS));
-        while let Some(result) = others.next().await {
-            holders.extend(result);
-        }
-        Ok(holders)
     }
 
     /// Reads chunks that a client names by their digests.

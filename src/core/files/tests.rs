@@ -31,6 +31,10 @@ impl ChunkSink for Memory {
         }
         Box::pin(async { Ok(()) })
     }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
 }
 
 fn now<T>(work: impl Future<Output = Result<T, Failure>>) -> T {

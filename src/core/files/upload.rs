@@ -7,15 +7,15 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 use super::{Chunk, ChunkRef, ChunkSink, ChunkSource};
-use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX};
+use crate::limits::{
+    CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX, UPLOAD_RENEWAL_MS,
+};
 use crate::types::Failure;
 
 /// Average chunks in a batch, which becomes one pack.
-const BATCH_CHUNKS: usize = 24;
-/// After this many batches, the chunks without a reference are renewed.
-const RENEWAL_BATCHES: usize = 16;
+const BATCH_CHUNKS: usize = 16;
 
-/// A batch that is being stored, and the lists that wait for it.
+/// Chunks that are being stored, and the lists that the sink lacks until then.
 type InFlight = (BoxFuture<'static, Result<(), Failure>>, Vec<Chunk>);
 
 /// The chunks of any number of files on their way to a sink. Discard it after a failure.
@@ -26,7 +26,9 @@ pub struct Upload {
     batch: Vec<Chunk>,
     in_flight: VecDeque<InFlight>,
     in_flight_max: usize,
-    unrenewed_batches: usize,
+    /// Lists are stored in order, and beside the batches.
+    listing: Option<InFlight>,
+    renewed_ms: u64,
 }
 
 enum CopyStep {
@@ -35,16 +37,17 @@ enum CopyStep {
 }
 
 impl Upload {
-    /// Needs about 6 MiB of memory for each batch in flight, and for one more.
+    /// Needs about 4 MiB of memory for each batch in flight, and for one more.
     pub fn new(sink: Arc<dyn ChunkSink>, in_flight_max: usize) -> Upload {
-        let (batch, in_flight) = Default::default();
+        let (batch, in_flight, listing) = Default::default();
         Upload {
             chunk_bytes: FILE_CHUNK_BYTES,
+            renewed_ms: sink.now_ms(),
             sink,
             batch,
             in_flight,
             in_flight_max,
-            unrenewed_batches: 0,
+            listing,
         }
     }
 
@@ -67,7 +70,6 @@ impl Upload {
         let storing =
             if content.is_empty() { Box::pin(async { Ok(()) }) } else { self.sink.store(content) };
         self.in_flight.push_back((storing, lists));
-        self.unrenewed_batches += 1;
         Ok(())
     }
 
@@ -77,35 +79,39 @@ impl Upload {
         {
             storing.await?;
             for lists in lists.chunks(LISTS_PER_ENTRY_MAX) {
-                self.sink.store(lists.to_vec()).await?;
+                self.wait_for_lists().await?;
+                self.listing = Some((self.sink.store(lists.to_vec()), lists.to_vec()));
             }
         }
         Ok(())
     }
 
+    async fn wait_for_lists(&mut self) -> Result<(), Failure> {
+        match self.listing.take() {
+            Some((storing, _)) => storing.await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns when all chunks so far are stored.
     pub async fn flush(&mut self) -> Result<(), Failure> {
         self.send().await?;
-        self.wait(0).await
+        self.wait(0).await?;
+        self.wait_for_lists().await
     }
 
-    /// Keeps the sink from deleting these chunks, and those of the lists that it does not have yet.
-    pub(super) async fn keep(&mut self, mut chunks: Vec<ChunkRef>) -> Result<(), Failure> {
-        let waiting = self.in_flight.iter().flat_map(|(_, lists)| lists).chain(&self.batch);
-        chunks.extend(waiting.flat_map(Chunk::children));
-        self.unrenewed_batches = 0;
-        self.missing(&chunks).await.map(drop)
-    }
-
-    /// Keeps the beginning of an upload that takes days.
-    pub(super) async fn renew(
-        &mut self,
-        chunks: impl FnOnce() -> Vec<ChunkRef>,
-    ) -> Result<(), Failure> {
-        if self.unrenewed_batches >= RENEWAL_BATCHES {
-            self.keep(chunks()).await?;
+    /// If it is due, keeps the sink from deleting these chunks, and those of the lists that it does not have
+    /// yet. Their files may have been deleted since the upload began to rely on them.
+    pub(super) async fn renew(&mut self, chunks: impl FnOnce() -> Vec<ChunkRef>) {
+        if self.sink.now_ms() < self.renewed_ms + UPLOAD_RENEWAL_MS {
+            return;
         }
-        Ok(())
+        let (mut chunks, unfinished) = (chunks(), self.in_flight.iter().chain(&self.listing));
+        let waiting = unfinished.flat_map(|(_, lists)| lists).chain(&self.batch);
+        chunks.extend(waiting.flat_map(Chunk::children));
+        // The next renewal may succeed.
+        let _failed = self.missing(&chunks).await;
+        self.renewed_ms = self.sink.now_ms();
     }
 
     async fn missing(&mut self, chunks: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {
@@ -161,7 +167,7 @@ impl Upload {
             self.renew(|| {
                 steps.iter().flat_map(CopyStep::children).chain(roots.to_vec()).collect()
             })
-            .await?;
+            .await;
         }
         self.flush().await
     }

@@ -27,7 +27,8 @@ impl Tree {
             }
             chunk = add_list(upload, std::mem::take(row)).await?;
         }
-        upload.renew(|| self.0.concat()).await
+        upload.renew(|| self.0.concat()).await;
+        Ok(())
     }
 
     async fn finish(self, upload: &mut Upload) -> Result<Vec<ChunkRef>, Failure> {
@@ -57,6 +58,7 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
+    /// While no content arrives, call it with empty data: the upload must renew its chunks.
     pub async fn write(&mut self, upload: &mut Upload, data: &[u8]) -> Result<(), Failure> {
         self.uncut.extend_from_slice(data);
         self.size += data.len() as u64;
@@ -65,13 +67,8 @@ impl FileWriter {
         while self.uncut.len() >= 4 * upload.chunk_bytes {
             self.cut(upload).await?;
         }
+        upload.renew(|| self.tree.0.concat()).await;
         Ok(())
-    }
-
-    /// Call it every `UPLOAD_RENEWAL_MS`. The upload relies on chunks that the sink
-    /// already had, and their files may be deleted meanwhile.
-    pub async fn keep_alive(&self, upload: &mut Upload) -> Result<(), Failure> {
-        upload.keep(self.tree.0.concat()).await
     }
 
     async fn cut(&mut self, upload: &mut Upload) -> Result<(), Failure> {

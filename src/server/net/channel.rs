@@ -37,7 +37,7 @@ impl Channel {
     pub(super) fn alpn(self) -> &'static [u8] {
         match self {
             Channel::Raft => b"ratoon-raft/1",
-            Channel::Bulk => b"ratoon-bulk/1",
+            Channel::Bulk => b"ratoon-bulk/2",
         }
     }
 

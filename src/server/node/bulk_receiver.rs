@@ -328,9 +328,12 @@ impl Driver {
         let HelpRequest { name, range: ByteRange { offset, bytes, .. }, crc32c, .. } = body;
         let (members, data) = (self.members.clone(), self.data.clone());
         let (start, end, state_crc32c) = (offset, offset + bytes, Some(crc32c));
-        let wanted = PackRequest { name, start, end, is_put: false, state_crc32c };
+        let wanted = PackRequest { name, start, end, state_crc32c, ..Default::default() };
         let task = tokio::spawn(async move {
-            let answer = members.call(helper, wanted, Vec::new()).await.map_err(|it| it.message);
+            let answer = members
+                .call(helper, wanted, futures::stream::empty())
+                .await
+                .map_err(|it| it.message);
             // This fails only if the driver has stopped, because the node is shutting down.
             let _ = data.send(Input::Helped { request, answer }).await;
         });

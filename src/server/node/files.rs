@@ -18,11 +18,11 @@ use super::{Handle, Options};
 use crate::net::LogLimit;
 use crate::objects::{Cache, PackDirectory, Store, ended};
 use ratoon_core::files::{
-    Chunk, ChunkRef, ChunkSink, ChunkSource, File, FileReader, FileWriter, Host, Packs, Place,
-    Suspects, Upkeep, Upload, User,
+    Chunk, ChunkRef, ChunkSink, ChunkSource, File, FileReader, FileWriter, Host, Packs, Pipeline,
+    Place, Suspects, Upkeep, Upload, User,
 };
 use ratoon_core::kv::View;
-use ratoon_core::limits::{CUT_UPLOAD_BYTES, CUT_UPLOADS_BYTES_MAX, UPLOAD_RENEWAL_MS};
+use ratoon_core::limits::{CUT_UPLOAD_BYTES, CUT_UPLOADS_BYTES_MAX};
 use ratoon_core::objects::Objects;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{
@@ -53,6 +53,7 @@ pub(super) struct Files {
     cache: Arc<Cache>,
     stores: Mutex<BTreeMap<String, Arc<Store>>>,
     pub suspects: Suspects,
+    pipeline: Arc<Pipeline>,
     /// Bytes of memory for the files that this node cuts into chunks.
     uploads: Semaphore,
     /// Each client gets at most half of them.
@@ -71,6 +72,7 @@ impl Files {
             repaired: 0.into(),
             stores: Mutex::default(),
             suspects: Suspects::default(),
+            pipeline: Arc::default(),
         })
     }
 }
@@ -100,7 +102,8 @@ impl Host for Handle {
     fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure> {
         let files = &self.shared.files;
         Ok(match place {
-            Place::Node(node) => Arc::new(NodePacks { handle: self.clone(), node: *node }),
+            Place::Node(node) => Arc::new(NodePacks::new(self, *node, &[])),
+            Place::Pipeline(nodes) => Arc::new(NodePacks::new(self, nodes[0], &nodes[1..])),
             Place::Cache => {
                 files
                     .cache
@@ -168,6 +171,10 @@ impl ChunkSink for LocalChunks {
         let (packs, user) = (self.handle.packs(), self.user.clone());
         spawn(async move { packs.store(&user, chunks).await })
     }
+
+    fn now_ms(&self) -> u64 {
+        self.handle.now().monotonic_ms
+    }
 }
 
 impl LocalChunks {
@@ -201,14 +208,8 @@ impl LocalChunks {
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
         let (mut upload, mut writer, mut content) =
             (self.upload(), FileWriter::default(), std::pin::pin!(content));
-        let mut renewed = self.handle.now();
         while let Some(data) = content.try_next().await? {
             writer.write(&mut upload, &data).await?;
-            if self.handle.now().since(renewed).ms >= UPLOAD_RENEWAL_MS {
-                // The next renewal may succeed.
-                let _failed = writer.keep_alive(&mut upload).await;
-                renewed = self.handle.now();
-            }
         }
         let file = writer.finish(&mut upload, attributes).await?;
         upload.flush().await?;
@@ -228,7 +229,8 @@ impl LocalChunks {
 impl Handle {
     pub fn packs(&self) -> Arc<Packs> {
         let (options, suspects) = (self.shared.options.files, self.shared.files.suspects.clone());
-        Arc::new(Packs { host: Arc::new(self.clone()), options, suspects })
+        let pipeline = self.shared.files.pipeline.clone();
+        Arc::new(Packs { host: Arc::new(self.clone()), options, suspects, pipeline })
     }
 
     pub fn chunks(&self, user: User) -> LocalChunks {

@@ -4,11 +4,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::channel::mpsc;
 use futures::future::{BoxFuture, FutureExt, Shared};
+use futures::{Stream, StreamExt, stream};
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -19,7 +22,7 @@ use super::links::lock;
 use crate::net::{Connection, Endpoint, NetError, RecvStream, SendStream};
 use ratoon_core::files::{Pack, PackId};
 use ratoon_core::limits::{
-    BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX,
+    BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX, NODES_MAX,
     PACK_BYTES_MAX, RECONNECT_MS_MAX,
 };
 use ratoon_core::manifest::is_part_name;
@@ -45,22 +48,32 @@ pub struct Connections {
     endpoint: Endpoint,
     addresses: Arc<AddressBook>,
     dials: Mutex<BTreeMap<NodeId, Dial>>,
+    writes: AtomicU32,
 }
 
 fn unreachable(node: NodeId, problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Unavailable, format!("the bulk endpoint of node {node}: {problem}"))
 }
 
+fn put_request(name: &str, pipeline: &[u64]) -> PackRequest {
+    PackRequest {
+        name: name.to_owned(),
+        is_put: true,
+        pipeline: pipeline.to_vec(),
+        ..Default::default()
+    }
+}
+
 impl Connections {
     pub fn new(endpoint: Endpoint, addresses: Arc<AddressBook>) -> Connections {
-        Connections { endpoint, addresses, dials: Mutex::default() }
+        Connections { endpoint, addresses, dials: Mutex::default(), writes: 0.into() }
     }
 
     pub async fn call(
         &self,
         node: NodeId,
         request: PackRequest,
-        pieces: Vec<Bytes>,
+        pieces: impl Stream<Item = Bytes>,
     ) -> Result<Option<Bytes>, Failure> {
         let known = self.addresses.all().into_iter().find(|(other, _)| *other == node);
         let dial =
@@ -75,9 +88,14 @@ impl Connections {
         let connection = connection.map_err(|problem| unreachable(node, problem))?;
         let exchange = async {
             let (mut send, mut receive) = connection.open_bi().await?;
-            for frame in
-                [PACK_STREAM.into(), request.encode_to_vec().into()].into_iter().chain(pieces)
-            {
+            if request.is_put {
+                // The oldest pack goes first. Otherwise all would end together, and then the link is idle.
+                let number = self.writes.fetch_add(1, Ordering::Relaxed) & (u32::MAX >> 1);
+                send.set_priority(-number.cast_signed())?;
+            }
+            let head = stream::iter([PACK_STREAM.into(), request.encode_to_vec().into()]);
+            let mut frames = std::pin::pin!(head.chain(pieces));
+            while let Some(frame) = frames.next().await {
                 send.write_frame_bytes(frame).await?;
             }
             send.finish()?;
@@ -122,11 +140,21 @@ impl Connections {
 }
 
 pub(super) struct NodePacks {
-    pub handle: Handle,
-    pub node: NodeId,
+    handle: Handle,
+    node: NodeId,
+    /// The nodes to which it passes on what is written.
+    pipeline: Vec<u64>,
 }
 
 impl NodePacks {
+    pub fn new(handle: &Handle, node: NodeId, pipeline: &[NodeId]) -> NodePacks {
+        NodePacks {
+            handle: handle.clone(),
+            node,
+            pipeline: pipeline.iter().map(|it| it.0).collect(),
+        }
+    }
+
     fn is_local(&self) -> bool {
         self.node == self.handle.shared.id()
     }
@@ -135,12 +163,8 @@ impl NodePacks {
         unreachable(self.node, problem)
     }
 
-    async fn call(
-        &self,
-        request: PackRequest,
-        pieces: Vec<Bytes>,
-    ) -> Result<Option<Bytes>, Failure> {
-        self.handle.shared.files.connections.call(self.node, request, pieces).await
+    fn connections(&self) -> &Connections {
+        &self.handle.shared.files.connections
     }
 
     /// Helps a node that pulls a snapshot. None: the live state does not have these bytes.
@@ -164,40 +188,86 @@ impl NodePacks {
         bytes
     }
 
-    async fn answer(&self, stream: &mut RecvStream) -> Result<Option<Bytes>, Failure> {
-        let (mut frames, mut bytes) = (Vec::new(), 0);
-        while let Some(frame) =
-            stream.read_frame(FILE_CHUNK_BYTES_MAX).await.map_err(|it| self.unreachable(it))?
-        {
-            bytes += frame.len();
-            frames.push(frame);
-            if bytes > 2 * PACK_BYTES_MAX || frames.len() > CHUNKS_PER_CALL_MAX + 2 {
+    async fn frame(&self, stream: &mut RecvStream) -> Result<Option<Bytes>, Failure> {
+        stream.read_frame(FILE_CHUNK_BYTES_MAX).await.map_err(|it| self.unreachable(it))
+    }
+
+    /// Reads a stream to its end, and shows each frame as it arrives.
+    async fn pieces(
+        &self,
+        stream: &mut RecvStream,
+        show: impl Fn(&Bytes),
+    ) -> Result<Vec<Bytes>, Failure> {
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        while let Some(piece) = self.frame(stream).await? {
+            bytes += piece.len();
+            if bytes > 2 * PACK_BYTES_MAX || pieces.len() > CHUNKS_PER_CALL_MAX {
                 return Err(self.unreachable("the pack is too large"));
             }
+            show(&piece);
+            pieces.push(piece);
         }
-        let mut frames = frames.into_iter();
-        let PackRequest { name, start, end, is_put, state_crc32c } =
-            decode_bounded("request", frames.next().unwrap_or_default())?;
-        if let Some(crc) = state_crc32c {
-            return Ok(self.paced(self.read_state(&name, start..end, crc).await).await);
-        }
-        let id = PackId::from_name(&name)
-            .ok_or_else(|| self.unreachable("the request names no pack"))?;
-        if !is_put {
-            return Ok(self.paced(self.get(&name, Some(start..end)).await?).await);
-        }
-        match (Pack { id, pieces: frames.collect() }) {
-            pack if pack.is_intact() => {
-                self.put(&name, pack.pieces, PutMode::Overwrite).await.map(|()| None)
+        Ok(pieces)
+    }
+
+    /// Stores a pack. The next node of the pipeline gets it while it arrives, and verifies it for itself.
+    async fn receive(
+        &self,
+        id: PackId,
+        pipeline: &[u64],
+        send: &SendStream,
+        stream: &mut RecvStream,
+    ) -> Result<(), Failure> {
+        let (arrived, pieces) = mpsc::unbounded();
+        let passing_on = async move {
+            let [next, rest @ ..] = pipeline else { return Ok(None) };
+            let request = put_request(&id.to_string(), rest);
+            tokio::select! {
+                answer = self.connections().call(NodeId(*next), request, pieces) => answer,
+                () = send.stopped() => Err(self.unreachable("the pipeline was abandoned")),
             }
-            _ => Err(self.unreachable("the pack has arrived damaged")),
+        };
+        let storing = async {
+            // The last node has no receiver.
+            let show = move |piece: &Bytes| drop(arrived.unbounded_send(piece.clone()));
+            match (Pack { id, pieces: self.pieces(stream, show).await? }) {
+                pack if pack.is_intact() => {
+                    self.put(&id.to_string(), pack.pieces, PutMode::Overwrite).await
+                }
+                _ => Err(self.unreachable("the pack has arrived damaged")),
+            }
+        };
+        // A write to the disk cannot be cancelled. It must keep its stream, which limits the packs in memory.
+        let (passed_on, stored) = futures::join!(passing_on, storing);
+        stored.and(passed_on.map(drop))
+    }
+
+    async fn answer(
+        &self,
+        send: &SendStream,
+        stream: &mut RecvStream,
+    ) -> Result<Option<Bytes>, Failure> {
+        let PackRequest { name, start, end, is_put, state_crc32c, pipeline } =
+            decode_bounded("request", self.frame(stream).await?.unwrap_or_default())?;
+        let id =
+            PackId::from_name(&name).ok_or_else(|| self.unreachable("the request names no pack"));
+        if pipeline.len() > NODES_MAX {
+            return Err(self.unreachable("the pipeline is too long"));
         }
+        if is_put {
+            return self.receive(id?, &pipeline, send, stream).await.map(|()| None);
+        }
+        self.pieces(stream, |_| {}).await?;
+        let bytes = match state_crc32c {
+            Some(crc) => self.read_state(&name, start..end, crc).await,
+            None => self.get(&id?.to_string(), Some(start..end)).await?,
+        };
+        Ok(self.paced(bytes).await)
     }
 
     async fn serve(self, mut send: SendStream, mut receive: RecvStream) -> Result<(), Failure> {
-        let answer = timeout(REQUEST_TIME_MAX, self.answer(&mut receive))
-            .await
-            .map_err(|it| self.unreachable(it))?;
+        let answer = timeout(REQUEST_TIME_MAX, self.answer(&send, &mut receive)).await;
+        let answer = answer.map_err(|it| self.unreachable(it))?;
         send.write_frame(
             &PackResponse { failure: answer.as_ref().err().map(failure_to_proto) }.encode_to_vec(),
         )
@@ -213,11 +283,10 @@ impl NodePacks {
 impl Objects for NodePacks {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
         if !self.is_local() {
+            let request = put_request(name, &self.pipeline);
             return self
-                .call(
-                    PackRequest { name: name.to_owned(), is_put: true, ..Default::default() },
-                    pieces,
-                )
+                .connections()
+                .call(self.node, request, stream::iter(pieces))
                 .await
                 .map(drop);
         }
@@ -237,11 +306,8 @@ impl Objects for NodePacks {
             return self.handle.shared.files.directory.get(name, range).await;
         }
         let Range { start, end } = range.unwrap_or(0..2 * PACK_BYTES_MAX as u64);
-        self.call(
-            PackRequest { name: name.to_owned(), start, end, ..Default::default() },
-            Vec::new(),
-        )
-        .await
+        let request = PackRequest { name: name.to_owned(), start, end, ..Default::default() };
+        self.connections().call(self.node, request, stream::empty()).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
@@ -260,7 +326,7 @@ pub(super) async fn serve(handle: Handle) {
     let mut tasks = JoinSet::new();
     while let Some((send, receive)) = handle.shared.snapshots.sender.next_pack_stream().await {
         while tasks.try_join_next().is_some() {}
-        let own = NodePacks { handle: handle.clone(), node: handle.shared.id() };
+        let own = NodePacks::new(&handle, handle.shared.id(), &[]);
         tasks.spawn(super::files::spawn(own.serve(send, receive)));
     }
 }

@@ -24,6 +24,10 @@ impl ChunkSink for Discard {
     fn store(&self, _: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
         Box::pin(async { Ok(()) })
     }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
 }
 
 /// An upload that sends nothing.
