@@ -81,7 +81,7 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
 /// Runs a script of `tests/lan`, which needs root or user namespaces.
 fn run_on_lan(script: &str, argument: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory is created");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/lan").join(script);
+    let script = Path::new("../../tests/lan").join(script);
     let output = Command::new(script)
         .args([link_program(directory.path()).as_path(), directory.path(), argument.as_ref()])
         .output()

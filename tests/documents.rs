@@ -18,7 +18,7 @@ struct Violation {
 }
 
 fn root() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+    Path::new("../..")
 }
 
 /// All files with this extension below `folder`, in the order of their paths.

@@ -108,7 +108,7 @@ fn run(cluster: &Cluster, commands: &[&String]) -> Vec<String> {
 
 #[test]
 fn every_command_of_the_guide_prints_the_documented_output() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PAGE);
+    let path = Path::new("../..").join(PAGE);
     let page = std::fs::read_to_string(&path).expect("the guide exists");
     let mut parts = parts(&page);
     assert_eq!(joined(&parts), page, "the page was not parsed correctly");

@@ -33,7 +33,7 @@ pub fn create_random(directory: &Path, bytes: u64, seed: &str) -> PathBuf {
 
 /// Adds many small text files to a tree: the sources of this repository.
 pub fn add_real_files(root: &Path) {
-    let repository = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    let repository = Path::new("../..");
     for folder in ["src", "docs", "proto", "tests"] {
         for (name, content) in read(&repository.join(folder)) {
             let target = root.join("repository").join(folder).join(name);

@@ -140,8 +140,9 @@ impl Target {
 /// File name prefix of valid inputs.
 const VALID: &str = "valid-";
 
+/// Tests run in the directory of their package. A path from the build could be that of another clone.
 fn folder(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../chaos/corpus/fuzz").join(target)
+    Path::new("../../chaos/corpus/fuzz").join(target)
 }
 
 /// A running target.

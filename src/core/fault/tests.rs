@@ -59,7 +59,7 @@ fn an_impossible_plan_is_refused_with_a_hint() {
 /// Each point is used as declared. Files of this module do not count.
 #[test]
 fn every_point_is_used_and_fails_only_where_it_can() {
-    let source = source_outside(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")));
+    let source = source_outside(Path::new(".."));
     for point in Point::ALL {
         let (name, variant) = (point.name(), point.variant());
         let mentioned = |call: &str| {

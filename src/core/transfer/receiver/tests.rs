@@ -401,7 +401,7 @@ fn refusal(name: Option<&str>) -> Result<RefusalReason, String> {
 }
 
 fn run(name: &str) {
-    let path = format!("{}/transfer/testscripts/receiver/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("transfer/testscripts/receiver/{name}");
     goldenscript::run(&mut Script::new(), path).expect("the script runs");
 }
 
@@ -445,7 +445,7 @@ fn script_helpers() {
     let mut script = Script::with_runs(1);
     let content = Content::random(40, &[6 * CHUNK, 2 * CHUNK], 1).with_voters(&[1, 2, 3, 9]);
     script.contents = vec![("s1", content)];
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/transfer/testscripts/receiver/helpers");
+    let path = "transfer/testscripts/receiver/helpers";
     goldenscript::run(&mut script, path).expect("the script runs");
 }
 

@@ -169,7 +169,7 @@ impl Runner for Script {
 }
 
 fn run(name: &str) {
-    let path = format!("{}/transfer/testscripts/sender/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("transfer/testscripts/sender/{name}");
     goldenscript::run(&mut Script::new(), path).expect("the script runs");
 }
 
