@@ -59,7 +59,8 @@ fn damaged_states_are_found_and_repaired() {
 #[test]
 fn files_and_backups_survive_faults_of_nodes_and_stores() {
     let mut total = Figures::default();
-    for seed in 1..=SEEDS {
+    // In the last one, a deposed leader's manifest arrives after several other failures.
+    for seed in (1..=SEEDS).chain([13_353]) {
         let options = Options { seed, mode: Mode::Files, ..Options::default() };
         let report = run(&options);
         assert_eq!(report.violation, None, "ratoon-sim --files --seed {seed}");
@@ -71,6 +72,7 @@ fn files_and_backups_survive_faults_of_nodes_and_stores() {
     }
     let Figures { files, repacks, repaired_packs, restores, wrong_answers, .. } = total;
     assert!(![files, repacks, repaired_packs, restores, wrong_answers].contains(&0), "{total:?}");
+    assert!(total.pipelines > 0 && total.broken_pipelines > 0, "{total:?}");
 }
 
 #[test]

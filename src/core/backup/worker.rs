@@ -35,6 +35,8 @@ pub struct BackupWorker {
     job: Option<Job>,
     progress: BackupProgress,
     failures: u32,
+    /// Those of them in which another job has interfered.
+    conflicts: u32,
     /// The newest node in the last restore point. A joining node waits for a point that contains it.
     last_node: u64,
     thinned_ms: u64,
@@ -62,6 +64,7 @@ impl BackupWorker {
             job,
             progress,
             failures,
+            conflicts: 0,
             last_node,
             thinned_ms,
             inspected_ms,
@@ -78,16 +81,20 @@ impl BackupWorker {
         let requested = row.status.as_ref().map_or(0, |it| it.requested);
         let failure = match self.work(row).await {
             Ok(pause_ms) => {
-                self.failures = 0;
+                (self.failures, self.conflicts) = (0, 0);
                 return (Ok(()), pause_ms);
             }
             Err(failure) => failure,
         };
         self.failures += 1;
         let is_superseded = failure.code == Code::ConditionFailed;
-        if self.job_index > 0
-            && (self.failures >= FAILURES_MAX || (failure.retry == Retry::Never && !is_superseded))
-        {
+        self.conflicts += u32::from(is_superseded);
+        // A deposed leader may have written one last manifest. A new job continues after it.
+        let is_final = match is_superseded {
+            true => self.conflicts >= FAILURES_MAX,
+            false => self.failures >= FAILURES_MAX || failure.retry == Retry::Never,
+        };
+        if self.job_index > 0 && is_final {
             let message = failure.message.chars().take(MESSAGE_CHARS_MAX).collect();
             self.progress.failure = Some(failure_to_proto(&Failure { message, ..failure.clone() }));
             self.progress.served = self.progress.served.max(requested);
