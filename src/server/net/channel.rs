@@ -70,6 +70,7 @@ impl Channel {
         if self == Channel::Bulk {
             // The MTU of loopback is known. Discovery would not start while there is data to send,
             // and would take losses from full buffers for a smaller MTU.
+            // If it cannot be read, the smallest size of QUIC fits.
             let fitting = loopback_datagram_bytes().unwrap_or(0);
             let bytes = fitting.clamp(QUIC_DATAGRAM_BYTES_MIN, self.datagram_bytes_max());
             near.initial_mtu(bytes).min_mtu(bytes);
