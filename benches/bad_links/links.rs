@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ratoon_harness::proxy::{Bottleneck, Link};
 
-use crate::Transfer::{self, Bbr, Cubic, Fetch, Log, Packs, Shared, Snapshot};
+use crate::Transfer::{self, Bbr, CatchUp, Cubic, Fetch, Log, Packs, Shared, Snapshot};
 
 /// A link whose rate drops keeps this fraction of it.
 const DROP_DIVISOR: u64 = 10;
@@ -31,7 +31,7 @@ pub struct Capacity {
 }
 
 pub fn all() -> Vec<BadLink> {
-    const EVERYTHING: &[Transfer] = &[Snapshot, Packs, Log, Fetch, Bbr, Cubic];
+    const EVERYTHING: &[Transfer] = &[Snapshot, Packs, Log, CatchUp, Fetch, Bbr, Cubic];
     let ms = Duration::from_millis;
     let link = |name, about, both: Link| BadLink {
         name,
@@ -48,7 +48,7 @@ pub fn all() -> Vec<BadLink> {
     };
     vec![
         BadLink {
-            transfers: &[Snapshot, Packs, Log, Fetch, Bbr, Cubic, Shared],
+            transfers: &[Snapshot, Packs, Log, CatchUp, Fetch, Bbr, Cubic, Shared],
             ..lossy("clean", "100 Mbit/s, 50 ms", 0.0)
         },
         lossy("loss-1", "1 % loss", 0.01),

@@ -49,6 +49,8 @@ enum Transfer {
     Snapshot,
     Packs,
     Log,
+    /// The log, to a node that was stopped.
+    CatchUp,
     Fetch,
     /// TCP with BBR.
     Bbr,
@@ -131,23 +133,16 @@ async fn measure(
     link: &BadLink,
     transfer: Transfer,
 ) -> Result<Measured, Failed> {
-    let setup = || Setup::new(flags, network, link);
-    let tcp = async |congestion_control| {
-        let capacity = link.capacity(flags.seconds);
-        network.set(link, capacity);
-        let bytes = tcp::send(congestion_control, flags.seconds).await?;
-        let share = bytes as f64 / capacity.bytes_in(flags.seconds) as f64;
-        let cost = Some(link.cost(network.sent_bytes(), bytes));
-        Ok(Measured { share, cost, p99_ratio: None, elections: 0 })
-    };
+    let setup = Setup::new(flags, network, link).await?;
     match transfer {
-        Transfer::Snapshot => setup().await?.snapshot().await,
-        Transfer::Packs => setup().await?.packs().await,
-        Transfer::Log => setup().await?.log().await,
-        Transfer::Fetch => setup().await?.fetch().await,
-        Transfer::Bbr => tcp("bbr").await,
-        Transfer::Cubic => tcp("cubic").await,
-        Transfer::Shared => setup().await?.cubic_beside_snapshot().await,
+        Transfer::Snapshot => setup.snapshot().await,
+        Transfer::Packs => setup.packs().await,
+        Transfer::Log => setup.log().await,
+        Transfer::CatchUp => setup.catch_up().await,
+        Transfer::Fetch => setup.fetch().await,
+        Transfer::Bbr => setup.tcp("bbr").await,
+        Transfer::Cubic => setup.tcp("cubic").await,
+        Transfer::Shared => setup.cubic_beside_snapshot().await,
     }
 }
 

@@ -73,10 +73,14 @@ pub fn isolate() -> Result<(), Failed> {
 }
 
 /// Writes a script into `directory` that runs `program` on the far machine, and returns its path.
+///
+/// The program gets only idle processor time. On a real network it would have its own processors, and
+/// could not delay the near nodes or their clients.
 pub fn far_program(program: &Path, directory: &Path) -> io::Result<PathBuf> {
     let script = directory.join("on-far");
     let program = program.canonicalize()?;
-    let text = format!("#!/bin/sh\nexec ip netns exec far '{}' \"$@\"\n", program.display());
+    let command = format!("ip netns exec far chrt --idle 0 '{}'", program.display());
+    let text = format!("#!/bin/sh\nexec {command} \"$@\"\n");
     std::fs::write(&script, text)?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700))?;
     Ok(script)

@@ -71,14 +71,11 @@ impl<'a> Setup<'a> {
     /// A node joins while clients use the old ones. From the offer of the snapshot to its installation.
     pub async fn snapshot(mut self) -> Result<Measured, Failed> {
         self.fill_with_snapshot().await?;
-        let clients = Clients::start(&self.near.client, self.link);
-        clients.wait_for_baseline().await;
+        let clients = self.clients().await;
         let (_node, far) = self.join().await?;
         let (began, pull) = (self.wait_for_pull(&far).await?, self.wait_for_install(&far).await?);
         let seconds = (pull.finished_unix_ms - pull.started_unix_ms) as f64 / 1e3;
-        let p99_ratio = Some(clients.p99_ratio_since(began.time)?);
-        let measured = self.measured(began, pull.total_bytes, Some(seconds)).await?;
-        Ok(Measured { p99_ratio, ..measured })
+        self.measured(began, pull.total_bytes, Some(seconds), Some(clients)).await
     }
 
     /// The share that a TCP Cubic flow keeps while a snapshot crosses the same link.
@@ -100,12 +97,13 @@ impl<'a> Setup<'a> {
             Ok::<_, Failure>(Bytes::from(piece))
         });
         self.near.client.put_file(&cluster::collection("records"), "file", content).await?;
+        let clients = self.clients().await;
         let (node, far) = self.join().await?;
         let (began, bytes) = (self.wait_for_pull(&far).await?, pieces * MIB as u64);
         let packs = node.data.join("packs");
         self.wait_for("the packs", async || (directory_bytes(&packs) >= bytes).then_some(()))
             .await?;
-        self.measured(began, bytes, None).await
+        self.measured(began, bytes, None, Some(clients)).await
     }
 
     /// Clients write as fast as they can. From the first write until the far node has applied the last.
@@ -114,12 +112,30 @@ impl<'a> Setup<'a> {
         node.wait_until_ready(PATIENCE).await?;
         let began = self.mark();
         let bytes = self.fill().await?;
-        let committed = self.near.client.status(true).await?.nodes[0].commit_index;
-        self.wait_for("the log", async || {
-            (own_status(&far).await?.applied_index >= committed).then_some(())
-        })
-        .await?;
-        self.measured(began, bytes, None).await
+        self.wait_for_log(&far).await?;
+        self.measured(began, bytes, None, None).await
+    }
+
+    /// The far node is stopped while the payload is written. From its start until it has applied all.
+    pub async fn catch_up(mut self) -> Result<Measured, Failed> {
+        let (mut node, far) = self.join().await?;
+        node.wait_until_ready(PATIENCE).await?;
+        node.kill()?;
+        let bytes = self.fill().await?;
+        let clients = self.clients().await;
+        let began = self.mark();
+        node.start()?;
+        self.wait_for_log(&far).await?;
+        self.measured(began, bytes, None, Some(clients)).await
+    }
+
+    /// One TCP connection, beside a cluster that only serves its clients. It shows what the link and its
+    /// emulation cost them.
+    pub async fn tcp(self, congestion_control: &str) -> Result<Measured, Failed> {
+        let clients = self.clients().await;
+        let began = self.mark();
+        let bytes = tcp::send(congestion_control, self.flags.seconds).await?;
+        self.measured(began, bytes, Some(self.flags.seconds), Some(clients)).await
     }
 
     /// Another cluster fetches a collection. From the request until the copy is complete.
@@ -134,6 +150,7 @@ impl<'a> Setup<'a> {
         let (remote, name) = (Name::parse("remote", "near")?, cluster::collection("records"));
         far.set_remote(&remote, &self.near.launcher.profile()?, false).await?;
         far.create_namespace(&name.namespace).await?;
+        let clients = self.clients().await;
         let began = self.mark();
         let (scope, source, remote) = (name.to_string(), name.to_string(), remote.to_string());
         far.start_link(v1::StartLinkRequest { scope, source, remote, ..Default::default() })
@@ -143,7 +160,14 @@ impl<'a> Setup<'a> {
             (link.state() == v1::LinkState::Copied).then_some(())
         })
         .await?;
-        self.measured(began, bytes, None).await
+        self.measured(began, bytes, None, Some(clients)).await
+    }
+
+    /// Returns when the clients' latency without a transfer is known.
+    async fn clients(&self) -> Clients {
+        let clients = Clients::start(&self.near.client, self.link);
+        clients.wait_for_baseline().await;
+        clients
     }
 
     fn payload_bytes(&self) -> u64 {
@@ -195,6 +219,13 @@ impl<'a> Setup<'a> {
         self.wait_for("the snapshot", installed).await
     }
 
+    async fn wait_for_log(&self, far: &Client) -> Result<(), Failed> {
+        let committed = self.near.client.status(true).await?.nodes[0].commit_index;
+        let has_applied =
+            async || (own_status(far).await?.applied_index >= committed).then_some(());
+        self.wait_for("the log", has_applied).await
+    }
+
     async fn wait_for<T>(
         &self,
         what: &str,
@@ -220,12 +251,14 @@ impl<'a> Setup<'a> {
         began: Mark,
         bytes: u64,
         seconds: Option<f64>,
+        clients: Option<Clients>,
     ) -> Result<Measured, Failed> {
+        let p99_ratio = clients.map(|clients| clients.p99_ratio_since(began.time)).transpose()?;
         let seconds = seconds.unwrap_or(began.time.elapsed().as_secs_f64());
         let sent_bytes = self.network.sent_bytes() - began.sent_bytes;
         let share = bytes as f64 / self.capacity.bytes_in(seconds) as f64;
         let cost = Some(self.link.cost(sent_bytes, bytes));
-        Ok(Measured { share, cost, p99_ratio: None, elections: self.elections().await? })
+        Ok(Measured { share, cost, p99_ratio, elections: self.elections().await? })
     }
 
     async fn elections(&self) -> Result<u64, Failed> {
