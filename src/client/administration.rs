@@ -1,8 +1,8 @@
 //! Nodes, join tokens, snapshots and transfers.
 
 use bytes::Bytes;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Failure, Grants, Index, Name, NodeId, SnapshotId, TokenId};
+use ratoon_api::types::{Code, Failure, Grants, Index, Name, NodeId, SnapshotId, TokenId};
+use ratoon_api::v1;
 
 use super::Client;
 use super::call::{Kind, clients, cluster, enrollment, method, missing, snapshots};

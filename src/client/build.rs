@@ -1,29 +1,18 @@
 //! Generates the client side of the API's services, and the server side for this crate's tests. The
-//! message types are in `ratoon-core`.
+//! message types are in `ratoon-api`.
 
 use std::path::Path;
 
+include!("../../proto/compile.rs");
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../../proto");
-    let services = [
-        "backups",
-        "changes",
-        "clients",
-        "cluster",
-        "collections",
-        "files",
-        "links",
-        "records",
-        "snapshots",
-    ];
-    let files = services.map(|name| format!("ratoon/v1/{name}.proto"));
-    let descriptors = protox::compile(files, ["../../proto"])?;
+    let descriptors = descriptors("ratoon/v1")?;
     let out = std::env::var("OUT_DIR")?;
     for (side, is_client) in [("client", true), ("server", false)] {
         let directory = Path::new(&out).join(side);
         std::fs::create_dir_all(&directory)?;
         tonic_prost_build::configure()
-            .extern_path(".ratoon.v1", "::ratoon_core::proto::v1")
+            .extern_path(".ratoon.v1", "::ratoon_api::v1")
             .build_client(is_client)
             .build_server(!is_client)
             .out_dir(directory)

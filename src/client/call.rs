@@ -10,8 +10,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ratoon_core::limits::GRPC_MESSAGE_BYTES_MAX;
-use ratoon_core::types::{Code, Failure, Retry, causes};
+use ratoon_api::limits::GRPC_MESSAGE_BYTES_MAX;
+use ratoon_api::types::{Code, Failure, Retry, causes};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status};

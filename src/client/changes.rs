@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ratoon_core::proto::{failure_from_proto, v1};
-use ratoon_core::types::{
+use ratoon_api::proto::{failure_from_proto, v1};
+use ratoon_api::types::{
     Code, CollectionName, Failure, Index, Moment, Name, OnConflict, Retry, Scope,
 };
 use tonic::Streaming;
@@ -102,7 +102,7 @@ impl Diff {
             futures::future::join_all(self.leases.drain(..).map(ReadLease::close)).await;
         } else if self.leases.is_empty() {
             for (name, index) in [(&page.from, page.from_index), (&request.to, page.to_index)] {
-                let name = ratoon_core::proto::collection_from(name.clone())?;
+                let name = ratoon_api::proto::collection_from(name.clone())?;
                 self.leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
             }
         }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use ratoon_core::files::{
+use ratoon_api::files::{
     Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Partials, Piece, Upload, damaged_content,
     digest_from, first_chunks, pieces,
 };
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Failure, Name};
+use ratoon_api::types::{Code, Failure, Name};
+use ratoon_api::v1;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -1,11 +1,11 @@
 //! Namespaces and collections: settings, clones, drops, tags, leases, disk space.
 
 use bytes::Bytes;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_api::types::{
     CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name,
     OpenLease, SettingsChange,
 };
+use ratoon_api::v1;
 
 use super::Client;
 use super::call::{Kind, collections, method, missing};

@@ -14,9 +14,9 @@ use super::Profile;
 use super::renewal::Credentials;
 use super::tcp::Connector;
 use super::verifier::Verifier;
-use ratoon_core::limits;
-use ratoon_core::proto::check_address;
-use ratoon_core::types::{Code, Failure, causes};
+use ratoon_api::limits;
+use ratoon_api::proto::check_address;
+use ratoon_api::types::{Code, Failure, causes};
 
 /// Timeout of the TCP connection and of the TLS handshake, after which another endpoint is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use ratoon_core::files::{File, FileReader, FileWriter, Meter, Upload};
-use ratoon_core::limits::UPLOAD_RENEWAL_MS;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_api::files::{File, FileReader, FileWriter, Meter, Upload};
+use ratoon_api::limits::UPLOAD_RENEWAL_MS;
+use ratoon_api::types::{
     Action, Code, CollectionName, Failure, Index, Moment, Name, Record, Write,
 };
+use ratoon_api::v1;
 use tokio::time::timeout;
 
 use super::call::{Kind, backups, files, method, missing};

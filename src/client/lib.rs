@@ -220,14 +220,14 @@ pub use self::pages::Pages;
 pub use self::profile::Profile;
 pub use self::remote_pages::{PackedPages, PageReader, PageWriter};
 pub use self::tcp::tune_tcp;
-pub use ratoon_core::files::{File, FileWriter, Upload};
-pub use ratoon_core::proto::v1::{self, BatchResponse as Written};
-pub use ratoon_core::types::{
+pub use ratoon_api::files::{File, FileWriter, Upload};
+pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
     Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyVersion, LinkAction, Moment,
     Name, NodeId, OnConflict, OpenLease, Record, Retry, ScanOptions, ScanPage, ScanShow, Scope,
     SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
+pub use ratoon_api::v1::{self, BatchResponse as Written};
 
 /// Time limits of a [`Client`], and its number of concurrent writes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Remotes, and the links that copy or mirror collections between clusters.
 
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Failure, Index, LinkAction, Name, Scope};
+use ratoon_api::types::{Failure, Index, LinkAction, Name, Scope};
+use ratoon_api::v1;
 
 use super::call::{Kind, links, method, missing};
 use super::changes::next_message;

@@ -1,8 +1,8 @@
 //! Scans page by page, with all pages read at the same index.
 
 use bytes::Bytes;
-use ratoon_core::limits::SCAN_PAGE_RECORDS_MAX;
-use ratoon_core::types::{Code, CollectionName, Failure, Moment, ScanOptions, ScanPage};
+use ratoon_api::limits::SCAN_PAGE_RECORDS_MAX;
+use ratoon_api::types::{Code, CollectionName, Failure, Moment, ScanOptions, ScanPage};
 
 use super::Client;
 use super::read_lease::ReadLease;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use ratoon_core::fault::{self, Point};
-use ratoon_core::proto::v1::Certificates;
-use ratoon_core::types::{ClusterId, Code, Failure, Name};
+use ratoon_api::fault::{self, Point};
+use ratoon_api::types::{ClusterId, Code, Failure, Name};
+use ratoon_api::v1::Certificates;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

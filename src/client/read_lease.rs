@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ratoon_core::types::{Code, CollectionName, Consistency, Failure, Moment, OpenLease};
+use ratoon_api::types::{Code, CollectionName, Consistency, Failure, Moment, OpenLease};
 use tokio::task::JoinHandle;
 
 use super::Client;

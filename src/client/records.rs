@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream;
-use ratoon_core::limits;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_api::limits;
+use ratoon_api::types::{
     Code, CollectionName, DeleteRange, Failure, HistoryOptions, Index, KeyVersion, Moment, Record,
     ScanOptions, ScanPage, Write, WriteBatch,
 };
+use ratoon_api::v1;
 
 use super::call::{Kind, method, missing, records};
 use super::read_lease::ReadLease;

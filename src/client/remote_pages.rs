@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ratoon_core::files::{Meter, Partials, Piece, damaged_content, digest_of, pieces};
-use ratoon_core::limits::{ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Digest, Failure, Index, Scope};
+use ratoon_api::files::{Meter, Partials, Piece, damaged_content, digest_of, pieces};
+use ratoon_api::limits::{ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX};
+use ratoon_api::types::{Digest, Failure, Index, Scope};
+use ratoon_api::v1;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;

@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ratoon_core::proto::v1;
-use ratoon_core::types::Failure;
+use ratoon_api::types::Failure;
+use ratoon_api::v1;
 use tonic::Status;
 
 use super::call::{Kind, clients, method, missing};

@@ -8,8 +8,8 @@ use std::future::Future;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use ratoon_core::proto::{WriteRequest, v1};
-use ratoon_core::types::{Code, Failure, SessionSequence};
+use ratoon_api::proto::{WriteRequest, v1};
+use ratoon_api::types::{Code, Failure, SessionSequence};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};

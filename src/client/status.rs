@@ -7,8 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use ratoon_core::proto::{failure_from_proto, failure_to_proto, v1};
-use ratoon_core::types::{Code, Failure};
+use ratoon_api::proto::{failure_from_proto, failure_to_proto, v1};
+use ratoon_api::types::{Code, Failure};
 
 /// In the header of each response: the time since the node's state contained everything that was committed,
 /// in milliseconds.
@@ -128,7 +128,7 @@ fn grpc_code(code: Code) -> tonic::Code {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use ratoon_core::types::Retry;
+    use ratoon_api::types::Retry;
     #[test]
     fn every_failure_survives_conversion_to_a_status() {
         for code in Code::ALL {

@@ -357,10 +357,7 @@ async fn a_client_fails_over_from_an_unreachable_endpoint() {
 
     let pinned = client.pinned(&dead.to_string()).unwrap().with_timeout(Duration::from_millis(300));
     let failure = pinned.get(&users(), "k").await.unwrap_err();
-    assert_eq!(
-        (failure.code, failure.retry),
-        (Code::Unavailable, ratoon_core::types::Retry::Later)
-    );
+    assert_eq!((failure.code, failure.retry), (Code::Unavailable, ratoon_api::types::Retry::Later));
     let failure = pinned.put(&users(), "k", "v").await.unwrap_err();
     assert_eq!(failure.code, Code::Unavailable, "nothing was sent: {failure}");
 }

@@ -1,92 +1,12 @@
-//! Generates the message types of `proto/` with protox, which does not need protoc. The server and
-//! client crates generate the services.
+//! Generates the messages between nodes, and the entries of the log.
 
-/// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 31] = [
-    ("Addresses", &[]),
-    ("AuditEntry", &[]),
-    ("Awaited", &[]),
-    ("Backup", &[]),
-    ("BackupProgress", &[("current_ms", "skip")]),
-    ("Client", &[("name", r#"rename = "client""#)]),
-    (
-        "Collection",
-        &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],
-    ),
-    ("CollectionSettings", &[]),
-    ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
-    ("Failure", &[("retry", "skip")]),
-    ("FileStorage", &[]),
-    ("Integrity", &[]),
-    ("LayerSpace", &[]),
-    ("Lease", &[("id", r#"rename = "lease""#)]),
-    ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
-    ("Namespace", &[("name", r#"rename = "namespace""#)]),
-    ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),
-    (
-        "NodeDigest",
-        &[
-            ("id", r#"rename = "node""#),
-            ("digest", r#"serialize_with = "crate::proto::json::hex""#),
-        ],
-    ),
-    (
-        "NodeStatus",
-        &[
-            ("role", r#"serialize_with = "crate::proto::json::role""#),
-            ("transfers", "skip"),
-            ("pins", "skip"),
-            ("pack_bytes", "skip"),
-        ],
-    ),
-    ("Origin", &[("name", r#"rename = "collection""#)]),
-    (
-        "PeerChannel",
-        &[
-            ("kind", r#"serialize_with = "crate::proto::json::channel_kind""#),
-            ("state", r#"serialize_with = "crate::proto::json::channel_state""#),
-        ],
-    ),
-    ("Pin", &[]),
-    ("Received", &[]),
-    ("Repair", &[]),
-    ("Scrub", &[]),
-    ("ScrubStatus", &[]),
-    ("Slot", &[("name", r#"rename = "slot""#)]),
-    ("Snapshot", &[]),
-    ("Tag", &[("name", r#"rename = "tag""#)]),
-    ("Token", &[("id", r#"rename = "token""#)]),
-    ("Transfer", &[("eta_ms", r#"serialize_with = "crate::proto::json::unless_zero""#)]),
-];
+include!("../../proto/compile.rs");
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../../proto");
-    let names = [
-        "backups",
-        "changes",
-        "clients",
-        "cluster",
-        "collections",
-        "files",
-        "links",
-        "records",
-        "snapshots",
-        "types",
-    ]
-    .map(|name| format!("v1/{name}"));
-    let internal = ["backup", "bulk", "entry", "keys", "link", "pack", "peer", "scrub"]
-        .map(|name| format!("internal/v1/{name}"));
-    let files = names.iter().chain(&internal).map(|name| format!("ratoon/{name}.proto"));
-    let descriptors = protox::compile(files, ["../../proto"])?;
-    let mut config = prost_build::Config::new();
-    config.bytes(["."]).btree_map(["."]);
-    for (message, fields) in JSON {
-        let path = format!("ratoon.v1.{message}");
-        config.type_attribute(&path, "#[derive(serde::Serialize)]");
-        for (field, attribute) in fields {
-            config.field_attribute(format!("{path}.{field}"), format!("#[serde({attribute})]"));
-        }
-    }
-    config.compile_fds(descriptors)?;
+    prost_build::Config::new()
+        .bytes(["."])
+        .btree_map(["."])
+        .extern_path(".ratoon.v1", "::ratoon_api::v1")
+        .compile_fds(descriptors("ratoon/internal/v1")?)?;
     Ok(())
 }

@@ -6,13 +6,11 @@
 
 pub mod backup;
 pub mod codec;
-pub mod fault;
 pub mod files;
 pub mod integrity;
 pub mod kv;
-pub mod limits;
 pub mod manifest;
-pub mod objects;
+mod messages;
 pub mod proto;
 pub mod raft;
 pub mod replica;
@@ -21,3 +19,5 @@ pub mod state;
 pub mod storage;
 pub mod transfer;
 pub mod types;
+
+pub use ratoon_api::{fault, limits, objects};

@@ -8,7 +8,6 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ratoon::cli;
 use ratoon_core::fault::{self, Action, Plan, Point};
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -26,19 +25,11 @@ fn main() -> ExitCode {
             Err(problem) => {
                 // If stderr is closed, the message is lost; the exit code remains.
                 let _ignored = writeln!(io::stderr(), "error: {VARIABLE}: {problem}");
-                return ExitCode::from(cli::EXIT_USAGE);
+                return ExitCode::from(ratoon_cli::EXIT_USAGE);
             }
         }
     }
-    std::panic::set_hook(Box::new(|panic| {
-        // If stderr is closed, the message is lost; the exit code remains.
-        let _ignored = writeln!(io::stderr().lock(), "error: {panic}");
-        cli::end(cli::EXIT_DEFECT);
-    }));
-    let code = cli::run(std::env::args_os());
-    // If stdout is closed, nobody reads the rest; the exit code remains.
-    let _ignored = io::stdout().flush();
-    cli::end(code);
+    ratoon_cli::main(ratoon::commands::run)
 }
 
 fn list() -> ExitCode {

@@ -4,7 +4,7 @@
 
 pub mod api;
 pub mod bulk;
-pub mod cli;
+pub mod commands;
 pub mod config;
 pub mod http;
 pub mod net;

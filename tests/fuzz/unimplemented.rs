@@ -4,9 +4,9 @@ macro_rules! unimplemented_methods {
     ($($method:ident: $request:ident => $response:ident;)*) => {
         $(fn $method<'life0, 'async_trait>(
             &'life0 self,
-            _: tonic::Request<ratoon_core::proto::v1::$request>,
+            _: tonic::Request<ratoon_api::v1::$request>,
         ) -> std::pin::Pin<Box<dyn Future<
-            Output = Result<tonic::Response<ratoon_core::proto::v1::$response>, tonic::Status>,
+            Output = Result<tonic::Response<ratoon_api::v1::$response>, tonic::Status>,
         > + Send + 'async_trait>>
         where
             'life0: 'async_trait,

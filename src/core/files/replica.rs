@@ -267,7 +267,7 @@ impl Packs {
             return Ok(vec![chunk]);
         }
         let chunks = self.read_run(id, &row, &run).await?;
-        for Chunk { reference, bytes } in &chunks {
+        for Chunk { reference, bytes, .. } in &chunks {
             // Without the copy, the next read is only slower.
             let _cached = cache
                 .put(&HEXLOWER.encode(&reference.digest), vec![bytes.clone()], PutMode::Overwrite)

@@ -13,8 +13,8 @@ use crate::proto::internal::v1::{OpenedView, RowRange};
 use crate::proto::v1::Repair;
 use crate::raft::LogStore;
 use crate::state::State;
-use crate::state::scrub::REPAIR_COMPLETED;
 use crate::storage::{Generations, StateStorage, Storage};
+use crate::types::REPAIR_COMPLETED;
 use crate::types::{Code, Command, Failure, ScrubCommand};
 
 const POLL_MS: u64 = 250;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::common::{invalid, moment_from};
 use super::fields::Fields;
 use super::internal::v1 as wire;
 use super::{DecodeError, check_address, failure_from_proto, failure_to_proto, v1};
+use super::{invalid, moment_from};
 use crate::limits::{LAG_MS_MIN, LINK_RATE_MIN, NODES_MAX, PAGE_FIELDS_MAX, REMOTE_BYTES_MAX};
 use crate::types::{ChangeCommand, Command, Failure, LinkCommand, Moment, Name, Scope, SetSlot};
 

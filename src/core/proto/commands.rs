@@ -4,37 +4,17 @@
 //! here; whether a collection exists is checked when the command is applied.
 
 use super::changes::{enumerated, set_remote, start_link};
-use super::common::{collection_from, invalid, moment_from, settings_from};
 use super::{DecodeError, v1};
+use super::{collection_from, invalid, moment_from, settings_from};
 use crate::limits;
 use crate::types::{
-    ChangeCommand, CloneCollection, CollectionCommand, Command, CreateTag, Failure, Grants,
-    LinkCommand, Name, NamespaceCommand, OpenLease, RegisteredClient, RetentionCommand,
-    SettingsChange,
+    ChangeCommand, CloneCollection, CollectionCommand, Command, CreateTag, Failure, LinkCommand,
+    Name, NamespaceCommand, OpenLease, RegisteredClient, RetentionCommand, SettingsChange,
 };
-
-/// A request that changes the replicated state. It can be retried safely if it has a session and a
-/// sequence number.
-pub trait WriteRequest {
-    fn session_mut(&mut self) -> &mut Option<v1::SessionSequence>;
-}
-
-macro_rules! write_requests {
-    ($($request:ident)*) => {$(
-        impl WriteRequest for v1::$request {
-            fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {
-                &mut self.session
-            }
-        }
-    )*};
-}
-
-write_requests! { BatchRequest PutRequest PatchRequest DeleteRequest DeleteRangeRequest }
 
 /// Maps each request to its command.
 macro_rules! commands {
     ($($type:ident => |$request:ident| $command:expr;)*) => {
-        write_requests! { $($type)* }
         $(impl TryFrom<v1::$type> for Command {
             type Error = DecodeError;
 
@@ -136,12 +116,6 @@ pub fn client_from(text: &str) -> Result<Name, Failure> {
     Name::parse("client", text)
 }
 
-impl From<&Grants> for v1::Grants {
-    fn from(grants: &Grants) -> Self {
-        v1::Grants { grants: grants.to_texts() }
-    }
-}
-
 impl From<&RegisteredClient> for v1::Client {
     fn from(client: &RegisteredClient) -> Self {
         let (name, grants) = (client.name.to_string(), client.grants.to_texts());
@@ -183,37 +157,18 @@ fn growth_from(bytes_max: u64) -> Result<u64, Failure> {
     }
 }
 
-impl From<&CloneCollection> for v1::CloneCollectionRequest {
-    fn from(clone: &CloneCollection) -> Self {
-        v1::CloneCollectionRequest {
-            source: Some((&clone.source).into()),
-            moment: (&clone.moment).into(),
-            target: Some((&clone.target).into()),
-            settings: Some(clone.settings.clone()),
-            session: None,
-        }
+impl TryFrom<v1::BatchRequest> for Command {
+    type Error = DecodeError;
+
+    fn try_from(request: v1::BatchRequest) -> Result<Self, DecodeError> {
+        Ok(Command::Write(request.try_into()?))
     }
 }
 
-impl From<&CreateTag> for v1::CreateTagRequest {
-    fn from(tag: &CreateTag) -> Self {
-        v1::CreateTagRequest {
-            collection: Some((&tag.collection).into()),
-            tag: tag.tag.to_string(),
-            moment: (&tag.moment).into(),
-            session: None,
-        }
-    }
-}
+impl TryFrom<v1::DeleteRangeRequest> for Command {
+    type Error = DecodeError;
 
-impl From<&OpenLease> for v1::OpenLeaseRequest {
-    fn from(lease: &OpenLease) -> Self {
-        v1::OpenLeaseRequest {
-            collection: Some((&lease.collection).into()),
-            moment: (&lease.moment).into(),
-            ttl_ms: lease.ttl_ms,
-            bytes_max: lease.bytes_max,
-            session: None,
-        }
+    fn try_from(request: v1::DeleteRangeRequest) -> Result<Self, DecodeError> {
+        Ok(Command::DeleteRange(request.try_into()?))
     }
 }

@@ -1,8 +1,8 @@
 //! Converts addresses and conf states.
 
-use super::common::invalid;
-use super::{DecodeError, internal};
-use crate::limits::{self, NODES_MAX};
+use super::invalid;
+use super::{DecodeError, check_address, internal};
+use crate::limits::NODES_MAX;
 use crate::types::{Addresses, ConfState, Failure};
 
 pub fn addresses_from(message: Option<Addresses>) -> Result<Addresses, Failure> {
@@ -14,35 +14,6 @@ pub fn addresses_from(message: Option<Addresses>) -> Result<Addresses, Failure> 
             .map_err(|problem| invalid(format!("addresses.{name}: {problem}")))?;
     }
     Ok(addresses)
-}
-
-/// Checks that `address` is `host:port` with a host and a port other than 0. The error continues a
-/// sentence that begins with the address's name.
-pub fn check_address(address: &str) -> Result<(), String> {
-    if address.len() > limits::ADDRESS_BYTES_MAX {
-        return Err(format!(
-            "has {} bytes, the limit is {}",
-            address.len(),
-            limits::ADDRESS_BYTES_MAX
-        ));
-    }
-    let Some((host, port)) = address.rsplit_once(':') else {
-        return Err(format!("{address:?} is not host:port"));
-    };
-    let bracketed = host.starts_with('[') && host.ends_with(']');
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let host_ok = if bracketed {
-        host[1..host.len() - 1].parse::<std::net::Ipv6Addr>().is_ok()
-    } else {
-        !host.is_empty() && host.chars().all(plain)
-    };
-    if !host_ok {
-        return Err(format!("{address:?} has no valid host (write IPv6 addresses in brackets)"));
-    }
-    match port.parse::<u16>() {
-        Ok(1..) if !port.starts_with('+') => Ok(()),
-        _ => Err(format!("{address:?} has no valid port")),
-    }
 }
 
 impl From<&ConfState> for internal::v1::ConfState {
@@ -114,7 +85,7 @@ mod tests {
         let good =
             Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
         assert_eq!(addresses_from(Some(good.clone())), Ok(good.clone()));
-        let bulk = format!("{}:1", "a".repeat(limits::ADDRESS_BYTES_MAX));
+        let bulk = format!("{}:1", "a".repeat(crate::limits::ADDRESS_BYTES_MAX));
         assert!(addresses_from(Some(Addresses { bulk, ..good })).is_err());
     }
 }

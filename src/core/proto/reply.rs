@@ -1,8 +1,8 @@
 //! Converts replies of the state machine.
 
-use super::common::node_id;
-use super::error::DecodeError;
+use super::DecodeError;
 use super::internal::v1 as wire;
+use super::node_id;
 use crate::limits::BATCH_WRITES_MAX;
 use crate::types::Reply;
 

@@ -187,15 +187,6 @@ impl Traffic {
     }
 }
 
-impl PeerChannel {
-    /// The sentence for logs, errors and the status.
-    pub fn failure_text(&self) -> String {
-        let PeerChannel { peer, address, problem, .. } = self;
-        let kind = self.kind().name();
-        format!("the {kind} channel to node {peer} at UDP {address} does not work: {problem}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

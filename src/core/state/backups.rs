@@ -16,6 +16,7 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::BackupRow;
 use crate::proto::v1::{Backup, BackupAction, FileStorage, SetBackupRequest};
+use crate::types::validate_store_url;
 use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, Reply, ShownTime};
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
@@ -115,7 +116,7 @@ pub fn refound(
         }
         row.holders =
             Vec::from_iter((row.store.is_empty() && !row.is_damaged).then_some(genesis.node.id.0));
-        totals.count(&row, 1);
+        row.count_in(&mut totals, 1);
         transaction.put_message(&Key::Pack(id), &row);
     }
     transaction.put_message(&Key::FileStorage, &totals);
@@ -158,7 +159,7 @@ impl Execution<'_> {
     }
 
     fn set_backup(&mut self, set: &SetBackupRequest) -> Result<(), RequestError> {
-        files::validate_url(&set.url)?;
+        validate_store_url(&set.url)?;
         let (key, invalid) = (Key::Backup(set.url.clone()), |it: &str| {
             Err(Failure::new(Code::InvalidArgument, it).into())
         });

@@ -69,7 +69,6 @@ pub use error::{RequestError, StateError};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
 pub use transaction::chained;
-pub use write::{validate_key, validate_writes};
 
 use self::key::Key;
 use self::transaction::Transaction;

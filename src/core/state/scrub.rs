@@ -15,34 +15,13 @@ use crate::files::PackId;
 use crate::kv::{Family, View};
 use crate::proto::internal::v1::{OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow};
 use crate::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
+use crate::types::REPAIR_COMPLETED;
 use crate::types::{LayerId, NodeId, Reply, ScrubCommand};
 
-pub const REPAIR_COMPLETED: &str = "completed";
 /// Of running scrubs, of finished ones, and of events of repairs.
 const LISTED_MAX: usize = 8;
 /// Their keys begin with a layer.
 const LAYER_FAMILIES: [Family; 3] = [Family::Records, Family::Ranges, Family::Changes];
-
-impl Scrub {
-    /// Whether every node was compared, and a majority agreed on every row.
-    pub fn is_conclusive(&self) -> bool {
-        self.missed_nodes.is_empty() && self.disputed.is_empty()
-    }
-
-    pub fn outcome(&self) -> String {
-        let damaged = self.damaged_nodes.iter().map(|node| format!("node {node} was damaged"));
-        let mut findings: Vec<_> = damaged.collect();
-        findings.extend(
-            (self.damaged_packs > 0)
-                .then(|| format!("damaged copies of packs: {}", self.damaged_packs)),
-        );
-        findings.extend(
-            self.missed_nodes.iter().map(|node| format!("node {node} was not fully compared")),
-        );
-        findings.extend((!self.disputed.is_empty()).then(|| self.disputed.clone()));
-        if findings.is_empty() { "no damage".to_owned() } else { findings.join("; ") }
-    }
-}
 
 impl Execution<'_> {
     /// Replies `Started` if the command is an event for the audit.

@@ -1,112 +1,10 @@
 //! The clients of a cluster, and what each of them may do.
 
-use std::collections::BTreeMap;
-use std::fmt;
-
 use super::{
-    ChangeCommand, CloneCollection, Code, CollectionCommand, Command, Failure, FileCommand,
-    LinkAction, LinkCommand, Name, NamespaceCommand, NodeId, RetentionCommand,
+    ChangeCommand, CloneCollection, Code, CollectionCommand, Command, Failure, FileCommand, Grants,
+    LinkAction, LinkCommand, Name, NamespaceCommand, RetentionCommand, Right,
 };
-use crate::limits::{GRANTS_MAX, SLOT_BYTES_DEFAULT};
-
-/// What a client may do with the collections of a namespace. Each right includes those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Right {
-    /// Read records and their history.
-    Read,
-    /// Write records.
-    Write,
-    /// Create, configure, clone, tag, truncate and drop collections, and delete ranges of keys.
-    Own,
-}
-
-impl Right {
-    const ALL: [Right; 3] = [Right::Read, Right::Write, Right::Own];
-
-    /// The name in a grant.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Right::Read => "read",
-            Right::Write => "write",
-            Right::Own => "own",
-        }
-    }
-}
-
-/// Everything that a client may do. As text, each grant is `admin`, `operate`, or `NAMESPACE=RIGHT`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Grants {
-    /// Everything, including changes of nodes, clients and join tokens.
-    pub admin: bool,
-    /// Status, digests, snapshots, transfers and the leadership, but no records.
-    pub operate: bool,
-    /// A right may refer to a namespace that does not exist yet.
-    pub namespaces: BTreeMap<Name, Right>,
-}
-
-impl Grants {
-    /// The grants of an administrator.
-    pub fn admin() -> Grants {
-        Grants { admin: true, ..Grants::default() }
-    }
-
-    /// Parses a list of grants.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::InvalidArgument`] or [`Code::InvalidName`] if one is malformed, or if two concern the
-    /// same namespace.
-    pub fn parse<T: AsRef<str>>(texts: &[T]) -> Result<Grants, Failure> {
-        let invalid = |message: String| Failure::new(Code::InvalidArgument, message);
-        if texts.len() > GRANTS_MAX {
-            return Err(invalid(format!("a client has at most {GRANTS_MAX} grants")));
-        }
-        let mut grants = Grants::default();
-        for text in texts.iter().map(AsRef::as_ref) {
-            match text.split_once('=') {
-                None if text == "admin" => grants.admin = true,
-                None if text == "operate" => grants.operate = true,
-                Some((namespace, right)) => {
-                    let namespace = Name::parse("namespace", namespace)?;
-                    let right = Right::ALL.into_iter().find(|known| known.as_str() == right);
-                    let right = right.ok_or_else(|| malformed(text))?;
-                    if grants.namespaces.insert(namespace.clone(), right).is_some() {
-                        let message = format!("two grants concern the namespace {namespace}");
-                        return Err(
-                            invalid(message).hint("own includes write, and write includes read")
-                        );
-                    }
-                }
-                None => return Err(malformed(text)),
-            }
-        }
-        Ok(grants)
-    }
-
-    /// The inverse of `parse`, in a fixed order.
-    pub fn to_texts(&self) -> Vec<String> {
-        let cluster = [(self.admin, "admin"), (self.operate, "operate")];
-        let cluster = cluster.into_iter().filter(|(granted, _)| *granted);
-        let namespaces =
-            self.namespaces.iter().map(|(name, right)| format!("{name}={}", right.as_str()));
-        cluster.map(|(_, text)| text.to_owned()).chain(namespaces).collect()
-    }
-}
-
-fn malformed(text: &str) -> Failure {
-    let shown: String = text.chars().take(80).collect();
-    Failure::new(Code::InvalidArgument, format!("{shown:?} is not a grant"))
-        .hint("grants are admin, operate, NAMESPACE=read, NAMESPACE=write and NAMESPACE=own")
-}
-
-impl fmt::Display for Grants {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.to_texts() {
-            texts if texts.is_empty() => f.write_str("nothing"),
-            texts => f.write_str(&texts.join(" ")),
-        }
-    }
-}
+use crate::limits::SLOT_BYTES_DEFAULT;
 
 /// A program or person that may use the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -141,11 +39,6 @@ impl RegisteredClient {
     pub fn first(key: [u8; 32]) -> RegisteredClient {
         let name = Name::parse("client", "admin").expect("the constant is a name");
         RegisteredClient { name, key, grants: Grants::admin(), disabled: false }
-    }
-
-    /// The name of the administrator that is created from the data directory of a node.
-    pub fn local_name(node: NodeId) -> Name {
-        Name::parse("client", &format!("admin-{node}")).expect("a number fits in a name")
     }
 
     /// Whether the client can give rights to others.
@@ -353,18 +246,6 @@ pub enum ClientCommand {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn grants_round_trip_and_malformed_ones_are_refused() {
-        let texts = ["admin", "operate", "lab=own", "prod=read"];
-        assert_eq!(Grants::parse(&texts).unwrap().to_texts(), texts);
-        assert_eq!(Grants::parse::<&str>(&[]).unwrap(), Grants::default());
-        for bad in ["", "Admin", "prod", "prod=", "prod=all", "=read", "prod=read=write", "P=read"]
-        {
-            assert!(Grants::parse(&[bad]).is_err(), "{bad:?} was accepted");
-        }
-        assert!(Grants::parse(&["prod=read", "prod=write"]).is_err());
-    }
 
     #[test]
     fn a_right_includes_lesser_ones_in_its_namespace_only() {

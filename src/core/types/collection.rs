@@ -1,13 +1,13 @@
 //! Commands on namespaces and collections: settings, clones, drops, tags, leases, garbage
 //! collection.
 
-use bytes::Bytes;
-
-use super::{CollectionName, Index, Moment, Name};
+use super::{
+    CloneCollection, CollectionName, CreateTag, Dependants, Index, Moment, Name, OpenLease,
+    SettingsChange,
+};
 
 // Plain data without invariants, so the protobuf messages are used directly.
-pub use crate::proto::internal::v1::{CopyBelow, Purge};
-pub use crate::proto::v1::{CollectionSettings as SettingsChange, Dependants};
+pub use crate::messages::internal::v1::{CopyBelow, Purge};
 
 /// A command on a namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -93,39 +93,13 @@ pub enum CollectCommand {
     /// Copies records into the layer of a clone that is materialized.
     Copy(CopyBelow),
     /// Continues a merge, or the rollback of staged rows.
-    Advance(crate::proto::internal::v1::AdvanceLayer),
+    Advance(crate::messages::internal::v1::AdvanceLayer),
     EndCopy {
         layer: u64,
         /// True: all copies equal their originals, so the clone stops reading through other layers.
         /// False: a copy differs from its original, and garbage collection removes the copies.
         proved: bool,
     },
-}
-
-/// Creates a collection with the records that another had at a moment, without copying them.
-#[derive(Clone, PartialEq, Debug)]
-pub struct CloneCollection {
-    /// The collection to clone.
-    pub source: CollectionName,
-    /// The moment whose records the clone begins with.
-    pub moment: Moment,
-    /// The name of the clone, which must be free.
-    pub target: CollectionName,
-    /// Settings that differ from those of the source.
-    pub settings: SettingsChange,
-}
-
-/// Keeps a moment of a collection readable until the lease ends.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OpenLease {
-    /// The collection.
-    pub collection: CollectionName,
-    /// The moment.
-    pub moment: Moment,
-    /// The lease ends after this time unless it is renewed, milliseconds; 1 to a day.
-    pub ttl_ms: u64,
-    /// The lease ends when the collection has grown by this many bytes; at least 1.
-    pub bytes_max: u64,
 }
 
 /// Deletes data that is only needed for old indexes.
@@ -135,26 +109,4 @@ pub enum Trim {
     Changes { layer: u64, to: Index },
     /// Commit times up to this one, inclusive, except the newest of them; by the monotonic clock.
     Times { to_ms: u64 },
-}
-
-/// Deletes the keys from `start` up to `end`, exclusive.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DeleteRange {
-    /// The collection.
-    pub collection: CollectionName,
-    /// First key to delete; empty: no lower bound.
-    pub start: Bytes,
-    /// The key after the last one to delete; empty: no upper bound.
-    pub end: Bytes,
-}
-
-/// Names a moment of a collection, and keeps it readable until the tag is dropped.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CreateTag {
-    /// The collection.
-    pub collection: CollectionName,
-    /// The tag's name, unique in the collection.
-    pub tag: Name,
-    /// The moment.
-    pub moment: Moment,
 }

@@ -1,17 +1,15 @@
 //! Commands to the replicated state, and its replies.
 
-use bytes::Bytes;
-
 use super::{
-    Addresses, ChangeCommand, ClientCommand, CollectCommand, CollectionCommand, CollectionName,
-    DeleteRange, Dependants, Index, JoinKeys, Keyring, LinkCommand, Name, NamespaceCommand, NodeId,
-    Principal, RetentionCommand, Scope, SettingsChange, SnapshotId, TokenId,
+    Action, Addresses, ChangeCommand, ClientCommand, CollectCommand, CollectionCommand,
+    CollectionName, DeleteRange, Dependants, Index, JoinKeys, Keyring, LinkCommand, Name,
+    NamespaceCommand, NodeId, Principal, RetentionCommand, Scope, SessionSequence, SettingsChange,
+    SnapshotId, TokenId, WriteBatch,
 };
 
-pub use crate::proto::internal::v1::backup_command::Kind as BackupCommand;
-pub use crate::proto::internal::v1::file_command::Kind as FileCommand;
-pub use crate::proto::internal::v1::scrub_command::Kind as ScrubCommand;
-pub use crate::proto::v1::SessionSequence;
+pub use crate::messages::internal::v1::backup_command::Kind as BackupCommand;
+pub use crate::messages::internal::v1::file_command::Kind as FileCommand;
+pub use crate::messages::internal::v1::scrub_command::Kind as ScrubCommand;
 
 /// A command and, if the client wants exactly-once retries, its session and sequence number.
 #[derive(Clone, PartialEq, Debug)]
@@ -46,7 +44,7 @@ pub enum Command {
     /// Removes the remote if it has no endpoints.
     SetRemote {
         name: Name,
-        remote: Box<crate::proto::v1::Remote>,
+        remote: Box<crate::messages::v1::Remote>,
         replace: bool,
     },
     /// Deletes a range of keys.
@@ -204,142 +202,6 @@ impl From<CollectCommand> for Command {
     fn from(command: CollectCommand) -> Command {
         Command::Collect(command)
     }
-}
-
-/// Writes that are executed atomically. Each key may appear once.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct WriteBatch {
-    /// The order has no effect: all conditions are checked before anything is written.
-    pub writes: Vec<Write>,
-}
-
-impl<const N: usize> From<[Write; N]> for WriteBatch {
-    fn from(writes: [Write; N]) -> WriteBatch {
-        WriteBatch { writes: writes.into() }
-    }
-}
-
-impl From<Vec<Write>> for WriteBatch {
-    fn from(writes: Vec<Write>) -> WriteBatch {
-        WriteBatch { writes }
-    }
-}
-
-/// One write of a batch: an action on a key, under a condition.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Write {
-    /// The collection.
-    pub collection: CollectionName,
-    /// 1 byte to 4 KiB, any bytes.
-    pub key: Bytes,
-    /// The batch is refused if one of its conditions is not met.
-    pub condition: Condition,
-    /// What to do with the key.
-    pub action: Action,
-}
-
-impl Write {
-    /// An unconditional write.
-    pub fn new(collection: &CollectionName, key: impl Into<Bytes>, action: Action) -> Write {
-        let condition = Condition::Always;
-        Write { collection: collection.clone(), key: key.into(), condition, action }
-    }
-
-    /// Stores a value.
-    pub fn put(
-        collection: &CollectionName,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Write {
-        Write::new(collection, key, Action::put(value, ""))
-    }
-
-    /// Merges a JSON document into the value.
-    pub fn patch(
-        collection: &CollectionName,
-        key: impl Into<Bytes>,
-        patch: impl Into<Bytes>,
-    ) -> Write {
-        Write::new(collection, key, Action::Patch { patch: patch.into() })
-    }
-
-    /// Removes the value.
-    pub fn delete(collection: &CollectionName, key: impl Into<Bytes>) -> Write {
-        Write::new(collection, key, Action::Delete)
-    }
-
-    /// Sets an expiry. Only affects `Action::Put`.
-    pub fn expires(mut self, at: Expiry) -> Write {
-        if let Action::Put { expiry, .. } = &mut self.action {
-            *expiry = at;
-        }
-        self
-    }
-
-    /// Adds the condition that the key does not exist.
-    pub fn if_absent(self) -> Write {
-        Write { condition: Condition::Absent, ..self }
-    }
-
-    /// Adds the condition that the key exists with exactly this version.
-    pub fn if_version(self, version: Index) -> Write {
-        Write { condition: Condition::Version(version), ..self }
-    }
-}
-
-/// The condition of a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Condition {
-    /// No condition.
-    Always,
-    /// The key does not exist.
-    Absent,
-    /// The key exists with exactly this version.
-    Version(Index),
-}
-
-/// The action of a write.
-#[derive(Clone, PartialEq, Debug)]
-pub enum Action {
-    /// Stores a value.
-    Put {
-        /// Up to 4 MiB, any bytes.
-        value: Bytes,
-        /// MIME type, at most 255 bytes; empty: the content type of the collection.
-        content_type: String,
-        /// When the record expires.
-        expiry: Expiry,
-    },
-    /// Merges a JSON document into the value (RFC 7396); an absent value counts as `{}`. Content
-    /// type and expiry do not change.
-    Patch {
-        /// A JSON document of up to 4 MiB.
-        patch: Bytes,
-    },
-    /// Deletes the key.
-    Delete,
-    /// Writes nothing; only checks the condition.
-    Check,
-}
-
-impl Action {
-    /// Stores a value that never expires.
-    pub fn put(value: impl Into<Bytes>, content_type: impl Into<String>) -> Action {
-        let (value, content_type) = (value.into(), content_type.into());
-        Action::Put { value, content_type, expiry: Expiry::Never }
-    }
-}
-
-/// When a record expires, by the commit time of the cluster. Expired records are invisible.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Expiry {
-    /// Never.
-    #[default]
-    Never,
-    /// This many milliseconds after the write.
-    AfterMs(u64),
-    /// At this time, milliseconds since 1970.
-    AtUnixMs(u64),
 }
 
 /// The reply to a command.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{Code, Failure, Name, NodeId, RegisteredClient};
 
-pub use crate::proto::internal::v1::{JoinKeys, Keyring, NodeKeys};
+pub use crate::messages::internal::v1::{JoinKeys, Keyring, NodeKeys};
 
 /// Every key that the cluster accepts.
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Index, NodeId, SnapshotId, Term};
 
-pub use crate::proto::v1::Addresses;
+pub use crate::messages::v1::Addresses;
 
 /// An enrolled node.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! The messages of a pull, and the record that survives a restart of the receiver.
 
 use super::{Index, SnapshotId, SnapshotReference, TransferState};
-pub use crate::proto::internal::v1::EmbeddedSnapshot;
+pub use crate::messages::internal::v1::EmbeddedSnapshot;
 
 /// A byte range of one part.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -59,7 +59,7 @@ impl<Inner: Decoder<Error = Status>> Decoder for BoundedDecoder<Inner> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Inner::Item>, Status> {
         // The transport passes a message in one piece.
-        debug_assert_eq!(buffer.chunk().len(), buffer.remaining());
+        assert_eq!(buffer.chunk().len(), buffer.remaining());
         check_fields(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
         self.inner.decode(buffer)
     }

@@ -28,7 +28,7 @@ use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::status::{failure_in_status, failure_to_status};
 use ratoon_core::limits;
 use ratoon_core::proto::v1;
-use ratoon_core::state::validate_writes;
+use ratoon_core::types::validate_writes;
 use ratoon_core::types::{
     Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
     WriteBatch,

@@ -12,7 +12,9 @@ use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::NetError;
-use super::certificate::{PrivateKey, PublicKey, Subject, is_signed_by, parse_certificate};
+use super::certificate::{
+    PrivateKey, PublicKey, Subject, is_signed_by, parse_certificate, require_cluster,
+};
 use super::tls::{Verifier, certified_key};
 use ratoon_core::limits::{CERTIFICATE_LIFE_MS, CERTIFICATE_RENEWAL_MS};
 use ratoon_core::types::{ClusterId, Keyring, Name};
@@ -85,7 +87,7 @@ pub struct ClientCertificate {
 impl ClientCertificate {
     pub fn parse(der: &[u8], cluster: ClusterId) -> Result<Self, NetError> {
         let (subject, key) = parse_certificate(der)?;
-        subject.require_cluster(cluster)?;
+        require_cluster(&subject, cluster)?;
         match subject {
             Subject::Node { node, .. } => Err(NetError::NotAClient(node)),
             Subject::Client { name, .. } => {

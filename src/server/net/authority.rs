@@ -11,7 +11,9 @@ use rcgen::{
 };
 
 use super::api_tls::ApiCertificate;
-use super::certificate::{PrivateKey, PublicKey, Subject, certificate_pem, key_material, params};
+use super::certificate::{
+    PrivateKey, PublicKey, Subject, certificate_pem, key_material, params, params_of,
+};
 use super::secrets::{
     decrypt_ca_key, decrypt_secret, encrypt_ca_key, encrypt_secret, encryption_key,
 };
@@ -96,7 +98,7 @@ impl CertificateAuthority {
         key: &PublicKey,
         now_unix_ms: u64,
     ) -> Result<Certificates, NetError> {
-        let mut params = Subject::Client { cluster: self.cluster, name: name.clone() }.params()?;
+        let mut params = params_of(&Subject::Client { cluster: self.cluster, name: name.clone() })?;
         let expires_unix_ms = set_expiry(&mut params, now_unix_ms);
         Ok(Certificates {
             certificate_pem: certificate_pem(&self.sign(&params, key)?),

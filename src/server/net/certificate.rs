@@ -1,7 +1,6 @@
 //! Keys and certificates: how they are made, read and verified. All keys are ECDSA P-256.
 //!
-//! The subject of a certificate is a URI in its alternative names: `ratoon://CLUSTER/node/ID` or
-//! `ratoon://CLUSTER/client/NAME`. Only webpki parses a certificate whose signature is not verified.
+//! Only webpki parses a certificate whose signature is not verified.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,80 +11,31 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
     SubjectPublicKeyInfo,
 };
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::NetError;
 use ratoon_core::limits::CERTIFICATE_REQUEST_BYTES_MAX;
-use ratoon_core::types::{ClusterId, Digest, Name, NodeId};
+use ratoon_core::types::{ClusterId, Digest};
 
-const SCHEME: &str = "ratoon://";
+pub use ratoon_core::types::Subject;
+
 /// Every certificate is valid from this time on, because clocks may be behind.
 pub(super) const VALID_FROM: UnixTime = UnixTime::since_unix_epoch(Duration::ZERO);
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Subject {
-    /// May connect to other nodes.
-    Node { cluster: ClusterId, node: NodeId },
-    /// May use the API.
-    Client { cluster: ClusterId, name: Name },
-}
-
-impl Subject {
-    /// The subject of a certificate, without verifying it.
-    pub fn of_pem(pem: &str) -> Result<Subject, NetError> {
-        let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(key_material)?;
-        Ok(parse_certificate(&der)?.0)
-    }
-
-    pub fn cluster(&self) -> ClusterId {
-        match self {
-            Subject::Node { cluster, .. } | Subject::Client { cluster, .. } => *cluster,
-        }
-    }
-
-    pub(super) fn require_cluster(&self, ours: ClusterId) -> Result<(), NetError> {
-        match self.cluster() {
-            theirs if theirs == ours => Ok(()),
-            theirs => Err(NetError::WrongCluster { subject: self.to_string(), theirs, ours }),
-        }
-    }
-
-    pub(super) fn uri(&self) -> String {
-        match self {
-            Subject::Node { cluster, node } => format!("{SCHEME}{cluster}/node/{node}"),
-            Subject::Client { cluster, name } => format!("{SCHEME}{cluster}/client/{name}"),
-        }
-    }
-
-    /// The inverse of `uri`; accepts no other spelling.
-    pub(super) fn parse(text: &str) -> Option<Subject> {
-        let (cluster, path) = text.strip_prefix(SCHEME)?.split_once('/')?;
-        let cluster: ClusterId = cluster.parse().ok()?;
-        let subject = match path.split_once('/')? {
-            ("node", node) => Subject::Node { cluster, node: NodeId(node.parse().ok()?) },
-            (_, name) => Subject::Client { cluster, name: Name::parse("client", name).ok()? },
-        };
-        (subject.uri() == text).then_some(subject)
-    }
-
-    /// A certificate for this subject, without an expiry.
-    pub(super) fn params(&self) -> Result<CertificateParams, NetError> {
-        let mut params = params(&self.to_string());
-        params.subject_alt_names = vec![SanType::URI(self.uri().try_into().map_err(key_material)?)];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(params)
+pub(super) fn require_cluster(subject: &Subject, ours: ClusterId) -> Result<(), NetError> {
+    match subject.cluster() {
+        theirs if theirs == ours => Ok(()),
+        theirs => Err(NetError::WrongCluster { subject: subject.to_string(), theirs, ours }),
     }
 }
 
-impl fmt::Display for Subject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Subject::Node { node, .. } => write!(f, "node {node}"),
-            Subject::Client { name, .. } => write!(f, "client {name}"),
-        }
-    }
+/// A certificate for this subject, without an expiry.
+pub(super) fn params_of(subject: &Subject) -> Result<CertificateParams, NetError> {
+    let mut params = params(&subject.to_string());
+    params.subject_alt_names = vec![SanType::URI(subject.uri().try_into().map_err(key_material)?)];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(params)
 }
 
 pub struct PrivateKey(pub(super) KeyPair);
@@ -130,11 +80,6 @@ impl PrivateKey {
         let issuer = Issuer::from_ca_cert_der(&own.into(), &self.0).map_err(key_material)?;
         let key = SubjectPublicKeyInfo::from_der(&key.0).map_err(key_material)?;
         Ok(params.signed_by(&key, &issuer).map_err(key_material)?.der().to_vec())
-    }
-
-    /// A self-signed certificate, PEM. Once the key is registered, the client can renew this certificate.
-    pub fn provisional_certificate(&self, subject: &Subject) -> Result<String, NetError> {
-        Ok(certificate_pem(&self.sign_own(&subject.params()?)?))
     }
 
     pub(super) fn sign_own(&self, params: &CertificateParams) -> Result<Vec<u8>, NetError> {

@@ -15,7 +15,8 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use super::NetError;
 use super::certificate::{
-    PrivateKey, PublicKey, Subject, certificate_pem, is_signed_by, key_material, parse_certificate,
+    PrivateKey, PublicKey, Subject, certificate_pem, is_signed_by, key_material, params_of,
+    parse_certificate, require_cluster,
 };
 use ratoon_core::fault::{self, Point};
 use ratoon_core::limits::{IDENTITY_FILE_BYTES_MAX, NODE_CHAIN_MAX};
@@ -57,13 +58,13 @@ impl Identity {
     /// Node 1 of a new cluster, which has no sponsor.
     pub fn first(cluster: ClusterId) -> Result<Self, NetError> {
         let key = PrivateKey::generate()?;
-        let certificate = key.sign_own(&Subject::Node { cluster, node: NodeId(1) }.params()?)?;
+        let certificate = key.sign_own(&params_of(&Subject::Node { cluster, node: NodeId(1) })?)?;
         Identity::new(vec![certificate], key)
     }
 
     /// The certificate chain for a node that this one has enrolled.
     pub fn sponsor(&self, node: NodeId, key: &PublicKey) -> Result<Vec<Vec<u8>>, NetError> {
-        let params = Subject::Node { cluster: self.cluster, node }.params()?;
+        let params = params_of(&Subject::Node { cluster: self.cluster, node })?;
         let mut chain = vec![self.key.sign(&self.chain[0], &params, key)?];
         chain.extend(self.chain.iter().take(NODE_CHAIN_MAX - 1).cloned());
         Ok(chain)
@@ -172,7 +173,7 @@ pub(super) fn verify_chain(
     let verify = |at: usize| {
         let der = chain[at].as_ref();
         let (subject, key) = parse_certificate(der)?;
-        subject.require_cluster(cluster)?;
+        require_cluster(&subject, cluster)?;
         if chain.get(at + 1).is_some_and(|sponsor| !is_signed_by(der, sponsor.as_ref())) {
             let (subject, problem) =
                 (subject.to_string(), "its sponsor has not signed it".to_owned());

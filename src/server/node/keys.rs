@@ -70,7 +70,7 @@ impl Handle {
 
     /// Whether this is the administrator that was created on this machine, and it is not registered yet.
     fn is_registering(&self, name: &Name) -> bool {
-        *name == RegisteredClient::local_name(self.shared.id())
+        *name == Name::of_local_administrator(self.shared.id())
             && self.shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty())
     }
 

@@ -1,16 +1,15 @@
-//! Places for packs and backups. This is the only module that uses the crate `object_store`.
+//! Places for packs and backups.
 
 mod cache;
 mod directory;
 mod encrypted;
-mod store;
 
 use ratoon_core::types::{Code, Failure};
 
 pub use cache::Cache;
 pub use directory::PackDirectory;
 pub use encrypted::{Encrypted, Traffic};
-pub use store::Store;
+pub use ratoon_stores::Store;
 
 /// Runs work on the blocking pool.
 pub async fn blocking<T: Send + 'static>(

@@ -12,7 +12,7 @@ use crate::storage::DataDir;
 use ratoon_client::Profile;
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClusterId, Code, Failure, Name, Node, RegisteredClient};
+use ratoon_core::types::{ClusterId, Code, Failure, Name, Node};
 
 /// A profile with a new certificate for the client `name`.
 pub(super) fn issue(
@@ -57,7 +57,7 @@ pub fn create_profile(config: &Config, options: &InitOptions) -> Result<LocalPro
     let own = own.into_iter().flat_map(|node| endpoints(config, &node.addresses));
     let mut endpoints: Vec<String> = own.collect();
     endpoints.extend(others.into_iter().map(|node| node.addresses.api));
-    let client = RegisteredClient::local_name(identity.node());
+    let client = Name::of_local_administrator(identity.node());
     let key = PrivateKey::generate().map_err(of_net)?;
     let profile = issue(&authority, cluster, endpoints, &client, &key)?;
     let certificate = profile.certificate_pem.as_bytes();

@@ -19,6 +19,7 @@ use crate::limits::{CHUNK_NAMESPACES_MAX, FILE_STORES_MAX, REFERENCE_COST_BYTES,
 use crate::proto::internal::v1::{
     AddChunks, ChunkRow, HoldPacks, NewPack, PackRow, S3Key, SweepChunks,
 };
+use crate::types::validate_store_url;
 use crate::types::{Code, Dependants, Digest, Failure, FileCommand, Name, Node, NodeId, Reply};
 
 pub use read::*;
@@ -95,7 +96,7 @@ impl Execution<'_> {
             return Ok(());
         }
         if !url.is_empty() {
-            validate_url(url)?;
+            validate_store_url(url)?;
             stores.current.insert(namespace.to_string(), url.to_owned());
             stores.used.retain(|used| used != url);
             stores.used.push(url.to_owned());
@@ -232,7 +233,7 @@ impl Execution<'_> {
     /// Deletes the row if no chunk is left.
     fn put_pack(&mut self, id: PackId, mut row: PackRow) -> Result<(), StateError> {
         let mut totals = storage(&self.transaction)?;
-        pack(&self.transaction, id)?.iter().for_each(|old| totals.count(old, -1));
+        pack(&self.transaction, id)?.iter().for_each(|old| old.count_in(&mut totals, -1));
         if row.live_bytes == 0 {
             self.transaction.delete(&Key::Pack(id));
         } else {
@@ -242,7 +243,7 @@ impl Execution<'_> {
             row.holders.retain(|node| self.state.nodes.contains_key(&NodeId(*node)));
             row.holders.sort_unstable();
             row.holders.dedup();
-            totals.count(&row, 1);
+            row.count_in(&mut totals, 1);
             self.transaction.put_message(&Key::Pack(id), &row);
         }
         totals.held_packs.retain(|node, _| self.state.nodes.contains_key(&NodeId(*node)));

@@ -8,7 +8,6 @@ use super::{miscounted, references};
 use crate::codec::stored::Encoded;
 use crate::files::{Chunk, ChunkRef, PackId};
 use crate::kv::View;
-use crate::limits::URL_BYTES_MAX;
 use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, S3Key, SweepChunks};
 use crate::proto::v1::FileStorage;
 use crate::state::error::{RequestError, StateError};
@@ -27,46 +26,27 @@ impl ChunkRow {
     }
 }
 
-impl FileStorage {
-    /// The number of packs that a node has yet to fetch.
-    pub fn lacking(&self, node: NodeId) -> u64 {
-        self.packs.saturating_sub(self.held_packs.get(&node.0).copied().unwrap_or(0))
-    }
-
-    pub(in crate::state) fn count(&mut self, pack: &PackRow, sign: i64) {
+impl PackRow {
+    /// Adds this pack to the totals if `sign` is 1, and removes it if `sign` is -1.
+    pub(in crate::state) fn count_in(&self, totals: &mut FileStorage, sign: i64) {
         let add =
             |total: &mut u64, count: u64| *total = total.saturating_add_signed(sign * count as i64);
-        let (packs, bytes) = match pack.store.is_empty() {
-            true => (&mut self.packs, &mut self.bytes),
-            false => (&mut self.store_packs, &mut self.store_bytes),
+        let (packs, bytes) = match self.store.is_empty() {
+            true => (&mut totals.packs, &mut totals.bytes),
+            false => (&mut totals.store_packs, &mut totals.store_bytes),
         };
         add(packs, 1);
-        add(bytes, pack.bytes);
-        add(&mut self.damaged_packs, pack.is_damaged.into());
-        add(&mut self.dead_bytes, pack.bytes.saturating_sub(pack.live_bytes));
-        pack.holders.iter().for_each(|node| add(self.held_packs.entry(*node).or_default(), 1));
+        add(bytes, self.bytes);
+        add(&mut totals.damaged_packs, self.is_damaged.into());
+        add(&mut totals.dead_bytes, self.bytes.saturating_sub(self.live_bytes));
+        for node in &self.holders {
+            add(totals.held_packs.entry(*node).or_default(), 1);
+        }
     }
 }
 
 pub fn is_majority(voters: &[u64], holders: &[u64]) -> bool {
     2 * voters.iter().filter(|voter| holders.contains(voter)).count() > voters.len()
-}
-
-/// Only one spelling of each place is valid, and none that could contain a secret.
-pub fn validate_url(url: &str) -> Result<(), Failure> {
-    let path =
-        ["s3://", "gs://", "az://", "file:///"].iter().find_map(|scheme| url.strip_prefix(scheme));
-    let is_plain = |part: &str| {
-        !matches!(part, "" | "." | "..")
-            && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=+".contains(it))
-    };
-    if url.len() <= URL_BYTES_MAX && path.is_some_and(|path| path.split('/').all(is_plain)) {
-        return Ok(());
-    }
-    Err(Failure::new(Code::InvalidArgument, "this is not the URL of an object store").hint(
-        "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY, with \
-         letters, digits and -_.=+",
-    ))
 }
 
 /// Each cluster has its own directory, because it deletes the packs there that it does not know.

@@ -38,7 +38,8 @@ use crate::state::read::feed::{cursor_after, feed};
 use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::read::{ScanBudget, list_tags};
-use crate::state::write::{Values, validate_content_type, validate_key, validate_value};
+use crate::state::write::Values;
+use crate::types::{validate_content_type, validate_key, validate_value};
 
 /// With more wanted ranges than this, whole collections are compared instead.
 const WANTED_BYTES_MAX: usize = 128 * KIB;

@@ -217,22 +217,6 @@ fn describe(
     })
 }
 
-impl v1::Link {
-    /// The bytes of records and files that have arrived, and an estimate of all. Files count from the time
-    /// when a page names them.
-    pub fn copied_bytes(&self) -> (u64, u64) {
-        let received = self.received.unwrap_or_default();
-        let awaited = self.awaited.unwrap_or_default();
-        let awaited_files =
-            if awaited.is_files { awaited.bytes } else { awaited.waiting_file_bytes };
-        let sum = |parts: &[u64]| parts.iter().copied().fold(0, u64::saturating_add);
-        let unapplied =
-            sum(&[awaited.arrived_bytes, awaited.waiting_page_bytes, awaited.waiting_file_bytes]);
-        let arrived = sum(&[received.bytes, received.file_bytes, unapplied]);
-        (arrived, arrived.max(sum(&[self.source_bytes, received.file_bytes, awaited_files])))
-    }
-}
-
 /// Fails unless a collection is as fresh as a moment requires. One that accepts writes is never late.
 pub fn require_fresh(
     view: &dyn View,

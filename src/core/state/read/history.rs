@@ -30,7 +30,7 @@ use crate::state::cuts::oldest_readable;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, split_version, version_row, versions_of};
 use crate::state::rows;
-use crate::state::write::validate_key;
+use crate::types::validate_key;
 
 /// What an entry did to the key.
 enum Change {

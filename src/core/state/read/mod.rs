@@ -32,7 +32,7 @@ use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Key};
 use super::rows;
 use super::tokens::usable_tokens;
-use super::write::validate_key;
+use crate::types::validate_key;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use read_view::{ReadView, resolve};

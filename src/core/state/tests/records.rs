@@ -7,8 +7,9 @@ use crate::limits::{
     BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, BATCH_WRITES_MAX, CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX,
     VALUE_BYTES_MAX,
 };
+use crate::state::read;
 use crate::state::testing::*;
-use crate::state::{read, validate_writes};
+use crate::types::validate_writes;
 
 fn get(replica: &Replica, key: &str) -> Option<Record> {
     read::get(&replica.view(), &collection("c"), key.as_bytes(), &Moment::Now).unwrap()

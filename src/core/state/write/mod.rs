@@ -4,7 +4,6 @@
 //! exactly once, and garbage collection can remove it with a single delete.
 
 mod patch;
-mod validate;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -27,10 +26,8 @@ use super::key::{Key, version_row, versions_of};
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
+use crate::types::{at_write, batch_too_large, validate_writes};
 use patch::merge_patch;
-use validate::{at, too_large};
-
-pub use validate::{validate_content_type, validate_key, validate_value, validate_writes};
 
 /// Content type of a record that a patch creates, unless the collection has a default.
 const JSON: &str = "application/json";
@@ -74,7 +71,7 @@ impl Execution<'_> {
         for (position, write) in batch.writes.iter().enumerate() {
             let target = &targets[&write.collection];
             let one = self.check(&mut lookup, write, target).map_err(|error| match error {
-                RequestError::Refused(failure) => at(batch, position, failure).into(),
+                RequestError::Refused(failure) => at_write(batch, position, failure).into(),
                 other => other,
             })?;
             let read = one.old.as_ref().map_or(0, |old| old.taken.bytes);
@@ -83,7 +80,7 @@ impl Execution<'_> {
                 let message = format!(
                     "the records that the batch replaces or checks exceed {BATCH_READ_BYTES_MAX} bytes"
                 );
-                return Err(too_large(message).into());
+                return Err(batch_too_large(message).into());
             }
             if let (Action::Patch { .. }, Effect::Put { value, .. }) = (&write.action, &one.effect)
             {
@@ -91,7 +88,7 @@ impl Execution<'_> {
                 if patched_bytes > BATCH_BYTES_MAX {
                     let message =
                         format!("the values that the batch patches exceed {BATCH_BYTES_MAX} bytes");
-                    return Err(too_large(message).into());
+                    return Err(batch_too_large(message).into());
                 }
             }
             checked.push(one);
@@ -220,7 +217,7 @@ impl Execution<'_> {
             })?;
             if self.work_bytes.get() as u64 > read_bytes_max {
                 let message = format!("the replaced records exceed {read_bytes_max} bytes");
-                return Err(too_large(message).into());
+                return Err(batch_too_large(message).into());
             }
             let effect = match (&old, new.clone()) {
                 (None, None) => continue,

@@ -119,7 +119,7 @@ fn insert(link: &Link, entry: Entry, priority: u64) -> Arc<Node> {
         Ordering::Equal => copy.entry = entry,
         // The key order breaks ties, so that the shape depends only on the content.
         order if (priority, &entry.key) > (node.priority, &node.entry.key) => {
-            debug_assert_ne!(order, Ordering::Equal);
+            assert_ne!(order, Ordering::Equal);
             let (left, right) = split(link, &entry.key);
             return Arc::new(Node { entry, priority, left, right });
         }

@@ -15,10 +15,11 @@ use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::internal::v1::S3Key;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, moment_from};
-use ratoon_core::state::{backups, files, read, validate_key};
+use ratoon_core::state::{backups, files, read};
 use ratoon_core::types::{
     self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, RegisteredClient, Right,
 };
+use ratoon_core::types::{validate_key, validate_store_url};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -308,7 +309,7 @@ impl Files for FilesService {
     ) -> Result<Response<SetFileStoreResponse>, Status> {
         let (client, request) = (client_of(&request)?, request.into_inner());
         if !request.url.is_empty() {
-            files::validate_url(&request.url).map_err(refuse)?;
+            validate_store_url(&request.url).map_err(refuse)?;
             let url = files::packs_url(&request.url, self.handle.cluster());
             let probing = spawn(async move {
                 let store = Store::open(&url)?;
@@ -357,7 +358,7 @@ impl Backups for FilesService {
         request: Request<SetBackupRequest>,
     ) -> Result<Response<SetBackupResponse>, Status> {
         // A URL with a password must not reach the log.
-        files::validate_url(&request.get_ref().url).map_err(refuse)?;
+        validate_store_url(&request.get_ref().url).map_err(refuse)?;
         let (client, command) = (client_of(&request)?, BackupCommand::Set(request.into_inner()));
         respond(
             self.execute(&client, Command::Backup(command.into()))

@@ -19,7 +19,7 @@ mod snapshots;
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::{ENROLLMENT_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
 use ratoon_core::proto::{DecodeError, WriteRequest, session_from};
-use ratoon_core::state::validate_writes;
+use ratoon_core::types::validate_writes;
 use ratoon_core::types::{self, Code, Command, Failure, Index, Reply};
 use slog::Logger;
 use tokio_util::sync::CancellationToken;

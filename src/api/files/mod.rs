@@ -1,0 +1,245 @@
+//! Files: records whose content is a tree of chunks. docs/packs.md explains the design.
+//!
+//! The functions here are asynchronous, but need no runtime: all IO goes through traits, which clients,
+//! nodes and the simulation implement.
+
+mod meter;
+mod partial;
+mod pieces;
+mod reader;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+mod upload;
+mod writer;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use futures::future::BoxFuture;
+use md5::{Digest as _, Md5};
+use prost::Message;
+
+use crate::limits::{
+    CONTENT_TYPE_BYTES_MAX, FILE_BYTES_MAX, FILE_CHUNK_BYTES_MAX, FILE_INLINE_BYTES_MAX,
+    FILE_METADATA_BYTES_MAX, FILE_VALUE_BYTES_MAX, LIST_BYTES_MAX, LIST_CHUNKS_MAX,
+    LIST_LEVELS_MAX, ROOT_CHUNKS_MAX,
+};
+use crate::types::{Action, Code, Digest, Failure, Record};
+use crate::v1::{ChunkList, S3Checksum};
+
+pub use crate::v1::{ChunkRef, File};
+pub use meter::{Meter, Progress};
+pub use partial::{PartialError, Partials, Piece};
+pub use pieces::{Assembly, damaged_content, digest_from, pieces};
+pub use reader::FileReader;
+pub use upload::Upload;
+pub use writer::{FileWriter, concatenate};
+
+/// The content type of a record that is a file.
+pub const FILE_TYPE: &str = "application/vnd.ratoon.file";
+const LIST_CONTEXT: &str = "ratoon chunk list 1";
+
+/// A chunk whose reference was computed from its bytes.
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct Chunk {
+    pub reference: ChunkRef,
+    pub bytes: Bytes,
+}
+
+#[async_trait]
+pub trait ChunkSource: Send + Sync {
+    /// Reads and verifies the first of these chunks, at least one.
+    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure>;
+}
+
+#[async_trait]
+pub trait ChunkSink: Send + Sync {
+    /// Which of these chunks it lacks. It keeps the others as if they had just been stored.
+    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure>;
+
+    /// Stores chunks durably. The work goes on while the result is not polled.
+    fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>>;
+
+    /// A monotonic clock, by which an upload renews its chunks.
+    fn now_ms(&self) -> u64;
+}
+
+fn malformed(problem: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::InvalidArgument, format!("the file is malformed: {problem}"))
+        .hint("`ratoon file put` writes files")
+}
+
+/// The sum of the sizes, if the references are valid.
+fn total_size(chunks: &[ChunkRef], count_max: usize) -> Result<u64, Failure> {
+    let is_valid = |it: &ChunkRef| {
+        it.digest.len() == size_of::<Digest>() && it.size > 0 && it.level <= LIST_LEVELS_MAX
+    };
+    match content_bytes(chunks) {
+        size @ ..=FILE_BYTES_MAX if chunks.len() <= count_max && chunks.iter().all(is_valid) => {
+            Ok(size)
+        }
+        _ => Err(malformed("it has too many chunks, or an invalid one")),
+    }
+}
+
+pub fn digest_of(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&Digest::of(bytes).0)
+}
+
+impl ChunkRef {
+    pub fn is_list(&self) -> bool {
+        self.level > 0
+    }
+
+    /// Upper limit of the bytes of the chunk itself.
+    pub fn bytes_max(&self) -> u64 {
+        if self.is_list() {
+            LIST_BYTES_MAX as u64
+        } else {
+            self.size.min(FILE_CHUNK_BYTES_MAX as u64)
+        }
+    }
+
+    /// None if the bytes are not those of this chunk.
+    pub fn verify(&self, bytes: Bytes) -> Option<Chunk> {
+        Chunk::new(bytes, self.is_list()).ok().filter(|chunk| chunk.reference == *self)
+    }
+}
+
+/// The bytes of files that these chunks stand for.
+pub fn content_bytes(chunks: &[ChunkRef]) -> u64 {
+    chunks.iter().fold(0, |sum, chunk| sum.saturating_add(chunk.size))
+}
+
+/// The first chunks that fit into a number of bytes, at least one.
+pub fn first_chunks(chunks: &[ChunkRef], bytes_max: u64) -> &[ChunkRef] {
+    let mut bytes = 0;
+    let fitting = chunks.iter().take(LIST_CHUNKS_MAX).take_while(|chunk| {
+        bytes += chunk.bytes_max();
+        bytes <= bytes_max
+    });
+    &chunks[..fitting.count().max(1).min(chunks.len())]
+}
+
+impl Chunk {
+    pub fn new(bytes: Bytes, is_list: bool) -> Result<Chunk, Failure> {
+        let bytes_max = if is_list { LIST_BYTES_MAX } else { FILE_CHUNK_BYTES_MAX };
+        if !(1..=bytes_max).contains(&bytes.len()) {
+            return Err(malformed(format!("a chunk must have 1 to {bytes_max} bytes")));
+        }
+        let reference = if is_list {
+            let chunks = ChunkList::decode(bytes.clone()).map_err(malformed)?.chunks;
+            let size = total_size(&chunks, LIST_CHUNKS_MAX)?;
+            let level = chunks
+                .iter()
+                .map(|it| it.level + 1)
+                .max()
+                .ok_or_else(|| malformed("a list is empty"))?;
+            ChunkRef {
+                digest: blake3::derive_key(LIST_CONTEXT, &bytes).to_vec().into(),
+                size,
+                level,
+            }
+        } else {
+            ChunkRef { digest: digest_of(&bytes), size: bytes.len() as u64, level: 0 }
+        };
+        Ok(Chunk { reference, bytes })
+    }
+
+    /// A chunk that was sent under this digest.
+    pub fn received(digest: Digest, bytes: Bytes, is_list: bool) -> Result<Chunk, Failure> {
+        // A damaged list would count as malformed, and not be sent again.
+        if is_list && blake3::derive_key(LIST_CONTEXT, &bytes) != digest.0 {
+            return Err(damaged_content());
+        }
+        let chunk = Chunk::new(bytes, is_list)?;
+        if chunk.reference.digest == digest.0[..] { Ok(chunk) } else { Err(damaged_content()) }
+    }
+
+    /// The entries of a list; none for content.
+    pub fn children(&self) -> Vec<ChunkRef> {
+        match self.reference.is_list() {
+            true => ChunkList::decode(self.bytes.clone()).expect("`new` has decoded it").chunks,
+            false => Vec::new(),
+        }
+    }
+}
+
+impl File {
+    /// Decodes and validates the value of a record.
+    pub fn parse(value: &[u8]) -> Result<File, Failure> {
+        if value.len() > FILE_VALUE_BYTES_MAX {
+            return Err(malformed("its description is too large"));
+        }
+        let file = File::decode(value).map_err(malformed)?;
+        file.validate().map(|()| file)
+    }
+
+    pub fn validate(&self) -> Result<(), Failure> {
+        let pairs = self.metadata.iter().chain(&self.headers);
+        if pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>()
+            > FILE_METADATA_BYTES_MAX
+            || self.content_type.len().max(self.etag.len()) > CONTENT_TYPE_BYTES_MAX
+        {
+            let message = format!(
+                "a file has at most {FILE_METADATA_BYTES_MAX} bytes of metadata, and a \
+                content type of {CONTENT_TYPE_BYTES_MAX}"
+            );
+            return Err(Failure::new(Code::InvalidArgument, message));
+        }
+        let is_valid = self.size
+            == total_size(&self.chunks, ROOT_CHUNKS_MAX)? + self.inline.len() as u64
+            && self.inline.len() <= if self.chunks.is_empty() { FILE_INLINE_BYTES_MAX } else { 0 }
+            && matches!((self.blake3.len(), self.md5.len()), (0 | 32, 0 | 16));
+        if is_valid { Ok(()) } else { Err(malformed("its size or a digest has a wrong length")) }
+    }
+
+    /// A record as a file. The value of a plain record is its inline content, whatever its size.
+    pub fn of(record: &Record) -> Result<File, Failure> {
+        if record.content_type == FILE_TYPE {
+            return File::parse(&record.value);
+        }
+        Ok(File {
+            size: record.value.len() as u64,
+            blake3: digest_of(&record.value),
+            md5: Md5::digest(&record.value).to_vec().into(),
+            content_type: record.content_type.clone(),
+            inline: record.value.clone(),
+            ..File::default()
+        })
+    }
+
+    /// The action that writes this file. Its chunks must be stored.
+    pub fn put(&self) -> Action {
+        Action::put(self.encode_to_vec(), FILE_TYPE)
+    }
+
+    pub fn without_content(self) -> File {
+        let checksum = self.checksum.map(|it| S3Checksum { parts: Vec::new(), ..it });
+        File { inline: Bytes::new(), chunks: Vec::new(), part_sizes: Vec::new(), checksum, ..self }
+    }
+
+    /// Without quotes.
+    pub fn entity_tag(&self) -> String {
+        if self.etag.is_empty() { HEXLOWER.encode(&self.md5) } else { self.etag.clone() }
+    }
+}
+
+impl Record {
+    /// None unless it is a file.
+    pub fn file(&self) -> Option<File> {
+        (self.content_type == FILE_TYPE).then(|| File::parse(&self.value).ok())?
+    }
+
+    /// The size of its value, or of its content if it is a file.
+    pub fn content_bytes(&self) -> u64 {
+        self.file().map_or(self.value.len() as u64, |file| file.size)
+    }
+}
+
+/// The chunks that the value of a record names.
+pub fn chunks_of(content_type: &str, value: &[u8]) -> Result<Vec<ChunkRef>, Failure> {
+    if content_type == FILE_TYPE { Ok(File::parse(value)?.chunks) } else { Ok(Vec::new()) }
+}

@@ -1,0 +1,160 @@
+//! Content crosses a connection in pieces, so that a broken one loses less than a piece. This module cuts
+//! content, and joins the pieces of a stream. It verifies nothing.
+
+use bytes::Bytes;
+
+use super::{PartialError, Partials, Piece};
+use crate::limits::PIECE_BYTES;
+use crate::types::{Code, Digest, Failure};
+use crate::v1;
+
+/// Joins the pieces of one stream, and leaves a copy of them in a store for the stream that may have to
+/// replace it. It has its own bytes, because other streams can complete or displace those of the store.
+#[derive(Default)]
+pub struct Assembly {
+    /// The digest and size of the content that is incomplete.
+    open: Option<(Digest, usize)>,
+    bytes: Vec<u8>,
+}
+
+impl Assembly {
+    /// Whether no content is incomplete.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_none()
+    }
+
+    /// Whether this piece follows the last one.
+    pub fn is_continued_by(&self, piece: &Piece) -> bool {
+        self.open == Some((piece.digest, piece.size)) && self.bytes.len() == piece.offset
+    }
+
+    /// Returns the content if this piece completes it. The caller has limited its size.
+    pub fn add<Owner: Ord + Clone>(
+        &mut self,
+        store: &mut Partials<Owner>,
+        owner: &Owner,
+        piece: Piece,
+        now_ms: u64,
+    ) -> Result<Option<Bytes>, PartialError> {
+        let Piece { digest, size, offset, .. } = piece;
+        if offset.saturating_add(piece.bytes.len()) > size {
+            return Err(PartialError::TooLarge);
+        }
+        if !self.is_continued_by(&piece) {
+            let kept = store.beginning(owner, &digest);
+            let gap = PartialError::Gap { offset, kept: kept.len() };
+            let beginning = kept.get(..offset).ok_or(gap)?;
+            *self = Assembly { open: Some((digest, size)), bytes: Vec::with_capacity(size) };
+            self.bytes.extend_from_slice(beginning);
+        }
+        self.bytes.extend_from_slice(&piece.bytes);
+        // Without the copy, the sender only repeats more after a cut.
+        let _copied = store.add(owner, piece, now_ms);
+        Ok((self.bytes.len() == size).then(|| std::mem::take(self).bytes.into()))
+    }
+}
+
+/// The pieces of content from an offset on. There is at least one, which is empty at the end.
+pub fn pieces(
+    digest: Bytes,
+    content: Bytes,
+    offset: usize,
+) -> impl Iterator<Item = v1::Piece> + Send {
+    let (size, first) = (content.len(), offset.min(content.len()));
+    (first..size.max(first + 1)).step_by(PIECE_BYTES).map(move |offset| v1::Piece {
+        digest: digest.clone(),
+        size: size as u32,
+        offset: offset as u32,
+        data: content.slice(offset..size.min(offset + PIECE_BYTES)),
+    })
+}
+
+pub fn digest_from(bytes: &[u8]) -> Result<Digest, Failure> {
+    let invalid = |_| Failure::new(Code::InvalidArgument, "a digest must have 32 bytes");
+    bytes.try_into().map(Digest).map_err(invalid)
+}
+
+/// The failure for complete content that does not have its digest. Its beginning is no longer kept.
+pub fn damaged_content() -> Failure {
+    Failure::new(Code::Unavailable, "content has arrived damaged").hint("send it again")
+}
+
+impl TryFrom<v1::Piece> for Piece {
+    type Error = Failure;
+
+    fn try_from(piece: v1::Piece) -> Result<Piece, Failure> {
+        Ok(Piece {
+            digest: digest_from(&piece.digest)?,
+            size: piece.size as usize,
+            offset: piece.offset as usize,
+            bytes: piece.data,
+        })
+    }
+}
+
+impl From<PartialError> for Failure {
+    fn from(error: PartialError) -> Failure {
+        match error {
+            PartialError::Gap { .. } => Failure::new(Code::Unavailable, error.to_string())
+                .hint("ask this node for the offset again"),
+            PartialError::TooLarge => Failure::new(Code::InvalidArgument, error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::files::digest_of;
+
+    fn content() -> Bytes {
+        (0..2 * PIECE_BYTES + 7).map(|at| (at % 251) as u8).collect()
+    }
+
+    fn from(offset: usize) -> Vec<Piece> {
+        let pieces = pieces(digest_of(&content()), content(), offset);
+        pieces.map(|piece| piece.try_into().unwrap()).collect()
+    }
+
+    /// What a new stream with these pieces completes.
+    fn stream(store: &mut Partials<()>, pieces: &[Piece]) -> Result<Option<Bytes>, PartialError> {
+        let mut assembly = Assembly::default();
+        pieces.iter().try_fold(None, |_, piece| assembly.add(store, &(), piece.clone(), 0))
+    }
+
+    #[test]
+    fn a_stream_continues_what_a_broken_one_has_left() {
+        let mut store = Partials::default();
+        assert_eq!(stream(&mut store, &from(0)[..2]), Ok(None));
+        let offset = store.offset(&(), &Digest::of(&content()));
+        assert_eq!(offset, 2 * PIECE_BYTES);
+        assert_eq!(stream(&mut store, &from(offset)), Ok(Some(content())));
+        let gap = PartialError::Gap { offset, kept: 0 };
+        assert_eq!(stream(&mut store, &from(offset)), Err(gap));
+    }
+
+    #[test]
+    fn a_stream_is_not_disturbed_by_another_with_the_same_content() {
+        let (mut store, mut slow) = (Partials::default(), Assembly::default());
+        let [first, second, third] = from(0).try_into().unwrap();
+        slow.add(&mut store, &(), first, 0).unwrap();
+        assert_eq!(stream(&mut store, &from(0)), Ok(Some(content())));
+        slow.add(&mut store, &(), second, 0).unwrap();
+        assert_eq!(slow.add(&mut store, &(), third, 0), Ok(Some(content())));
+    }
+
+    #[test]
+    fn a_wrong_beginning_is_used_only_once() {
+        let mut store = Partials::default();
+        stream(&mut store, &[Piece { bytes: "oops".into(), ..from(0).remove(0) }]).unwrap();
+        assert_ne!(stream(&mut store, &from(4)).unwrap().unwrap(), content());
+        assert_eq!(store.offset(&(), &Digest::of(&content())), 0);
+    }
+
+    #[test]
+    fn an_offset_beyond_the_content_gives_one_empty_piece() {
+        let [Piece { offset, bytes, .. }] = from(usize::MAX).try_into().unwrap();
+        assert_eq!((offset, bytes.len()), (content().len(), 0));
+    }
+}

@@ -1,0 +1,223 @@
+//! Sends chunks in batches, several at a time. A list is sent only after its chunks are stored, so a sink
+//! that has a list has everything below it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+
+use super::{Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, content_bytes};
+use crate::limits::{
+    CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX, UPLOAD_RENEWAL_MS,
+};
+use crate::types::Failure;
+use crate::v1::Awaited;
+
+/// Average chunks in a batch, which becomes one pack.
+const BATCH_CHUNKS: usize = 16;
+/// A copy opens the lists for so much content together. Each opening leaves the link idle for round trips.
+const OPENED_BYTES_MAX: u64 = (LIST_CHUNKS_MAX * FILE_CHUNK_BYTES) as u64;
+/// It also holds their entries in memory, and renews them.
+const OPENED_LISTS_MAX: usize = 32;
+
+/// Chunks that are being stored, and the lists that the sink lacks until then.
+type InFlight = (BoxFuture<'static, Result<(), Failure>>, Vec<Chunk>);
+
+/// The chunks of any number of files on their way to a sink. Discard it after a failure.
+pub struct Upload {
+    /// The average size of chunks. The simulation lowers it.
+    pub chunk_bytes: usize,
+    /// A copy enters what it has to move, and what the sink has already.
+    pub meter: Meter,
+    sink: Arc<dyn ChunkSink>,
+    batch: Vec<Chunk>,
+    in_flight: VecDeque<InFlight>,
+    in_flight_max: usize,
+    /// Lists are stored in order, and beside the batches.
+    listing: Option<InFlight>,
+    renewed_ms: u64,
+}
+
+enum CopyStep {
+    Read(Vec<ChunkRef>),
+    AddList(Chunk),
+}
+
+impl Upload {
+    /// Needs about 4 MiB of memory for each batch in flight, and for one more.
+    pub fn new(sink: Arc<dyn ChunkSink>, in_flight_max: usize) -> Upload {
+        let (batch, in_flight, listing) = Default::default();
+        Upload {
+            chunk_bytes: FILE_CHUNK_BYTES,
+            meter: Meter::default(),
+            renewed_ms: sink.now_ms(),
+            sink,
+            batch,
+            in_flight,
+            in_flight_max,
+            listing,
+        }
+    }
+
+    pub(super) async fn add(&mut self, chunk: Chunk) -> Result<ChunkRef, Failure> {
+        let reference = chunk.reference.clone();
+        if self.batch.iter().all(|it| it.reference != reference) {
+            self.batch.push(chunk);
+        }
+        let bytes: usize = self.batch.iter().map(|it| it.bytes.len()).sum();
+        if bytes >= BATCH_CHUNKS * self.chunk_bytes || self.batch.len() == LIST_CHUNKS_MAX {
+            self.send().await?;
+        }
+        Ok(reference)
+    }
+
+    async fn send(&mut self) -> Result<(), Failure> {
+        self.wait(self.in_flight_max - 1).await?;
+        let (lists, content): (_, Vec<_>) =
+            self.batch.drain(..).partition(|it| it.reference.is_list());
+        let storing =
+            if content.is_empty() { Box::pin(async { Ok(()) }) } else { self.sink.store(content) };
+        self.in_flight.push_back((storing, lists));
+        Ok(())
+    }
+
+    async fn wait(&mut self, in_flight_max: usize) -> Result<(), Failure> {
+        while self.in_flight.len() > in_flight_max
+            && let Some((storing, lists)) = self.in_flight.pop_front()
+        {
+            storing.await?;
+            for lists in lists.chunks(LISTS_PER_ENTRY_MAX) {
+                self.wait_for_lists().await?;
+                self.listing = Some((self.sink.store(lists.to_vec()), lists.to_vec()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_lists(&mut self) -> Result<(), Failure> {
+        match self.listing.take() {
+            Some((storing, _)) => storing.await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns when all chunks so far are stored.
+    pub async fn flush(&mut self) -> Result<(), Failure> {
+        self.send().await?;
+        self.wait(0).await?;
+        self.wait_for_lists().await
+    }
+
+    /// If it is due, keeps the sink from deleting these chunks, and those of the lists that it does not have
+    /// yet. Their files may have been deleted since the upload began to rely on them.
+    pub(super) async fn renew(&mut self, chunks: impl FnOnce() -> Vec<ChunkRef>) {
+        if self.sink.now_ms() < self.renewed_ms + UPLOAD_RENEWAL_MS {
+            return;
+        }
+        let (mut chunks, unfinished) = (chunks(), self.in_flight.iter().chain(&self.listing));
+        let waiting = unfinished.flat_map(|(_, lists)| lists).chain(&self.batch);
+        chunks.extend(waiting.flat_map(Chunk::children));
+        // The next renewal may succeed.
+        let _failed = self.missing(&chunks).await;
+        self.renewed_ms = self.sink.now_ms();
+    }
+
+    async fn missing(&mut self, chunks: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {
+        let (mut missing, mut seen) = (Vec::new(), BTreeSet::new());
+        for chunks in chunks.chunks(CHUNKS_PER_CALL_MAX) {
+            let answers = chunks.iter().zip(self.sink.missing(chunks).await?);
+            missing.extend(
+                answers
+                    .filter(|(it, lacks)| *lacks && seen.insert(&it.digest))
+                    .map(|it| it.0.clone()),
+            );
+        }
+        Ok(missing)
+    }
+
+    /// Copies what the sink lacks of these chunks, and of everything below them. If the source fails, the
+    /// sink keeps what has arrived.
+    pub async fn copy(
+        mut self,
+        source: &dyn ChunkSource,
+        roots: &[ChunkRef],
+    ) -> Result<(), Failure> {
+        self.meter.begin(Awaited::files(content_bytes(roots)));
+        let mut steps = vec![self.plan(roots).await?];
+        let mut opened = BTreeSet::new();
+        while let Some(step) = steps.pop() {
+            let mut wanted = match step {
+                CopyStep::Read(wanted) if wanted.is_empty() => continue,
+                CopyStep::Read(wanted) => wanted,
+                CopyStep::AddList(list) => {
+                    self.add(list).await?;
+                    continue;
+                }
+            };
+            if wanted[0].is_list() {
+                let mut lists: Vec<_> = wanted.drain(..lists_to_open(&wanted)).collect();
+                // Lists that share their entries would otherwise take exponential time.
+                lists.retain(|list| opened.insert(list.digest.to_vec()));
+                let lists = match read_all(source, &lists).await {
+                    Ok(lists) => lists,
+                    Err(failure) => return self.flush().await.and(Err(failure)),
+                };
+                let children: Vec<_> = lists.iter().flat_map(Chunk::children).collect();
+                steps.push(CopyStep::Read(wanted));
+                steps.extend(lists.into_iter().map(CopyStep::AddList));
+                steps.push(self.plan(&children).await?);
+            } else {
+                let count = wanted.partition_point(|chunk| !chunk.is_list());
+                let chunks = match source.read(&wanted[..count]).await {
+                    Ok(chunks) => chunks,
+                    Err(failure) => return self.flush().await.and(Err(failure)),
+                };
+                wanted.drain(..chunks.len());
+                steps.push(CopyStep::Read(wanted));
+                for chunk in chunks {
+                    self.add(chunk).await?;
+                }
+            }
+            self.renew(|| {
+                steps.iter().flat_map(CopyStep::children).chain(roots.to_vec()).collect()
+            })
+            .await;
+        }
+        self.flush().await
+    }
+
+    /// The step that reads what the sink lacks of these chunks. It is sorted by level, so that the content
+    /// of many files crosses in one stream.
+    async fn plan(&mut self, chunks: &[ChunkRef]) -> Result<CopyStep, Failure> {
+        let mut missing = self.missing(chunks).await?;
+        missing.sort_by_key(|chunk| chunk.level);
+        self.meter.skip(content_bytes(chunks) - content_bytes(&missing));
+        Ok(CopyStep::Read(missing))
+    }
+}
+
+/// How many of the first lists are opened together. They have one level, so none is below another.
+fn lists_to_open(lists: &[ChunkRef]) -> usize {
+    let fits = |count: &usize| {
+        lists[count - 1].level == lists[0].level
+            && content_bytes(&lists[..*count]) <= OPENED_BYTES_MAX
+    };
+    (2..=lists.len().min(OPENED_LISTS_MAX)).take_while(fits).last().unwrap_or(1)
+}
+
+async fn read_all(source: &dyn ChunkSource, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+    let mut chunks = Vec::new();
+    while chunks.len() < wanted.len() {
+        chunks.extend(source.read(&wanted[chunks.len()..]).await?);
+    }
+    Ok(chunks)
+}
+
+impl CopyStep {
+    fn children(&self) -> Vec<ChunkRef> {
+        match self {
+            CopyStep::AddList(list) => list.children(),
+            CopyStep::Read(_) => Vec::new(),
+        }
+    }
+}

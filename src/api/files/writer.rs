@@ -1,0 +1,129 @@
+//! Cuts a file into chunks, and these into lists. Both are cut where the content says so, so that an
+//! insertion changes only the chunks and lists around it.
+
+use bytes::{Buf, BytesMut};
+use fastcdc::v2020::FastCDC;
+use md5::{Digest as _, Md5};
+use prost::Message;
+
+use super::{Chunk, ChunkRef, File, Upload};
+use crate::limits::{KIB, LIST_CHUNKS_MAX, ROOT_CHUNKS_MAX};
+use crate::types::Failure;
+use crate::v1::ChunkList;
+
+/// The chunks that are in no list yet. Those of the first row come last in the file.
+#[derive(Default)]
+struct Tree(Vec<Vec<ChunkRef>>);
+
+impl Tree {
+    async fn push(&mut self, upload: &mut Upload, mut chunk: ChunkRef) -> Result<(), Failure> {
+        let average = (upload.chunk_bytes / KIB).max(4);
+        for depth in 0.. {
+            self.0.resize_with(self.0.len().max(depth + 1), Vec::new);
+            let (row, is_end) = (&mut self.0[depth], usize::from(chunk.digest[0]) % average == 0);
+            row.push(chunk);
+            if row.len() < if is_end { (average / 16).max(2) } else { LIST_CHUNKS_MAX } {
+                break;
+            }
+            chunk = add_list(upload, std::mem::take(row)).await?;
+        }
+        upload.renew(|| self.0.concat()).await;
+        Ok(())
+    }
+
+    async fn finish(self, upload: &mut Upload) -> Result<Vec<ChunkRef>, Failure> {
+        let mut root = Vec::new();
+        for row in self.0 {
+            if row.len() + root.len() > LIST_CHUNKS_MAX {
+                root = vec![add_list(upload, root).await?];
+            }
+            root = [row, root].concat();
+        }
+        Ok(if root.len() > ROOT_CHUNKS_MAX { vec![add_list(upload, root).await?] } else { root })
+    }
+}
+
+async fn add_list(upload: &mut Upload, chunks: Vec<ChunkRef>) -> Result<ChunkRef, Failure> {
+    upload.add(Chunk::new(ChunkList { chunks }.encode_to_vec().into(), true)?).await
+}
+
+/// Writes one file. Its memory does not grow with the file.
+#[derive(Default)]
+pub struct FileWriter {
+    uncut: BytesMut,
+    size: u64,
+    blake3: Box<blake3::Hasher>,
+    md5: Md5,
+    tree: Tree,
+}
+
+impl FileWriter {
+    /// While no content arrives, call it with empty data: the upload must renew its chunks.
+    pub async fn write(&mut self, upload: &mut Upload, data: &[u8]) -> Result<(), Failure> {
+        self.uncut.extend_from_slice(data);
+        self.size += data.len() as u64;
+        self.blake3.update(data);
+        self.md5.update(data);
+        while self.uncut.len() >= 4 * upload.chunk_bytes {
+            self.cut(upload).await?;
+        }
+        upload.renew(|| self.tree.0.concat()).await;
+        Ok(())
+    }
+
+    async fn cut(&mut self, upload: &mut Upload) -> Result<(), Failure> {
+        let average = upload.chunk_bytes;
+        let (_, end) =
+            FastCDC::new(&self.uncut, average / 4, average, 4 * average).cut(0, self.uncut.len());
+        // A copy lets the buffer be used again, and is freed as soon as it is sent.
+        let chunk = upload.add(Chunk::new(self.uncut[..end].to_vec().into(), false)?).await?;
+        self.uncut.advance(end);
+        self.tree.push(upload, chunk).await
+    }
+
+    /// Returns `attributes` with the content. Flush the upload before the record is written.
+    pub async fn finish(mut self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
+        while !self.uncut.is_empty() && self.size > upload.chunk_bytes as u64 / 4 {
+            self.cut(upload).await?;
+        }
+        Ok(File {
+            size: self.size,
+            blake3: self.blake3.finalize().as_bytes().to_vec().into(),
+            md5: self.md5.finalize().to_vec().into(),
+            etag: String::new(),
+            inline: self.uncut.to_vec().into(),
+            chunks: self.tree.finish(upload).await?,
+            chunk_bytes: upload.chunk_bytes as u32,
+            ..attributes
+        })
+    }
+}
+
+/// Joins stored files without reading them. The result has the ETag of an S3 multipart upload.
+pub async fn concatenate(
+    upload: &mut Upload,
+    parts: Vec<File>,
+    attributes: File,
+) -> Result<File, Failure> {
+    let (mut tree, mut md5, mut size, count) = (Tree::default(), Md5::new(), 0_u64, parts.len());
+    let part_sizes = parts.iter().map(|part| part.size).collect();
+    for mut part in parts {
+        md5.update(&part.md5);
+        size = size.saturating_add(part.size);
+        if !part.inline.is_empty() {
+            part.chunks.push(upload.add(Chunk::new(part.inline, false)?).await?);
+        }
+        for chunk in part.chunks {
+            tree.push(upload, chunk).await?;
+        }
+    }
+    let etag = format!("{}-{count}", data_encoding::HEXLOWER.encode(&md5.finalize()));
+    Ok(File {
+        size,
+        etag,
+        part_sizes,
+        chunks: tree.finish(upload).await?,
+        chunk_bytes: upload.chunk_bytes as u32,
+        ..attributes
+    })
+}

@@ -1,0 +1,15 @@
+//! What the clients and the nodes of ratoon share: messages, names, failures, limits, and the chunks of
+//! files. It performs no I/O, and depends on neither raft nor a database.
+
+pub mod fault;
+pub mod files;
+pub mod limits;
+pub mod objects;
+pub mod proto;
+pub mod types;
+
+/// Messages of the public API, generated from `proto/ratoon/v1`.
+#[allow(missing_docs, clippy::all)]
+pub mod v1 {
+    include!(concat!(env!("OUT_DIR"), "/ratoon.v1.rs"));
+}

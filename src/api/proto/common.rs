@@ -1,0 +1,164 @@
+//! Messages that many requests share: names, moments, sessions, settings, addresses.
+//!
+//! A oneof with a kind that this release does not know is never treated as unset. Otherwise an old
+//! node would execute something else than a newer one.
+
+use bytes::Bytes;
+
+use super::{DecodeError, v1};
+use crate::limits;
+use crate::types::{
+    Code, CollectionName, Consistency, Failure, Moment, Name, NodeId, SessionSequence,
+    SettingsChange,
+};
+
+/// A failure with the code `InvalidArgument`.
+pub fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(Code::InvalidArgument, message)
+}
+
+pub fn collection_from(message: Option<v1::CollectionName>) -> Result<CollectionName, Failure> {
+    let message = message.ok_or_else(|| {
+        invalid("the request has no collection")
+            .hint("set collection.namespace and collection.name")
+    })?;
+    CollectionName::parse(&message.namespace, &message.name)
+}
+
+impl From<&CollectionName> for v1::CollectionName {
+    fn from(name: &CollectionName) -> Self {
+        v1::CollectionName { namespace: name.namespace.to_string(), name: name.name.to_string() }
+    }
+}
+
+/// A missing message means linearizable.
+pub fn consistency_from(message: Option<v1::Consistency>) -> Result<Consistency, Failure> {
+    let Some(message) = message else { return Ok(Consistency::Linearizable) };
+    match v1::consistency::Level::try_from(message.level) {
+        Ok(v1::consistency::Level::Linearizable) => Ok(Consistency::Linearizable),
+        Ok(v1::consistency::Level::Stale) => {
+            Ok(Consistency::Stale { min_index: message.min_index })
+        }
+        Err(_) => Err(invalid(format!("consistency.level {} is unknown", message.level))
+            .hint("use LEVEL_LINEARIZABLE (0) or LEVEL_STALE (1)")),
+    }
+}
+
+impl From<Consistency> for v1::Consistency {
+    fn from(consistency: Consistency) -> Self {
+        use v1::consistency::Level;
+        let (level, min_index) = match consistency {
+            Consistency::Linearizable => (Level::Linearizable, 0),
+            Consistency::Stale { min_index } => (Level::Stale, min_index),
+        };
+        v1::Consistency { level: level.into(), min_index }
+    }
+}
+
+/// A missing message means now.
+pub fn moment_from(message: Option<v1::Moment>) -> Result<Moment, DecodeError> {
+    let Some(message) = message else { return Ok(Moment::Now) };
+    match message.kind.ok_or_else(|| DecodeError::unknown("a moment", "of this kind"))? {
+        v1::moment::Kind::Index(0) => Err(invalid("a log index is never 0").into()),
+        v1::moment::Kind::Index(index) => Ok(Moment::Index(index)),
+        v1::moment::Kind::UnixMs(time) => Ok(Moment::Time(time)),
+        v1::moment::Kind::AgoMs(ms) => Ok(Moment::Ago(ms)),
+        v1::moment::Kind::SourceIndex(index) => Ok(Moment::SourceIndex(index)),
+        v1::moment::Kind::WithinMs(ms) => Ok(Moment::Within(ms)),
+        v1::moment::Kind::Tag(tag) => Ok(Moment::Tag(Name::parse("tag", &tag)?)),
+    }
+}
+
+impl From<&Moment> for Option<v1::Moment> {
+    fn from(moment: &Moment) -> Self {
+        let kind = match moment {
+            Moment::Now => return None,
+            Moment::Index(index) => v1::moment::Kind::Index(*index),
+            Moment::Time(time) => v1::moment::Kind::UnixMs(*time),
+            Moment::Ago(ms) => v1::moment::Kind::AgoMs(*ms),
+            Moment::SourceIndex(index) => v1::moment::Kind::SourceIndex(*index),
+            Moment::Within(ms) => v1::moment::Kind::WithinMs(*ms),
+            Moment::Tag(tag) => v1::moment::Kind::Tag(tag.to_string()),
+        };
+        Some(v1::Moment { kind: Some(kind) })
+    }
+}
+
+/// Both numbers start at 1.
+pub fn session_from(message: Option<SessionSequence>) -> Result<Option<SessionSequence>, Failure> {
+    if message.is_some_and(|it| it.session == 0 || it.sequence == 0) {
+        return Err(invalid("session and sequence are never 0")
+            .hint("take the session from OpenSession and number its commands from 1"));
+    }
+    Ok(message)
+}
+
+/// A missing message changes nothing.
+pub fn settings_from(message: Option<SettingsChange>) -> Result<SettingsChange, Failure> {
+    let change = message.unwrap_or_default();
+    if change.history_ms.is_some_and(|ms| ms > limits::HISTORY_MS_MAX) {
+        let limit = limits::HISTORY_MS_MAX;
+        return Err(invalid(format!("history_ms is over the limit of {limit}")));
+    }
+    if change.value_bytes_max.is_some_and(|bytes| bytes > limits::VALUE_BYTES_MAX as u64) {
+        let limit = limits::VALUE_BYTES_MAX;
+        return Err(invalid(format!("value_bytes_max is over the limit of {limit}")));
+    }
+    let texts = [
+        ("schema label", &change.schema_label, limits::SCHEMA_LABEL_BYTES_MAX),
+        ("content type", &change.content_type, limits::CONTENT_TYPE_BYTES_MAX),
+    ];
+    for (what, text, limit) in texts {
+        let bytes = text.as_ref().map_or(0, String::len);
+        if bytes > limit {
+            return Err(invalid(format!("the {what} has {bytes} bytes, the limit is {limit}")));
+        }
+    }
+    Ok(change)
+}
+
+pub fn cursor_from(cursor: Bytes) -> Result<Bytes, Failure> {
+    if cursor.len() > limits::SCAN_BOUND_BYTES_MAX {
+        let message = format!("a cursor never has {} bytes", cursor.len());
+        return Err(Failure::new(Code::CursorInvalid, message)
+            .hint("pass the cursor of the previous page unchanged"));
+    }
+    Ok(cursor)
+}
+
+/// raft uses 0 for 'none'.
+pub fn node_id(id: u64) -> Result<NodeId, Failure> {
+    match id {
+        0 => Err(invalid("a node id is never 0")),
+        id => Ok(NodeId(id)),
+    }
+}
+
+/// Checks that `address` is `host:port` with a host and a port other than 0. The error continues a
+/// sentence that begins with the address's name.
+pub fn check_address(address: &str) -> Result<(), String> {
+    if address.len() > limits::ADDRESS_BYTES_MAX {
+        return Err(format!(
+            "has {} bytes, the limit is {}",
+            address.len(),
+            limits::ADDRESS_BYTES_MAX
+        ));
+    }
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return Err(format!("{address:?} is not host:port"));
+    };
+    let bracketed = host.starts_with('[') && host.ends_with(']');
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let host_ok = if bracketed {
+        host[1..host.len() - 1].parse::<std::net::Ipv6Addr>().is_ok()
+    } else {
+        !host.is_empty() && host.chars().all(plain)
+    };
+    if !host_ok {
+        return Err(format!("{address:?} has no valid host (write IPv6 addresses in brackets)"));
+    }
+    match port.parse::<u16>() {
+        Ok(1..) if !port.starts_with('+') => Ok(()),
+        _ => Err(format!("{address:?} has no valid port")),
+    }
+}

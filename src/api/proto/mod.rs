@@ -1,0 +1,19 @@
+//! Converts between the messages of the public API and `types`. A conversion from a message validates it.
+
+mod common;
+mod error;
+mod failure;
+pub(crate) mod json;
+mod reads;
+mod records;
+mod requests;
+
+pub use crate::v1;
+pub use common::{
+    check_address, collection_from, consistency_from, cursor_from, invalid, moment_from, node_id,
+    session_from, settings_from,
+};
+pub use error::DecodeError;
+pub use failure::{failure_from_proto, failure_to_proto};
+pub use records::keys_from;
+pub use requests::WriteRequest;

@@ -1,0 +1,70 @@
+//! Builds the requests that change the replicated state.
+
+use super::v1;
+use crate::types::{CloneCollection, CreateTag, Grants, OpenLease};
+
+/// A request that changes the replicated state. It can be retried safely if it has a session and a
+/// sequence number.
+pub trait WriteRequest {
+    fn session_mut(&mut self) -> &mut Option<v1::SessionSequence>;
+}
+
+macro_rules! write_requests {
+    ($($request:ident)*) => {$(
+        impl WriteRequest for v1::$request {
+            fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {
+                &mut self.session
+            }
+        }
+    )*};
+}
+
+write_requests! {
+    BatchRequest PutRequest PatchRequest DeleteRequest DeleteRangeRequest CreateNamespaceRequest
+    DropNamespaceRequest CloneNamespaceRequest CreateCollectionRequest ConfigureCollectionRequest
+    RenameCollectionRequest DropCollectionRequest UndropCollectionRequest TruncateCollectionRequest
+    CloneCollectionRequest MaterializeCollectionRequest CreateTagRequest DropTagRequest
+    OpenLeaseRequest RenewLeaseRequest CloseLeaseRequest DropSlotRequest MergeRequest ResetRequest
+    SetRemoteRequest StartLinkRequest ChangeLinkRequest
+}
+
+impl From<&Grants> for v1::Grants {
+    fn from(grants: &Grants) -> Self {
+        v1::Grants { grants: grants.to_texts() }
+    }
+}
+
+impl From<&CloneCollection> for v1::CloneCollectionRequest {
+    fn from(clone: &CloneCollection) -> Self {
+        v1::CloneCollectionRequest {
+            source: Some((&clone.source).into()),
+            moment: (&clone.moment).into(),
+            target: Some((&clone.target).into()),
+            settings: Some(clone.settings.clone()),
+            session: None,
+        }
+    }
+}
+
+impl From<&CreateTag> for v1::CreateTagRequest {
+    fn from(tag: &CreateTag) -> Self {
+        v1::CreateTagRequest {
+            collection: Some((&tag.collection).into()),
+            tag: tag.tag.to_string(),
+            moment: (&tag.moment).into(),
+            session: None,
+        }
+    }
+}
+
+impl From<&OpenLease> for v1::OpenLeaseRequest {
+    fn from(lease: &OpenLease) -> Self {
+        v1::OpenLeaseRequest {
+            collection: Some((&lease.collection).into()),
+            moment: (&lease.moment).into(),
+            ttl_ms: lease.ttl_ms,
+            bytes_max: lease.bytes_max,
+            session: None,
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Arguments of requests about collections.
+
+use bytes::Bytes;
+
+use super::{CollectionName, Moment, Name};
+
+// Plain data without invariants, so the protobuf messages are used directly.
+pub use crate::v1::{CollectionSettings as SettingsChange, Dependants, LinkAction, OnConflict};
+
+/// Creates a collection with the records that another had at a moment, without copying them.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CloneCollection {
+    /// The collection to clone.
+    pub source: CollectionName,
+    /// The moment whose records the clone begins with.
+    pub moment: Moment,
+    /// The name of the clone, which must be free.
+    pub target: CollectionName,
+    /// Settings that differ from those of the source.
+    pub settings: SettingsChange,
+}
+
+/// Keeps a moment of a collection readable until the lease ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OpenLease {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The moment.
+    pub moment: Moment,
+    /// The lease ends after this time unless it is renewed, milliseconds; 1 to a day.
+    pub ttl_ms: u64,
+    /// The lease ends when the collection has grown by this many bytes; at least 1.
+    pub bytes_max: u64,
+}
+
+/// Deletes the keys from `start` up to `end`, exclusive.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DeleteRange {
+    /// The collection.
+    pub collection: CollectionName,
+    /// First key to delete; empty: no lower bound.
+    pub start: Bytes,
+    /// The key after the last one to delete; empty: no upper bound.
+    pub end: Bytes,
+}
+
+/// Names a moment of a collection, and keeps it readable until the tag is dropped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CreateTag {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The tag's name, unique in the collection.
+    pub tag: Name,
+    /// The moment.
+    pub moment: Moment,
+}

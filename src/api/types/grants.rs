@@ -1,0 +1,124 @@
+//! What a client may do.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{Code, Failure, Name};
+use crate::limits::GRANTS_MAX;
+
+/// What a client may do with the collections of a namespace. Each right includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Right {
+    /// Read records and their history.
+    Read,
+    /// Write records.
+    Write,
+    /// Create, configure, clone, tag, truncate and drop collections, and delete ranges of keys.
+    Own,
+}
+
+impl Right {
+    const ALL: [Right; 3] = [Right::Read, Right::Write, Right::Own];
+
+    /// The name in a grant.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Right::Read => "read",
+            Right::Write => "write",
+            Right::Own => "own",
+        }
+    }
+}
+
+/// Everything that a client may do. As text, each grant is `admin`, `operate`, or `NAMESPACE=RIGHT`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Grants {
+    /// Everything, including changes of nodes, clients and join tokens.
+    pub admin: bool,
+    /// Status, digests, snapshots, transfers and the leadership, but no records.
+    pub operate: bool,
+    /// A right may refer to a namespace that does not exist yet.
+    pub namespaces: BTreeMap<Name, Right>,
+}
+
+impl Grants {
+    /// The grants of an administrator.
+    pub fn admin() -> Grants {
+        Grants { admin: true, ..Grants::default() }
+    }
+
+    /// Parses a list of grants.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::InvalidArgument`] or [`Code::InvalidName`] if one is malformed, or if two concern the
+    /// same namespace.
+    pub fn parse<T: AsRef<str>>(texts: &[T]) -> Result<Grants, Failure> {
+        let invalid = |message: String| Failure::new(Code::InvalidArgument, message);
+        if texts.len() > GRANTS_MAX {
+            return Err(invalid(format!("a client has at most {GRANTS_MAX} grants")));
+        }
+        let mut grants = Grants::default();
+        for text in texts.iter().map(AsRef::as_ref) {
+            match text.split_once('=') {
+                None if text == "admin" => grants.admin = true,
+                None if text == "operate" => grants.operate = true,
+                Some((namespace, right)) => {
+                    let namespace = Name::parse("namespace", namespace)?;
+                    let right = Right::ALL.into_iter().find(|known| known.as_str() == right);
+                    let right = right.ok_or_else(|| malformed(text))?;
+                    if grants.namespaces.insert(namespace.clone(), right).is_some() {
+                        let message = format!("two grants concern the namespace {namespace}");
+                        return Err(
+                            invalid(message).hint("own includes write, and write includes read")
+                        );
+                    }
+                }
+                None => return Err(malformed(text)),
+            }
+        }
+        Ok(grants)
+    }
+
+    /// The inverse of `parse`, in a fixed order.
+    pub fn to_texts(&self) -> Vec<String> {
+        let cluster = [(self.admin, "admin"), (self.operate, "operate")];
+        let cluster = cluster.into_iter().filter(|(granted, _)| *granted);
+        let namespaces =
+            self.namespaces.iter().map(|(name, right)| format!("{name}={}", right.as_str()));
+        cluster.map(|(_, text)| text.to_owned()).chain(namespaces).collect()
+    }
+}
+
+fn malformed(text: &str) -> Failure {
+    let shown: String = text.chars().take(80).collect();
+    Failure::new(Code::InvalidArgument, format!("{shown:?} is not a grant"))
+        .hint("grants are admin, operate, NAMESPACE=read, NAMESPACE=write and NAMESPACE=own")
+}
+
+impl fmt::Display for Grants {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.to_texts() {
+            texts if texts.is_empty() => f.write_str("nothing"),
+            texts => f.write_str(&texts.join(" ")),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_round_trip_and_malformed_ones_are_refused() {
+        let texts = ["admin", "operate", "lab=own", "prod=read"];
+        assert_eq!(Grants::parse(&texts).unwrap().to_texts(), texts);
+        assert_eq!(Grants::parse::<&str>(&[]).unwrap(), Grants::default());
+        for bad in ["", "Admin", "prod", "prod=", "prod=all", "=read", "prod=read=write", "P=read"]
+        {
+            assert!(Grants::parse(&[bad]).is_err(), "{bad:?} was accepted");
+        }
+        assert!(Grants::parse(&["prod=read", "prod=write"]).is_err());
+    }
+}

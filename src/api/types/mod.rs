@@ -1,0 +1,46 @@
+//! Ids, names, failures, and the arguments of requests: plain data with its validation. `proto` converts it
+//! to and from messages.
+
+mod collection;
+mod escape;
+mod failure;
+mod grants;
+mod id;
+mod name;
+mod read;
+mod scope;
+mod shown;
+mod status;
+mod store_url;
+mod subject;
+mod token;
+mod write;
+mod write_limits;
+
+#[cfg(test)]
+mod fuzz;
+
+pub use crate::v1::SessionSequence;
+pub use collection::{
+    CloneCollection, CreateTag, DeleteRange, Dependants, LinkAction, OnConflict, OpenLease,
+    SettingsChange,
+};
+pub use escape::{escape, printable, unescape};
+pub use failure::{Code, Failure, Retry, causes};
+pub use grants::{Grants, Right};
+pub use id::{ClusterId, CollectionId, Digest, Index, LayerId, NodeId, SnapshotId, Term, TokenId};
+pub use name::{CollectionName, Name};
+pub use read::{
+    Consistency, HistoryOptions, HistoryPage, KeyVersion, Moment, Record, ScanOptions, ScanPage,
+    ScanShow,
+};
+pub use scope::Scope;
+pub use shown::{ShownDuration, ShownTime};
+pub use status::REPAIR_COMPLETED;
+pub use store_url::validate_store_url;
+pub use subject::Subject;
+pub use token::JoinToken;
+pub use write::{Action, Condition, Expiry, Write, WriteBatch};
+pub use write_limits::{
+    at_write, batch_too_large, validate_content_type, validate_key, validate_value, validate_writes,
+};

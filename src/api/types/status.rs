@@ -1,0 +1,60 @@
+//! What follows from the messages that describe a cluster.
+
+use super::NodeId;
+use crate::v1::{self, FileStorage, PeerChannel, Scrub};
+
+/// The event of a `v1::Repair` that has succeeded.
+pub const REPAIR_COMPLETED: &str = "completed";
+
+impl FileStorage {
+    /// The number of packs that a node has yet to fetch.
+    pub fn lacking(&self, node: NodeId) -> u64 {
+        self.packs.saturating_sub(self.held_packs.get(&node.0).copied().unwrap_or(0))
+    }
+}
+
+impl Scrub {
+    /// Whether every node was compared, and a majority agreed on every row.
+    pub fn is_conclusive(&self) -> bool {
+        self.missed_nodes.is_empty() && self.disputed.is_empty()
+    }
+
+    pub fn outcome(&self) -> String {
+        let damaged = self.damaged_nodes.iter().map(|node| format!("node {node} was damaged"));
+        let mut findings: Vec<_> = damaged.collect();
+        findings.extend(
+            (self.damaged_packs > 0)
+                .then(|| format!("damaged copies of packs: {}", self.damaged_packs)),
+        );
+        findings.extend(
+            self.missed_nodes.iter().map(|node| format!("node {node} was not fully compared")),
+        );
+        findings.extend((!self.disputed.is_empty()).then(|| self.disputed.clone()));
+        if findings.is_empty() { "no damage".to_owned() } else { findings.join("; ") }
+    }
+}
+
+impl v1::Link {
+    /// The bytes of records and files that have arrived, and an estimate of all. Files count from the time
+    /// when a page names them.
+    pub fn copied_bytes(&self) -> (u64, u64) {
+        let received = self.received.unwrap_or_default();
+        let awaited = self.awaited.unwrap_or_default();
+        let awaited_files =
+            if awaited.is_files { awaited.bytes } else { awaited.waiting_file_bytes };
+        let sum = |parts: &[u64]| parts.iter().copied().fold(0, u64::saturating_add);
+        let unapplied =
+            sum(&[awaited.arrived_bytes, awaited.waiting_page_bytes, awaited.waiting_file_bytes]);
+        let arrived = sum(&[received.bytes, received.file_bytes, unapplied]);
+        (arrived, arrived.max(sum(&[self.source_bytes, received.file_bytes, awaited_files])))
+    }
+}
+
+impl PeerChannel {
+    /// The sentence for logs, errors and the status.
+    pub fn failure_text(&self) -> String {
+        let PeerChannel { peer, address, problem, .. } = self;
+        let kind = self.kind().name();
+        format!("the {kind} channel to node {peer} at UDP {address} does not work: {problem}")
+    }
+}

@@ -1,0 +1,21 @@
+//! URLs of object stores.
+
+use super::{Code, Failure};
+use crate::limits::URL_BYTES_MAX;
+
+/// Only one spelling of each place is valid, and none that could contain a secret.
+pub fn validate_store_url(url: &str) -> Result<(), Failure> {
+    let path =
+        ["s3://", "gs://", "az://", "file:///"].iter().find_map(|scheme| url.strip_prefix(scheme));
+    let is_plain = |part: &str| {
+        !matches!(part, "" | "." | "..")
+            && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_.=+".contains(c))
+    };
+    if url.len() <= URL_BYTES_MAX && path.is_some_and(|path| path.split('/').all(is_plain)) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::InvalidArgument, "this is not the URL of an object store").hint(
+        "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY, with \
+         letters, digits and -_.=+",
+    ))
+}

@@ -1,0 +1,302 @@
+//! Addresses on the command line: `[PROFILE:]NS/NAME[@MOMENT]`.
+//!
+//! The syntax alone determines the kind of a moment: digits are a log index, a leading `-` is a
+//! duration before now, text with a `T` or a `:` is a time, and everything else is a tag.
+
+use ratoon_api::types::{CollectionName, Failure, Moment, Name, Scope};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::parse;
+
+/// A collection at a moment, with an optional profile.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Address {
+    /// Overrides `--profile`.
+    pub profile: Option<String>,
+    pub collection: CollectionName,
+    pub moment: Moment,
+}
+
+/// A collection or a whole namespace, at a moment, with an optional profile.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Location {
+    /// Overrides `--profile`.
+    pub profile: Option<String>,
+    pub what: Named,
+    pub moment: Moment,
+}
+
+/// What a [`Location`] names. A trailing slash marks a namespace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Named {
+    /// `prod/users`.
+    Collection(CollectionName),
+    /// `prod/`.
+    Namespace(Name),
+}
+
+/// A collection or a namespace, which needs no slash here.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scoped {
+    /// A profile or a remote, depending on the argument.
+    pub prefix: Option<String>,
+    pub scope: Scope,
+    pub moment: Moment,
+}
+
+impl From<Location> for Scoped {
+    fn from(Location { profile, what, moment }: Location) -> Scoped {
+        let scope = match &what {
+            Named::Collection(name) => name.into(),
+            Named::Namespace(name) => name.into(),
+        };
+        Scoped { prefix: profile, scope, moment }
+    }
+}
+
+// clap calls the functions below to parse arguments, and prints their errors.
+
+/// `[PROFILE:]NS/NAME`, for commands that only use the current state.
+pub fn collection(text: &str) -> Result<Address, String> {
+    let address = collection_with_moment(text)?;
+    refuse_moment(text, &address.moment)?;
+    Ok(address)
+}
+
+/// `[PROFILE:]NS/NAME[@MOMENT]`.
+pub fn collection_with_moment(text: &str) -> Result<Address, String> {
+    let Location { profile, what, moment } = location_with_moment(text)?;
+    match what {
+        Named::Collection(collection) => Ok(Address { profile, collection, moment }),
+        Named::Namespace(name) => {
+            Err(format!("{name}/ is a whole namespace; write {name}/NAME for a collection in it"))
+        }
+    }
+}
+
+/// `[PROFILE:]NS/NAME` or `[PROFILE:]NS/`.
+pub fn location(text: &str) -> Result<Location, String> {
+    let location = location_with_moment(text)?;
+    refuse_moment(text, &location.moment)?;
+    Ok(location)
+}
+
+/// `[PROFILE:]NS/NAME[@MOMENT]` or `[PROFILE:]NS/[@MOMENT]`.
+pub fn location_with_moment(text: &str) -> Result<Location, String> {
+    // Split off the moment first: a time contains colons, but no name contains an `@`.
+    let (rest, moment) = match text.split_once('@') {
+        Some((rest, text)) => (rest, moment(text)?),
+        None => (text, Moment::Now),
+    };
+    let (profile, rest) = match rest.split_once(':') {
+        Some((profile, rest)) => (Some(parse::profile_name(profile)?), rest),
+        None => (None, rest),
+    };
+    let what = match rest.strip_suffix('/') {
+        Some(name) => Named::Namespace(Name::parse("namespace", name).map_err(explain)?),
+        None => Named::Collection(rest.parse().map_err(explain)?),
+    };
+    Ok(Location { profile, what, moment })
+}
+
+/// `[PREFIX:]NS[/NAME]`.
+pub fn scope(text: &str) -> Result<Scoped, String> {
+    let scoped = scope_with_moment(text)?;
+    refuse_moment(text, &scoped.moment)?;
+    Ok(scoped)
+}
+
+/// `[PREFIX:]NS[/NAME][@MOMENT]`.
+pub fn scope_with_moment(text: &str) -> Result<Scoped, String> {
+    let (name, moment) = text.split_at(text.find('@').unwrap_or(text.len()));
+    let slash = if name.contains('/') { "" } else { "/" };
+    location_with_moment(&format!("{name}{slash}{moment}")).map(Scoped::from)
+}
+
+/// `[@]MOMENT`.
+pub fn bare_moment(text: &str) -> Result<Moment, String> {
+    moment(text.strip_prefix('@').unwrap_or(text))
+}
+
+fn refuse_moment(text: &str, moment: &Moment) -> Result<(), String> {
+    match (moment, text.split_once('@')) {
+        (Moment::Now, _) | (_, None) => Ok(()),
+        (_, Some((name, _))) => Err(format!(
+            "this command only uses the current state; write {name}, or clone {text} and use the \
+             clone"
+        )),
+    }
+}
+
+/// Parses the text after the `@`.
+fn moment(text: &str) -> Result<Moment, String> {
+    let wrong = |problem: &str| {
+        Err(format!(
+            "@{text} {problem}; write @INDEX, a time like @2026-01-31T12:00:00Z, @-10m, or @TAG"
+        ))
+    };
+    if text.is_empty() {
+        return wrong("is empty");
+    }
+    if let Some(ago) = text.strip_prefix('-') {
+        return match parse::duration(ago) {
+            Ok(ago) => Ok(Moment::Ago(parse::milliseconds(ago))),
+            Err(_) => wrong("is not a duration"),
+        };
+    }
+    if let Some(age) = text.strip_prefix("within=") {
+        return parse::duration(age).map(|age| Moment::Within(parse::milliseconds(age)));
+    }
+    if let Some(index) = text.strip_prefix("source=") {
+        return index.parse().map(Moment::SourceIndex).or_else(|_| wrong("has no log index"));
+    }
+    if is_index(text) {
+        return match text.parse() {
+            Ok(0) | Err(_) => wrong("is not a log index"),
+            Ok(index) => Ok(Moment::Index(index)),
+        };
+    }
+    if text.contains(['T', ':']) {
+        return match time(text) {
+            Ok(time) => Ok(Moment::Time(time)),
+            Err(_) => wrong("is not a time"),
+        };
+    }
+    match Name::parse("tag", text) {
+        Ok(tag) => Ok(Moment::Tag(tag)),
+        Err(_) => wrong("is neither a moment nor the name of a tag"),
+    }
+}
+
+fn is_index(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Parses the name of a tag. Rejects names that an address would read as a log index.
+pub fn tag(text: &str) -> Result<Name, String> {
+    if !text.is_empty() && is_index(text) {
+        return Err(format!("@{text} would mean a log index; use a tag name with a letter in it"));
+    }
+    Name::parse("tag", text).map_err(explain)
+}
+
+/// Parses an RFC 3339 time with `Z` or an offset to ms since 1970.
+pub fn time(text: &str) -> Result<u64, String> {
+    let wrong = || format!("{text:?} is not a time; write for example 2026-01-31T12:00:00Z");
+    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| wrong())?;
+    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).map_err(|_| wrong())
+}
+
+fn explain(failure: Failure) -> String {
+    match failure.hint.is_empty() {
+        true => failure.message,
+        false => format!("{}; {}", failure.message, failure.hint),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn at(text: &str) -> Moment {
+        moment(text).unwrap()
+    }
+
+    #[test]
+    fn an_address_names_a_collection_and_optionally_a_profile() {
+        let plain = collection_with_moment("prod/users").unwrap();
+        assert_eq!((plain.profile, plain.collection.to_string()), (None, "prod/users".into()));
+        assert_eq!(plain.moment, Moment::Now);
+        let remote = collection_with_moment("eu:prod/users@2026-01-31T12:00:00Z").unwrap();
+        assert_eq!(remote.profile.as_deref(), Some("eu"));
+        assert_eq!(remote.collection.to_string(), "prod/users");
+    }
+
+    #[test]
+    fn malformed_addresses_are_refused() {
+        for text in [
+            "",
+            "users",
+            "prod/",
+            "/users",
+            "Prod/users",
+            "a/b/c",
+            ":a/b",
+            "../x:a/b",
+            "@7",
+            "/",
+            "a/b@",
+            "a/b@7@7",
+        ] {
+            assert!(collection_with_moment(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn the_syntax_of_a_moment_determines_its_kind() {
+        let tag = |text: &str| Moment::Tag(Name::parse("tag", text).unwrap());
+        assert_eq!(at("7"), Moment::Index(7));
+        assert_eq!(at("007"), Moment::Index(7));
+        assert_eq!(at("-10m"), Moment::Ago(600_000));
+        assert_eq!(at("-1h 30m"), Moment::Ago(5_400_000));
+        assert_eq!(at("1970-01-01T00:00:01Z"), Moment::Time(1_000));
+        assert_eq!(at("1970-01-01T00:00:01.5Z"), Moment::Time(1_500));
+        assert_eq!(at("1970-01-01T01:00:01+01:00"), Moment::Time(1_000));
+        assert_eq!(at("1970-01-01T00:00:01-00:30"), Moment::Time(1_801_000));
+        // Everything else is a tag.
+        for text in ["v1", "10m", "2026-01-31", "7a", "1e9", "before-import", "2026.1"] {
+            assert_eq!(at(text), tag(text));
+        }
+    }
+
+    #[test]
+    fn a_malformed_moment_is_refused_with_the_valid_forms() {
+        for text in [
+            "0",
+            "99999999999999999999",
+            "-",
+            "-0s",
+            "-soon",
+            "T",
+            "12:00",
+            "2026-13-01T00:00:00Z",
+            "2026-01-31T12:00:00",
+            "1960-01-01T00:00:00Z",
+            "1970-01-01T00:00:00+01:00",
+            "1970-01-02T00:00:00+25:00",
+            "Tag",
+            "a b",
+            "\u{e9}",
+            "2026-01-31T12:00:00\u{e9}:00",
+        ] {
+            let error = collection_with_moment(&format!("prod/users@{text}")).unwrap_err();
+            assert!(error.contains("write @INDEX"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_moment_is_refused_by_commands_that_only_use_the_current_state() {
+        let error = collection("prod/users@-10m").unwrap_err();
+        assert!(error.contains("write prod/users, or clone prod/users@-10m"), "{error}");
+        assert_eq!(collection("prod/users"), collection_with_moment("prod/users"));
+        assert!(location("prod/@7").is_err());
+    }
+
+    #[test]
+    fn a_trailing_slash_names_a_whole_namespace() {
+        let whole = location_with_moment("eu:prod/@7").unwrap();
+        assert_eq!(whole.what, Named::Namespace(Name::parse("namespace", "prod").unwrap()));
+        assert_eq!((whole.profile.as_deref(), whole.moment), (Some("eu"), Moment::Index(7)));
+        assert!(matches!(location("prod/users").unwrap().what, Named::Collection(_)));
+        assert!(collection("prod/").unwrap_err().contains("prod/NAME"));
+    }
+
+    #[test]
+    fn a_tag_that_an_address_could_not_name_is_refused() {
+        assert!(tag("123").unwrap_err().contains("index"));
+        assert!(tag("").is_err() && tag("A").is_err());
+        assert_eq!(tag("v1").unwrap().as_str(), "v1");
+    }
+}

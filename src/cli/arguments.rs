@@ -1,0 +1,440 @@
+//! The grammar of the command line. The flags of each verb are in its own file; doc comments are
+//! the help texts.
+
+use clap::{Parser, Subcommand};
+
+use super::global_flags::GlobalFlags;
+use super::node_commands::{InitArguments, JoinArguments, StartArguments};
+use super::{
+    audit, backup, ca, chaos, client, clock, clone, collection, completions, delete, diff, export,
+    fetch, file, get, history, import, lease, mirror, namespace, node, patch, profile, put, scan,
+    scrub, snapshot, status, tag, token, transfer, watch,
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  ratoon init --data /var/lib/ratoon        create a cluster of one node
+  ratoon start --data /var/lib/ratoon       run it
+  ratoon token create                       print a command for a new machine
+  ratoon put prod/users alice '{\"age\": 7}'  write a record
+  ratoon get prod/users alice               read the record
+  ratoon clone prod/users lab/users         clone a collection for experiments
+  ratoon get prod/users@-10m alice          read an earlier version
+  ratoon status --watch                     watch nodes and transfers
+
+A collection is written NAMESPACE/NAME, for example prod/users. With eu:prod/users, the command uses
+the cluster of the profile `eu`. Reads also take a moment: prod/users@4711 (log index),
+@2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG. In commands that involve two clusters, the
+prefix of the other one is the name of a remote.
+
+Exit codes:
+  0    success
+  1    negative result: not found, exists, condition not met, content differs
+  2    invalid command line
+  3    rejected: running it again does not help
+  4    unavailable: not executed, or only partly; run it again
+  5    unknown outcome: it may or may not have been executed
+  6    some files could not be read or written; everything else was done
+  70   a bug in ratoon
+  128+ ended by a signal: 130 by Ctrl-C, 141 by a closed pipe
+
+A command that has made its change succeeds even if it cannot print the confirmation. `token create`
+fails then, because it prints the only copy of the token.
+
+A variable without a value counts as not set.";
+
+/// A replicated store of collections that grows by resumable snapshots.
+#[derive(Debug, Parser)]
+#[command(name = "ratoon", bin_name = "ratoon", version, after_help = EXAMPLES)]
+#[command(subcommand_required = true, arg_required_else_help = true, max_term_width = 100)]
+pub struct CommandLine {
+    #[command(flatten)]
+    pub global: GlobalFlags,
+    #[command(subcommand)]
+    pub verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Create a cluster of one node.
+    Init(InitArguments),
+    /// Run a node until SIGTERM or Ctrl-C.
+    Start(StartArguments),
+    /// Enrol this machine as a node of a cluster, and exit.
+    Join(JoinArguments),
+    /// Show nodes, roles, indexes and transfers.
+    Status(status::Arguments),
+    /// Run fault injection tests with `ratoon-chaos`, which must be in the same directory.
+    Chaos(chaos::Arguments),
+    /// Write a record.
+    Put(put::Arguments),
+    /// Merge a JSON document into a record (RFC 7396).
+    Patch(patch::Arguments),
+    /// Read one or more records.
+    Get(get::Arguments),
+    /// Delete a record, or a range of keys.
+    Delete(delete::Arguments),
+    /// List records in key order.
+    Scan(scan::Arguments),
+    /// Show the versions of a record, newest first.
+    History(history::Arguments),
+    /// Clone a collection or a whole namespace, as it is now or was at an earlier moment.
+    Clone(clone::Arguments),
+    /// Show the records that differ between two collections or moments.
+    Diff(diff::Arguments),
+    /// Write the changes of a clone to its source.
+    Merge(diff::MergeArguments),
+    /// Follow the changes of a collection or namespace.
+    Watch(watch::Arguments),
+    /// Copy a collection or namespace from another cluster, or update such a copy.
+    #[command(after_help = fetch::FETCH_EXAMPLES)]
+    Fetch(fetch::Arguments),
+    /// Copy a collection or namespace to another cluster, or update such a copy.
+    #[command(after_help = fetch::PUSH_EXAMPLES)]
+    Push(fetch::Arguments),
+    /// Import a directory tree or JSON lines into a collection.
+    Import(import::Arguments),
+    /// Export a collection to a directory tree or a file.
+    Export(export::Arguments),
+    /// Compare the content of all nodes at one index.
+    Digest,
+    /// Read and compare what all nodes store, and repair what differs.
+    Scrub(scrub::Arguments),
+    /// Files of any size.
+    #[command(subcommand)]
+    File(file::Verb),
+    /// Backups in object stores.
+    #[command(subcommand)]
+    Backup(backup::Verb),
+    /// Join tokens.
+    #[command(subcommand)]
+    Token(token::Verb),
+    /// The nodes of the cluster.
+    #[command(subcommand)]
+    Node(node::Verb),
+    /// Show which client has changed what.
+    Audit(audit::Arguments),
+    /// The clients that may use the cluster, and their rights.
+    #[command(subcommand)]
+    Client(client::Verb),
+    /// The certificate authority of the cluster.
+    #[command(subcommand)]
+    Ca(ca::Verb),
+    /// The clock of the cluster.
+    #[command(subcommand)]
+    Clock(clock::Verb),
+    /// Namespaces, which contain collections.
+    #[command(subcommand)]
+    Namespace(namespace::Verb),
+    /// Collections, which contain records.
+    #[command(subcommand)]
+    Collection(collection::Verb),
+    /// Tags: names for moments of collections.
+    #[command(subcommand)]
+    Tag(tag::Verb),
+    /// Leases, which keep moments of collections readable for a limited time.
+    #[command(subcommand)]
+    Lease(lease::Verb),
+    /// Slots, which keep the place of a watch or a mirror.
+    #[command(subcommand)]
+    Slot(watch::SlotVerb),
+    /// Other clusters, for fetch, push and mirrors.
+    #[command(subcommand)]
+    Remote(fetch::RemoteVerb),
+    /// Mirrors, which follow another cluster and can take over from it.
+    #[command(subcommand)]
+    Mirror(mirror::Verb),
+    /// Snapshots stored on the nodes.
+    #[command(subcommand)]
+    Snapshot(snapshot::Verb),
+    /// Transfers of snapshots between nodes.
+    #[command(subcommand)]
+    Transfer(transfer::Verb),
+    /// Profiles of the clusters that this machine can reach.
+    #[command(subcommand)]
+    Profile(profile::Verb),
+    /// Print a completion script for a shell.
+    Completions(completions::Arguments),
+}
+
+impl Verb {
+    /// Whether the verb accepts `--stale`.
+    pub fn reads(&self) -> bool {
+        match self {
+            Verb::Get(_) | Verb::Scan(_) | Verb::History(_) | Verb::Export(_) | Verb::Audit(_) => {
+                true
+            }
+            Verb::Watch(_) | Verb::Diff(_) => true,
+            Verb::File(verb) => verb.reads(),
+            Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
+            Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
+            Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
+            Verb::Tag(verb) => matches!(verb, tag::Verb::List { .. }),
+            Verb::Lease(verb) => matches!(verb, lease::Verb::List),
+            Verb::Namespace(verb) => matches!(verb, namespace::Verb::List),
+            Verb::Collection(verb) => {
+                matches!(verb, collection::Verb::List(_) | collection::Verb::Describe(_))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the verb changes something, and its result only confirms that.
+    pub fn only_confirms(&self) -> bool {
+        match self {
+            Verb::Init(_)
+            | Verb::Start(_)
+            | Verb::Join(_)
+            | Verb::Put(_)
+            | Verb::Patch(_)
+            | Verb::Delete(_)
+            | Verb::Merge(_)
+            | Verb::Fetch(_)
+            | Verb::Push(_)
+            | Verb::Clone(_)
+            | Verb::Export(_)
+            | Verb::Ca(_)
+            | Verb::Clock(_) => true,
+            Verb::Status(_)
+            | Verb::Chaos(_)
+            | Verb::Get(_)
+            | Verb::Scan(_)
+            | Verb::History(_)
+            | Verb::Watch(_)
+            | Verb::Diff(_)
+            | Verb::Digest
+            | Verb::Scrub(_)
+            | Verb::Audit(_)
+            | Verb::Completions(_) => false,
+            Verb::Import(arguments) => !arguments.dry_run,
+            Verb::Namespace(_)
+            | Verb::Collection(_)
+            | Verb::Tag(_)
+            | Verb::Lease(_)
+            | Verb::Slot(_)
+            | Verb::File(_)
+            | Verb::Remote(_)
+            | Verb::Mirror(_) => !self.reads(),
+            // `token create` prints the only copy of its token.
+            Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
+            Verb::Node(verb) => !matches!(verb, node::Verb::List),
+            Verb::Client(verb) => !matches!(verb, client::Verb::List | client::Verb::S3Key { .. }),
+            Verb::Backup(verb) => !matches!(verb, backup::Verb::List { .. }),
+            Verb::Snapshot(verb) => matches!(verb, snapshot::Verb::Create(_)),
+            Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List),
+            Verb::Profile(verb) => !matches!(verb, profile::Verb::List),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::path::PathBuf;
+
+    use clap::CommandFactory;
+
+    use super::*;
+    use ratoon_api::types::{ClusterId, JoinToken};
+
+    fn parse(arguments: &str) -> Result<CommandLine, clap::Error> {
+        let token = JoinToken {
+            cluster: ClusterId([1; 16]),
+            ca_fingerprint: [2; 32],
+            secret: [3; 32],
+            endpoints: vec!["h:1".to_owned()],
+        };
+        let arguments = arguments.replace("TOKEN", &token.to_string());
+        CommandLine::try_parse_from(std::iter::once("ratoon").chain(arguments.split(' ')))
+    }
+
+    #[test]
+    fn clap_accepts_the_grammar() {
+        CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn every_usage_names_the_arguments_in_the_order_in_which_they_are_typed() {
+        fn check(verb: &mut clap::Command) {
+            let usage = verb.render_usage().to_string();
+            let places = verb.get_positionals().map(|argument| {
+                let name = argument.get_value_names().unwrap()[0].as_str();
+                usage.find(&format!("<{name}")).or_else(|| usage.find(&format!("[{name}")))
+            });
+            let places: Vec<Option<usize>> = places.collect();
+            assert!(places.is_sorted() && !places.contains(&None), "{usage}");
+            verb.get_subcommands_mut().for_each(check);
+        }
+        let mut grammar = CommandLine::command();
+        grammar.build();
+        check(&mut grammar);
+    }
+
+    /// Valid command lines, without the program's name.
+    const VALID_LINES: &[&str] = &[
+        "init --data d",
+        "init --data d --listen-raft 127.0.0.1:1 --advertise-raft h:1 --listen-bulk 127.0.0.1:2 --advertise-bulk h:2 --listen-api 127.0.0.1:3 --advertise-api h:3 --listen-http 127.0.0.1:4 --profile p --profile-dir x",
+        "start --data d",
+        "start --data d --join TOKEN --log-level debug --log-format json",
+        "start --data d --peer a:7400 --peer [::1]:7400",
+        "join TOKEN --data d",
+        "join --data d --join-file -",
+        "start --data d --join-file f",
+        "token create --host b",
+        "token list",
+        "token revoke 0011223344556677",
+        "token create --ttl 1h --learner --json",
+        "status --watch",
+        "status --watch=500ms",
+        "node list",
+        "node promote 4",
+        "node remove 4",
+        "node transfer-leader 2",
+        "client create shop --grant prod=write --grant operate --output f",
+        "client list",
+        "audit --since 1d --stale",
+        "client set shop --grant prod=read",
+        "client disable shop",
+        "client enable shop",
+        "client renew shop",
+        "client drop shop",
+        "ca rotate --grace 7d",
+        "profile renew",
+        "clock confirm",
+        "namespace create prod --if-not-exists",
+        "namespace list --stale",
+        "namespace drop prod",
+        "collection create prod/users --if-not-exists",
+        "collection list prod",
+        "collection list",
+        "collection describe prod/users",
+        "collection drop prod/users",
+        "put prod/users key value --if-absent",
+        "put prod/users key -",
+        "put prod/users 00ff --key-hex --file f --content-type a/b --if-version 7",
+        "get prod/users key --stale --endpoint a:1 --endpoint b:2",
+        "delete prod/users key",
+        "scan prod/users@-10m --prefix a --from b --to c --limit 5 --keys-only --cursor 00",
+        "scan prod/users --reverse --limit 1",
+        "scan prod/users@7 --count",
+        "put prod/users key value --ttl 10m",
+        "put prod/users key value --expires-at 2026-01-31T12:00:00Z",
+        "patch prod/users key {} --if-version 7",
+        "patch prod/users key --file f",
+        "patch prod/users 00ff - --key-hex",
+        "get eu:prod/users@2026-01-31T12:00:00Z a b c",
+        "delete prod/users --prefix a",
+        "delete prod/users --range a b",
+        "history prod/users@tag key --limit 3 --no-values",
+        "clone prod/users@-10m lab/users --history 1d",
+        "clone prod/@7 lab/",
+        "collection create prod/users --history 0s --value-bytes-max 1MiB --schema-label s --content-type a/b",
+        "collection set prod/users --history 7d",
+        "collection rename prod/users old/users",
+        "collection truncate prod/users",
+        "collection drop prod/users --detach",
+        "collection drop prod/users --cascade",
+        "collection drop prod/users --materialize",
+        "collection materialize prod/users --wait",
+        "collection materialize prod/users --cancel",
+        "collection undrop prod/users --id 7",
+        "collection list prod --dropped",
+        "collection describe prod/users --space --stale",
+        "tag create prod/users@7 good",
+        "tag list prod/users",
+        "tag drop prod/users good",
+        "lease open prod/users@-1m --ttl 1h --bytes-max 10MiB",
+        "lease renew 7 --ttl 1h",
+        "lease close 7",
+        "lease list",
+        "export prod/users@tag out --format jsonl",
+        "import dir prod/users --create --skip-too-large",
+        "import a b c prod/users --key user.id --prefix p/",
+        "export prod/users out --format jsonl --force",
+        "digest",
+        "scrub --collection prod/users --now",
+        "scrub --trust 2",
+        "snapshot list",
+        "snapshot create --node 2",
+        "snapshot verify aabb",
+        "transfer list",
+        "transfer cancel 4",
+        "transfer limit 20MiB --node 4",
+        "chaos --scenario cuts --duration 30s",
+        "chaos campaign --results r --help",
+        "profile list",
+        "profile create --data d --profile alice",
+        "completions bash",
+    ];
+
+    #[test]
+    fn every_verb_parses() {
+        for arguments in VALID_LINES {
+            if let Err(error) = parse(arguments) {
+                panic!("`ratoon {arguments}`: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn contradictory_arguments_are_refused() {
+        for arguments in [
+            "put prod/users key",
+            "put prod/users key value --file f",
+            "put prod/users key v --if-absent --if-version 1",
+            "get prod",
+            "get prod/users@0 key",
+            "get prod/users",
+            "put prod/users@7 key value",
+            "put prod/users k v --ttl 1m --expires-at 2026-01-31T12:00:00Z",
+            "patch prod/users key",
+            "delete prod/users",
+            "delete prod/users key --prefix a",
+            "delete prod/users --range a",
+            "delete prod/users --prefix a --if-version 7",
+            "scan prod/users --count --limit 1",
+            "clone prod/users lab/users@7",
+            "collection create prod/",
+            "collection drop prod/users --detach --cascade",
+            "collection drop prod/users --detach --materialize",
+            "collection materialize prod/users --wait --cancel",
+            "tag create prod/users 7",
+            "lease close 0",
+            "import prod/users",
+            "node promote zero",
+            "node promote 0",
+            "start --data d --join x --join-file f",
+            "start --data d --peer a",
+            "token create --ttl 0s",
+            "transfer limit fast",
+            "--endpoint nowhere status",
+            "--timeout soon status",
+            "--profile ../x status",
+        ] {
+            let error = parse(arguments).map(|_| arguments).unwrap_err();
+            assert_eq!(error.exit_code(), 2, "{arguments}");
+        }
+    }
+
+    #[test]
+    fn a_mistyped_verb_gets_a_suggestion() {
+        let error = parse("statsu").unwrap_err().to_string();
+        assert!(error.contains("status"), "{error}");
+    }
+
+    #[test]
+    fn the_last_path_of_an_import_is_its_target() {
+        let Verb::Import(arguments) = parse("import a b prod/users").unwrap().verb else {
+            panic!("parsed as something else");
+        };
+        assert_eq!(arguments.paths, [PathBuf::from("a"), PathBuf::from("b")]);
+        assert_eq!(arguments.target.collection.to_string(), "prod/users");
+    }
+
+    #[test]
+    fn stale_is_for_reads() {
+        assert!(parse("get a/b c").unwrap().verb.reads());
+        assert!(!parse("put a/b c d").unwrap().verb.reads());
+        assert!(!parse("node list").unwrap().verb.reads());
+    }
+}

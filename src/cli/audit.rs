@@ -1,0 +1,60 @@
+//! `audit`: shows which client has changed what.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::context::Context;
+use super::failure::CliError;
+use super::{parse, text};
+
+const NOTES: &str = "\
+The audit has the last 100,000 changes of namespaces, collections, tags and ranges of keys, and as
+many of clients, join tokens, nodes, the certificate authority and the clock. It is the same on every
+node. It has no reads, and no writes of single records. Refused requests, snapshots and transfers of
+the leadership are in the log of the node that received them, with the address of the client.
+
+Examples:
+  ratoon audit --since 1d
+  ratoon audit --json";
+
+#[derive(Debug, Args)]
+#[command(after_help = NOTES)]
+pub struct Arguments {
+    /// Only changes of this last period.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    since: Option<Duration>,
+    /// Only changes by this client.
+    #[arg(long, value_name = "NAME", value_parser = parse::client)]
+    client: Option<ratoon_api::types::Name>,
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let client = context.default_client()?;
+    let (mut found, mut after) = (Vec::new(), 0);
+    loop {
+        let page = client.audit(after).await?;
+        let Some(last) = page.last() else { break };
+        after = last.index;
+        found.extend(page);
+    }
+    if let Some(since) = arguments.since {
+        let now_unix_ms = std::time::SystemTime::now()
+            .duration_since(std::time::UNIX_EPOCH)
+            .map_or(0, |now| now.as_millis() as u64);
+        let from_unix_ms = now_unix_ms.saturating_sub(parse::milliseconds(since));
+        found.retain(|entry| entry.unix_ms >= from_unix_ms);
+    }
+    if let Some(client) = arguments.client {
+        found.retain(|entry| entry.client == client.as_str());
+    }
+    let rows = found.iter().map(|entry| {
+        let client = if entry.client.is_empty() { "-" } else { &entry.client };
+        let columns = [client, &entry.action, &entry.object].map(str::to_owned);
+        [vec![entry.index.to_string(), text::time(entry.unix_ms)], columns.to_vec()].concat()
+    });
+    let headings = ["INDEX", "TIME", "CLIENT", "ACTION", "OBJECT"];
+    let table = text::table(&headings, &[0], rows.collect());
+    context.output.result(json!({"entries": found}), &table)
+}

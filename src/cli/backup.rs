@@ -1,0 +1,236 @@
+//! `backup`. The cluster writes backups; this machine reads them, so that no cluster is needed for that.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::context::Context;
+use super::failure::CliError;
+use super::progress::Progress;
+use super::{describe, parse, text};
+use crate::node_commands::{BackupSource, NodeCommand, RestoreArguments};
+use ratoon_api::proto::failure_from_proto;
+use ratoon_api::types::{Code, Digest, Failure};
+use ratoon_api::v1::{Backup, BackupAction, SetBackupRequest};
+
+const POLL: Duration = Duration::from_millis(200);
+
+const CREATE_EXAMPLES: &str = "\
+A backup has everything in the cluster. The leader writes it, and sends only what the store lacks. So every
+node needs the credentials of the store in its environment, or must see the same directory.
+
+Examples:
+  ratoon backup key backup.key
+  ratoon backup create s3://company-backups/ratoon --key-file backup.key
+  ratoon backup schedule s3://company-backups/ratoon --key-file backup.key --keep 14d";
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Write a new key for backups to a file. Without it, no backup can be restored.
+    Key {
+        /// A file that does not exist.
+        file: PathBuf,
+    },
+    /// Back up the cluster now, and wait for that.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(Destination),
+    /// Back up the cluster continuously, and wait for the first backup.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Schedule {
+        #[command(flatten)]
+        destination: Destination,
+        /// The interval; 0s ends the schedule.
+        #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration_or_none)]
+        every: Duration,
+    },
+    /// Show the destinations of the cluster, or the restore points at a URL.
+    List {
+        /// Read this store instead of asking the cluster.
+        #[arg(value_parser = parse::store_url, requires = "key_file")]
+        url: Option<String>,
+        /// The file of `ratoon backup key`.
+        #[arg(long, value_name = "FILE", requires = "url")]
+        key_file: Option<PathBuf>,
+    },
+    /// Read all objects of the backups, and restore one into a temporary directory.
+    Verify(BackupSource),
+    /// Restore a collection or namespace into a running cluster. `ratoon init --from` restores everything.
+    Restore(RestoreArguments),
+    /// Back up the cluster, and delete the restore points that are older than --keep at once.
+    Prune(Destination),
+    /// Remove a destination from the cluster. Its backups stay in the store.
+    Forget {
+        /// The destination.
+        #[arg(value_parser = parse::store_url)]
+        url: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Destination {
+    /// s3://BUCKET/PREFIX, gs://..., az://..., or a directory.
+    #[arg(value_parser = parse::store_url)]
+    url: String,
+    /// The file of `ratoon backup key`; needed only for a new destination.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// From now on, restore points expire at this age; the newest never does [at first: 30d].
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
+    keep: Option<Duration>,
+    /// From now on, send at most this many bytes per second, for example 20MB; 0: no limit.
+    #[arg(long, value_parser = parse::byte_rate)]
+    rate: Option<u64>,
+}
+
+pub fn read_key(file: &Path) -> Result<Bytes, CliError> {
+    let text = std::fs::read_to_string(file)
+        .map_err(CliError::file(format!("could not read the key from {}", file.display())))?;
+    let invalid = |_| {
+        CliError::usage(
+            format!("{} does not contain a key", file.display()),
+            "`ratoon backup key FILE` makes one",
+        )
+    };
+    Ok(text.trim().parse::<Digest>().map_err(invalid)?.0.to_vec().into())
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    match verb {
+        Verb::Key { file } => {
+            let created =
+                std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file);
+            let written = created.and_then(|mut it| {
+                writeln!(it, "{}", Digest(rand::random())).and_then(|()| it.sync_all())
+            });
+            let shown = file.display().to_string();
+            written.map_err(CliError::file(format!("could not create {shown}")))?;
+            context.output.result(
+                json!({"key_file": shown}),
+                &format!("wrote {shown}; keep a copy away from the cluster and its backups"),
+            )
+        }
+        Verb::Create(destination) => {
+            request(context, destination, BackupAction::Create, None).await
+        }
+        Verb::Prune(destination) => request(context, destination, BackupAction::Prune, None).await,
+        Verb::Schedule { destination, every } => {
+            let action =
+                if every.is_zero() { BackupAction::Unspecified } else { BackupAction::Create };
+            request(context, destination, action, Some(every)).await
+        }
+        Verb::List { url: Some(url), key_file: Some(key_file) } => {
+            context.run(NodeCommand::ListRestorePoints { url, key_file }).await
+        }
+        Verb::List { .. } => {
+            let backups = context.default_client()?.list_backups().await?;
+            context.output.result(json!({"backups": backups}), &table(&backups))
+        }
+        Verb::Verify(source) => context.run(NodeCommand::VerifyBackup(source)).await,
+        Verb::Restore(arguments) => context.run(NodeCommand::RestoreBackup(arguments)).await,
+        Verb::Forget { url } => {
+            let index =
+                context.default_client()?.set_backup(command(&url, BackupAction::Forget)).await?;
+            context.output.result(
+                json!({"url": url, "index": index}),
+                &format!("the cluster no longer writes to {url}"),
+            )
+        }
+    }
+}
+
+pub fn command(url: &str, action: BackupAction) -> SetBackupRequest {
+    SetBackupRequest { url: url.to_owned(), action: action.into(), ..Default::default() }
+}
+
+async fn request(
+    context: &Context,
+    destination: Destination,
+    action: BackupAction,
+    every: Option<Duration>,
+) -> Result<(), CliError> {
+    let (Destination { url, key_file, keep, rate }, client) =
+        (destination, context.default_client()?);
+    let key = key_file.as_deref().map(read_key).transpose()?.unwrap_or_default();
+    let find = |all: Vec<Backup>| {
+        all.into_iter().find(|it| it.url == url).map(|it| it.progress.unwrap_or_default())
+    };
+    let before = find(client.list_backups().await?);
+    let [every_ms, keep_ms] = [every, keep].map(|it| it.map(parse::milliseconds));
+    let index = client
+        .set_backup(SetBackupRequest { key, every_ms, keep_ms, rate, ..command(&url, action) })
+        .await?;
+    if action == BackupAction::Unspecified {
+        return context.output.result(
+            json!({"url": url, "index": index}),
+            &format!("backups to {url} happen only on request"),
+        );
+    }
+    let (client, bar) =
+        (context.patient(&client), Progress::unbounded(context.output, "backing up"));
+    let (progress, bytes) = loop {
+        tokio::time::sleep(POLL).await;
+        let progress = find(client.list_backups().await?)
+            .ok_or_else(|| Failure::new(Code::BackupNotFound, "the destination was removed"))?;
+        let bytes =
+            progress.written_bytes.saturating_sub(before.as_ref().map_or(0, |it| it.written_bytes));
+        bar.set(bytes);
+        if progress.served >= index {
+            break (progress, bytes);
+        }
+    };
+    drop(bar);
+    if let Some(failure) = progress.failure {
+        if before.is_none() && progress.manifest == 0 {
+            // If this fails too, `backup list` shows the destination with the first failure.
+            let _forgotten = client.set_backup(command(&url, BackupAction::Forget)).await;
+        }
+        return Err(failure_from_proto(failure).into());
+    }
+    if !progress.missing_object.is_empty() {
+        return Err(Failure::new(
+            Code::Corrupt,
+            format!("{url} has lost {}", progress.missing_object),
+        )
+        .hint("begin again with another URL")
+        .into());
+    }
+    let shown = format!(
+        "backed up {} to {url}; {} sent",
+        describe::moment(progress.index, progress.unix_ms),
+        text::size(bytes)
+    );
+    context.output.result(json!({"url": url, "index": progress.index, "unix_ms": progress.unix_ms, "written_bytes": bytes}), &shown)
+}
+
+pub fn warnings(backups: &[Backup]) -> Vec<String> {
+    backups
+        .iter()
+        .filter(|it| !it.warning.is_empty())
+        .map(|it| format!("backup to {}: {}", it.url, it.warning))
+        .collect()
+}
+
+fn table(backups: &[Backup]) -> String {
+    let rows = backups.iter().map(|backup| {
+        let progress = backup.progress.clone().unwrap_or_default();
+        let every =
+            if backup.every_ms == 0 { "-".to_owned() } else { text::duration(backup.every_ms) };
+        let times = [progress.current_unix_ms, progress.proved_unix_ms, backup.verified_unix_ms];
+        let times = times.map(|it| if it == 0 { "never".to_owned() } else { text::time(it) });
+        [backup.url.clone(), every, text::duration(backup.keep_ms), progress.index.to_string()]
+            .into_iter()
+            .chain(times)
+            .collect()
+    });
+    let table = text::table(
+        &["URL", "EVERY", "KEEP", "INDEX", "UP TO DATE", "PROVED", "VERIFIED"],
+        &[3],
+        rows.collect(),
+    );
+    [vec![table], warnings(backups)].concat().join("\n")
+}

@@ -1,0 +1,267 @@
+//! `client create|list|set|disable|enable|renew|drop`: the programs and people that may use the
+//! cluster, and their rights.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::context::{Context, api_endpoints};
+use super::failure::CliError;
+use super::{parse, text};
+use crate::client_key::{ClientKey, subject_of};
+use ratoon_api::types::Subject;
+use ratoon_api::types::{Failure, Grants, Name, Retry};
+use ratoon_client::{Client, Profile, v1};
+
+const GRANTS: &str = "\
+Grants:
+  NS=read    read records, their history and what is known about collections
+  NS=write   also write records
+  NS=own     also create, configure, clone, tag and drop collections, and delete ranges of keys
+  operate    status, digests, snapshots, transfers and the leadership, but no records
+  admin      everything, including nodes, clients and join tokens
+
+A client without grants may only open sessions and see itself.";
+
+const CREATE_HELP: &str = "\
+Writes a profile that contains the client's only key. Copy the file to the machine of the client, and
+delete it here.
+
+Examples:
+  ratoon client create shop --grant prod=write --grant stock=read
+  ratoon client create alice --grant admin
+  ratoon client create backup --grant prod=read --output backup.toml";
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Register a client, and write a profile for it.
+    #[command(after_help = format!("{GRANTS}\n\n{CREATE_HELP}"))]
+    Create {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+        /// What it may do; may be repeated.
+        #[arg(long = "grant", value_name = "GRANT")]
+        grants: Vec<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List the clients; only this one without the grant admin.
+    List,
+    /// Replace the grants of a client.
+    #[command(after_help = GRANTS)]
+    Set {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+        /// What it may do from now on; may be repeated.
+        #[arg(long = "grant", value_name = "GRANT", required = true)]
+        grants: Vec<String>,
+    },
+    /// Refuse all requests of a client from now on, also those on their way.
+    Disable {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+    },
+    /// Accept the requests of a disabled client again.
+    Enable {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+    },
+    /// Give a client a new key, and write a profile with it. The old key is refused.
+    ///
+    /// For your own client, this replaces the profile in use. `ratoon profile renew` keeps the key.
+    Renew {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Print new credentials of a client for the S3 endpoint. Its earlier ones are refused.
+    S3Key {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+    },
+    /// Remove a client.
+    Drop {
+        /// Name of the client.
+        #[arg(value_parser = parse::client)]
+        name: Name,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Output {
+    /// The profile to write [default: the profile NAME in the configuration directory].
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let client = context.default_client()?;
+    match verb {
+        Verb::Create { name, grants, output } => {
+            let grants = Grants::parse(&grants)?;
+            let new = NewProfile::stage(context, &client, &name, output, false).await?;
+            let created = client.create_client(&name, &grants, &new.request).await;
+            let path = new.finish(created)?;
+            note_missing_namespaces(context, &client, &grants).await;
+            let document =
+                json!({"client": name.as_str(), "grants": grants.to_texts(), "profile_path": path});
+            let text =
+                format!("created client {name} with the grants: {grants}\n  profile  {path}");
+            context.output.result(document, &text)
+        }
+        Verb::List => {
+            let clients = client.list_clients().await?;
+            let rows = clients.iter().map(|client| {
+                let state = if client.disabled { "disabled" } else { "" };
+                vec![client.name.clone(), client.grants.join(" "), state.to_owned()]
+            });
+            let table = text::table(&["CLIENT", "GRANTS", "STATE"], &[], rows.collect());
+            context.output.result(json!({"clients": clients}), &table)
+        }
+        Verb::Set { name, grants } => {
+            let grants = Grants::parse(&grants)?;
+            let request =
+                v1::UpdateClientRequest { grants: Some((&grants).into()), ..update(&name) };
+            let index = client.update_client(request).await?.index;
+            note_missing_namespaces(context, &client, &grants).await;
+            let document =
+                json!({"client": name.as_str(), "grants": grants.to_texts(), "index": index});
+            context.output.result(document, &format!("the client {name} has the grants: {grants}"))
+        }
+        Verb::Disable { name } => set_disabled(context, &client, &name, true).await,
+        Verb::Enable { name } => set_disabled(context, &client, &name, false).await,
+        Verb::Renew { name, output } => {
+            let new = NewProfile::stage(context, &client, &name, output, true).await?;
+            let certificate_request = new.request.clone().into();
+            let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
+            let updated = client.update_client(request).await;
+            let path = new.finish(updated.map(|it| it.certificates.unwrap_or_default()))?;
+            let document = json!({"client": name.as_str(), "profile_path": path});
+            context
+                .output
+                .result(document, &format!("client {name} has a new key; its old key and any S3 credentials are refused\n  profile  {path}"))
+        }
+        Verb::S3Key { name } => {
+            let secret = client.create_s3_key(&name).await?.secret_access_key;
+            let document = json!({"access_key_id": name.as_str(), "secret_access_key": secret});
+            context.output.result(
+                document,
+                &format!("AWS_ACCESS_KEY_ID={name}\nAWS_SECRET_ACCESS_KEY={secret}"),
+            )
+        }
+        Verb::Drop { name } => {
+            let index = client.drop_client(&name).await?;
+            let document = json!({"client": name.as_str(), "index": index});
+            context.output.result(document, &format!("dropped client {name}"))
+        }
+    }
+}
+
+fn update(name: &Name) -> v1::UpdateClientRequest {
+    v1::UpdateClientRequest { name: name.to_string(), ..Default::default() }
+}
+
+async fn set_disabled(
+    context: &Context,
+    client: &Client,
+    name: &Name,
+    disabled: bool,
+) -> Result<(), CliError> {
+    let request = v1::UpdateClientRequest { disabled: Some(disabled), ..update(name) };
+    let index = client.update_client(request).await?.index;
+    let state = if disabled { "disabled" } else { "enabled" };
+    let document = json!({"client": name.as_str(), "disabled": disabled, "index": index});
+    context.output.result(document, &format!("{state} client {name} at index {index}"))
+}
+
+/// A grant may refer to a namespace that is created later, but more often its name is mistyped.
+async fn note_missing_namespaces(context: &Context, client: &Client, grants: &Grants) {
+    let Ok(namespaces) = client.list_namespaces().await else { return };
+    for name in grants.namespaces.keys() {
+        if !namespaces.iter().any(|namespace| namespace.name == name.as_str()) {
+            context.output.note(&format!("there is no namespace {name} yet"));
+        }
+    }
+}
+
+/// The profile of a client whose key is not registered yet. The key is on disk before the cluster
+/// registers it, so no failure can lose it.
+struct NewProfile {
+    profile: Profile,
+    /// PKCS#10, for the new key.
+    request: Vec<u8>,
+    staged: PathBuf,
+    path: PathBuf,
+}
+
+impl NewProfile {
+    /// `replaces`: an existing profile of this client may be overwritten.
+    async fn stage(
+        context: &Context,
+        client: &Client,
+        name: &Name,
+        Output { output }: Output,
+        replaces: bool,
+    ) -> Result<NewProfile, CliError> {
+        let directory = context.config_directory()?;
+        let mut profile = Profile::load_from(&directory, &context.global.profile)?;
+        let own = subject_of(&profile.certificate_pem).ok_or_else(|| {
+            CliError::usage("the profile has no certificate of a client", "use another --profile")
+        })?;
+        let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
+        let path = match output.or(profile.file.take().filter(|_| own == subject)) {
+            Some(path) => path,
+            None => Profile::path_in(&directory, name.as_str())?,
+        };
+        let is_its_own = |old: Profile| subject_of(&old.certificate_pem).as_ref() == Some(&subject);
+        let is_taken = path.metadata().is_ok_and(|found| !found.is_file() || found.len() > 0);
+        if is_taken && !(replaces && Profile::read(&path).is_ok_and(is_its_own)) {
+            let hint = "it may contain the only key of a client; name another file with --output";
+            return Err(CliError::refused(
+                "already_exists",
+                format!("{} exists", path.display()),
+                hint,
+            ));
+        }
+        let mut endpoints = api_endpoints(client).await?;
+        endpoints.retain(|endpoint| !profile.endpoints.contains(endpoint));
+        profile.endpoints.extend(endpoints);
+        let key = ClientKey::generate(&subject)?;
+        profile.key_pem = key.key_pem;
+        profile.certificate_pem = key.certificate_pem;
+        let staged = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
+        profile.save_as(&staged)?;
+        Ok(NewProfile { profile, request: key.request, staged, path })
+    }
+
+    /// Takes the answer of the cluster. Returns the path of the profile.
+    fn finish(self, answer: Result<v1::Certificates, Failure>) -> Result<String, Failure> {
+        let NewProfile { profile, staged, path, .. } = self;
+        let is_refused = answer.as_ref().is_err_and(|failure| failure.retry != Retry::Unknown);
+        let saved = answer.map(|new| profile.with_certificates(&new)).and_then(|new| {
+            match Profile::read(&path) {
+                Ok(_) => Profile::edit_file(&path, |old| *old = new),
+                Err(_) => new.save_as(&path),
+            }
+        });
+        match saved {
+            Err(failure) if !is_refused => Err(failure.hint(format!(
+                "if the cluster has registered the new key, use {} as the profile",
+                staged.display()
+            ))),
+            saved => {
+                // A leftover file is private, and commands ignore it.
+                let _removed = std::fs::remove_file(&staged);
+                saved.map(|()| path.display().to_string())
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The key of a new client. It is made on this machine, and the cluster learns only its public part.
+
+use ratoon_api::types::{Code, Failure, Subject};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+pub struct ClientKey {
+    /// ECDSA P-256, PKCS#8. Secret.
+    pub key_pem: String,
+    /// Self-signed. Once the key is registered, the client can renew this certificate.
+    pub certificate_pem: String,
+    /// The request for a certificate of the cluster: PKCS#10, DER.
+    pub request: Vec<u8>,
+}
+
+impl ClientKey {
+    pub fn generate(subject: &Subject) -> Result<ClientKey, Failure> {
+        let generate = || {
+            let key = KeyPair::generate()?;
+            let request = CertificateParams::default().serialize_request(&key)?.der().to_vec();
+            let mut params = CertificateParams::default();
+            params.subject_alt_names = vec![SanType::URI(subject.uri().try_into()?)];
+            params.is_ca = IsCa::ExplicitNoCa;
+            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            params.not_before = std::time::UNIX_EPOCH.into();
+            let certificate_pem = params.self_signed(&key)?.pem();
+            Ok(ClientKey { key_pem: key.serialize_pem(), certificate_pem, request })
+        };
+        generate().map_err(|error: rcgen::Error| {
+            Failure::new(Code::Internal, format!("could not generate a key: {error}"))
+        })
+    }
+}
+
+/// The subject of a certificate, which is not verified. None: it is not a certificate of ratoon.
+pub fn subject_of(certificate_pem: &str) -> Option<Subject> {
+    let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).ok()?;
+    let certificate = webpki::EndEntityCert::try_from(&der).ok()?;
+    certificate.valid_uri_names().find_map(Subject::parse)
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_api::types::{ClusterId, Name};
+
+    use super::*;
+
+    #[test]
+    fn the_provisional_certificate_names_the_client() {
+        let name = Name::parse("client", "shop").unwrap();
+        let subject = Subject::Client { cluster: ClusterId([7; 16]), name };
+        let key = ClientKey::generate(&subject).unwrap();
+        assert_eq!(subject_of(&key.certificate_pem), Some(subject));
+        assert_eq!(subject_of(&key.key_pem), None);
+    }
+}

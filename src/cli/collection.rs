@@ -1,0 +1,277 @@
+//! `collection`: operations on whole collections.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::address::{self, Address};
+use super::context::Context;
+use super::describe;
+use super::failure::CliError;
+use super::materialize;
+use super::settings_flags::SettingsFlags;
+use super::{parse, text};
+use ratoon_api::types::{Code, Dependants, Name};
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Create an empty collection in an existing namespace.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(CreateArguments),
+    /// Change settings of a collection.
+    #[command(after_help = "Example: ratoon collection set prod/users --history 7d")]
+    Set(SetArguments),
+    /// List collections with their records and bytes.
+    List(ListArguments),
+    /// Show one collection: its settings, lineage, tags, leases and clones.
+    Describe(DescribeArguments),
+    /// Rename a collection, in the same namespace or into another.
+    Rename(RenameArguments),
+    /// Delete all records of a collection at once. Its history and its clones keep them.
+    Truncate(Target),
+    /// Give a collection the records that it had at an earlier moment, all at once.
+    #[command(after_help = RESET_EXAMPLES)]
+    Reset {
+        /// The collection and the moment.
+        #[arg(value_name = "NS/NAME@MOMENT", value_parser = address::collection_with_moment)]
+        target: Address,
+    },
+    /// Copy into a clone all records that it reads through its source.
+    Materialize(materialize::Arguments),
+    /// Drop a collection with all its records.
+    #[command(after_help = DROP_EXAMPLES)]
+    Drop(DropArguments),
+    /// Restore a dropped collection with all its records.
+    #[command(after_help = UNDROP_EXAMPLES)]
+    Undrop(UndropArguments),
+}
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  ratoon collection create prod/users
+  ratoon collection create prod/users --history 7d --content-type text/plain
+  ratoon collection create prod/users --if-not-exists   for repeated scripts";
+
+const RESET_EXAMPLES: &str = "\
+The records that differ get new versions, so watches and mirrors follow, and another reset can undo this
+one. Tags, clones and settings stay. Records that have expired stay expired.
+
+Examples:
+  ratoon diff prod/users prod/users@-10m      what it would change
+  ratoon collection reset prod/users@-10m";
+
+const DROP_EXAMPLES: &str = "\
+Fails if the collection has clones, unless a flag determines what happens to them. `ratoon
+collection undrop` restores the collection as long as its history is kept.
+
+Examples:
+  ratoon collection drop lab/users
+  ratoon collection drop lab/users --detach        its clones still read it
+  ratoon collection drop lab/users --materialize   copies it into its clones
+  ratoon collection drop lab/users --cascade       drops its clones, too";
+
+const UNDROP_EXAMPLES: &str = "\
+`ratoon collection list --dropped` lists the collections that can be restored. If several had the
+name, the one dropped last is restored, unless --id selects another.";
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The collection.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+}
+
+#[derive(Debug, Args)]
+pub struct CreateArguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+    /// Succeed if the collection exists, and leave it as it is.
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    settings: SettingsFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct SetArguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+    #[command(flatten)]
+    settings: SettingsFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct ListArguments {
+    /// List only the collections of this namespace.
+    #[arg(value_name = "NAMESPACE", value_parser = parse::namespace)]
+    namespace: Option<Name>,
+    /// List dropped collections, which `collection undrop` can restore.
+    #[arg(long)]
+    dropped: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct DescribeArguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+    /// Also read all keys, to compute the bytes that the collection shares with others, and the
+    /// bytes that are retained only for this collection.
+    #[arg(long)]
+    space: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RenameArguments {
+    /// The current name.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    from: Address,
+    /// The new name.
+    #[arg(value_name = "NEW_NS/NEW_NAME", value_parser = address::collection)]
+    to: Address,
+}
+
+#[derive(Debug, Args)]
+pub struct DropArguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+    /// Keep its clones, which continue to read its records.
+    #[arg(long, group = "clones")]
+    detach: bool,
+    /// Keep its clones, and copy its records into them in the background. This frees its space.
+    #[arg(long, group = "clones")]
+    materialize: bool,
+    /// Also drop its clones, and their clones.
+    #[arg(long, group = "clones")]
+    cascade: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct UndropArguments {
+    /// The name that the collection had when it was dropped.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    target: Address,
+    /// The id, if several dropped collections had the name.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    id: Option<u64>,
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let output = context.output;
+    match verb {
+        Verb::Create(arguments) => create(context, arguments).await,
+        Verb::Set(arguments) => set(context, arguments).await,
+        Verb::List(ListArguments { namespace, dropped: true }) => {
+            let client = context.default_client()?;
+            let found = client.list_dropped(namespace.as_ref()).await?;
+            let documents: Vec<Value> = found.iter().map(describe::dropped_document).collect();
+            output.result(json!({"dropped": documents}), &describe::dropped_table(&found))
+        }
+        Verb::List(ListArguments { namespace, dropped: false }) => {
+            let client = context.default_client()?;
+            let found = client.list_collections(namespace.as_ref()).await?;
+            let documents: Vec<Value> = found.iter().map(describe::document).collect();
+            output.result(json!({"collections": documents}), &describe::table(&found))
+        }
+        Verb::Describe(arguments) => describe_one(context, arguments).await,
+        Verb::Rename(RenameArguments { from, to }) => {
+            context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
+            let (client, from, to) = (context.client(&from)?, from.collection, to.collection);
+            let index = client.rename_collection(&from, &to).await?;
+            let (old, new) = (from.to_string(), to.to_string());
+            let document = json!({"from": old, "collection": new, "index": index});
+            output.result(document, &format!("renamed {from} to {to}"))
+        }
+        Verb::Truncate(Target { target }) => {
+            let client = context.client(&target)?;
+            let index = client.truncate_collection(&target.collection).await?;
+            changed(context, &target, index, "truncated collection")
+        }
+        Verb::Reset { target } => super::diff::reset(context, &target).await,
+        Verb::Materialize(arguments) => materialize::run(context, arguments).await,
+        Verb::Drop(arguments) => drop_one(context, arguments).await,
+        Verb::Undrop(UndropArguments { target, id }) => {
+            let client = context.client(&target)?;
+            let index = client.undrop_collection(&target.collection, id).await?;
+            changed(context, &target, index, "restored collection")
+        }
+    }
+}
+
+fn changed(context: &Context, target: &Address, index: u64, what: &str) -> Result<(), CliError> {
+    let name = target.collection.to_string();
+    let text = format!("{what} {name}");
+    context.output.result(json!({"collection": name, "index": index}), &text)
+}
+
+async fn create(context: &Context, arguments: CreateArguments) -> Result<(), CliError> {
+    let CreateArguments { target, if_not_exists, settings } = arguments;
+    let (client, name) = (context.client(&target)?, &target.collection);
+    let created = client.create_collection_with(name, &settings.change()).await;
+    let (collection, text) = match created {
+        Ok(created) => (created, format!("created collection {name}")),
+        Err(failure) if if_not_exists && failure.code == Code::AlreadyExists => {
+            let found = client.describe_collection(name).await?.collection.unwrap_or_default();
+            if !settings.are_met_by(&found.settings.clone().unwrap_or_default()) {
+                context.output.note(&format!(
+                    "{name} has other settings; `ratoon collection set` changes them"
+                ));
+            }
+            (found, format!("collection {name} exists already"))
+        }
+        Err(failure) => return Err(failure.into()),
+    };
+    context.output.result(describe::created_document(&collection), &text)
+}
+
+async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
+    let SetArguments { target, settings } = arguments;
+    if settings == SettingsFlags::default() {
+        return Err(CliError::usage(
+            "no setting given",
+            "`ratoon collection set --help` lists the settings, and `ratoon collection describe` \
+             shows their values",
+        ));
+    }
+    let client = context.client(&target)?;
+    let index = client.configure_collection(&target.collection, &settings.change()).await?;
+    changed(context, &target, index, "changed collection")
+}
+
+async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result<(), CliError> {
+    let DescribeArguments { target, space } = arguments;
+    let client = context.client(&target)?;
+    let found = client.describe_collection(&target.collection).await?;
+    let space = match space {
+        true => {
+            let client = context.patient(&client);
+            Some(client.measure_space(&target.collection, true).await?)
+        }
+        false => None,
+    };
+    let document = describe::details_document(&found, space.as_ref());
+    context.output.result(document, &describe::details_text(&found, space.as_ref()))
+}
+
+async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
+    let DropArguments { target, detach, materialize, cascade } = arguments;
+    let dependants = if detach {
+        Dependants::Detach
+    } else if materialize {
+        Dependants::Materialize
+    } else if cascade {
+        Dependants::Cascade
+    } else {
+        Dependants::Refuse
+    };
+    let client = context.client(&target)?;
+    let dropped = client.drop_collection_with(&target.collection, dependants).await?;
+    let name = target.collection.to_string();
+    let mut shown = format!("dropped collection {name}");
+    if dropped > 1 {
+        shown.push_str(&format!(" and {} of it", text::counted(dropped - 1, "clone")));
+    }
+    context.output.result(json!({"collection": name, "dropped": dropped}), &shown)
+}

@@ -1,0 +1,313 @@
+//! Creates clients and output from the global flags.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use ratoon_api::limits::API_LONG_REQUEST_MS_MAX;
+use ratoon_api::types::{Code, Consistency, Failure, NodeId};
+use ratoon_client::{Client, ClientOptions, Profile};
+
+use super::address::Address;
+use super::failure::CliError;
+use super::global_flags::GlobalFlags;
+use super::node_commands::{self, NodeCommand, Runner};
+use super::output::Output;
+use super::text;
+
+/// Default timeout of each call in a long series, such as an import.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// Default time after which a command fails if the cluster is down. A node may just be starting.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// In a script, a short wait is not worth a line. After this time, it is the only sign of a problem.
+const UNWATCHED_PATIENCE: Duration = Duration::from_secs(3);
+/// Time in which an endpoint must tell which node it is.
+const ENDPOINT_ANSWERS_IN: Duration = Duration::from_secs(2);
+/// Default timeout of a call that reads the whole state. A silent node is detected much earlier.
+const LONG_CALL: Duration = Duration::from_millis(API_LONG_REQUEST_MS_MAX);
+
+/// A connected node confirms at least this often that it is up to date.
+const UP_TO_DATE: Duration = Duration::from_secs(3);
+
+/// The global flags and what is derived from them.
+#[derive(Clone, Debug)]
+pub struct Context {
+    pub global: GlobalFlags,
+    pub output: Output,
+    pub(crate) runner: Runner,
+    /// The client of a command with `--stale`.
+    pub(crate) stale_client: Arc<OnceLock<Client>>,
+}
+
+/// A reachable node.
+pub struct Member {
+    pub id: NodeId,
+    /// Only calls this node.
+    pub client: Client,
+}
+
+pub struct Members {
+    pub reachable: Vec<Member>,
+    pub unreachable: Vec<NodeId>,
+    /// None: no leader is known.
+    pub leader: Option<NodeId>,
+}
+
+impl Context {
+    pub fn new(global: GlobalFlags) -> Self {
+        let output = Output::new(global.json);
+        Context { global, output, runner: node_commands::refuse, stale_client: Arc::default() }
+    }
+
+    pub(crate) async fn run(&self, command: NodeCommand) -> Result<(), CliError> {
+        (self.runner)(self, command).await
+    }
+
+    /// The directory that contains `profiles/`.
+    pub fn config_directory(&self) -> Result<PathBuf, CliError> {
+        match &self.global.config_dir {
+            Some(directory) => Ok(directory.clone()),
+            None => Ok(Profile::config_directory()?),
+        }
+    }
+
+    /// A client for the cluster named in an address.
+    pub fn client(&self, address: &Address) -> Result<Client, CliError> {
+        self.client_of(address.profile.as_deref())
+    }
+
+    /// A client for the cluster `profile`, or by default for the one selected by the global flags.
+    pub fn client_of(&self, profile: Option<&str>) -> Result<Client, CliError> {
+        let profile = profile.unwrap_or(&self.global.profile);
+        let directory = self.config_directory()?;
+        self.warn_if_exposed(&Profile::path_in(&directory, profile)?);
+        let mut profile = Profile::load_from(&directory, profile)?;
+        if !self.global.endpoints.is_empty() {
+            profile.endpoints = self.global.endpoints.clone();
+        }
+        let consistency = match self.global.stale {
+            true => Consistency::Stale { min_index: 0 },
+            false => Consistency::Linearizable,
+        };
+        let options = ClientOptions { outage_timeout: OUTAGE_TIMEOUT, ..ClientOptions::default() };
+        let client = Client::connect_with(&profile, options)?.with_consistency(consistency);
+        let client = client.on_wait(self.waiting_notes());
+        if self.global.stale {
+            // If there are several clients, the age of one is enough.
+            let _first = self.stale_client.set(client.clone());
+        }
+        Ok(match self.global.timeout {
+            Some(timeout) => client.with_timeout(timeout),
+            None => client,
+        })
+    }
+
+    /// Says how old the result of a stale read may be, if its node was not up to date.
+    pub fn note_data_age(&self) {
+        let age = self.stale_client.get().and_then(Client::data_age);
+        if let Some(age) = age.filter(|age| *age > UP_TO_DATE) {
+            let age = text::seconds(age.as_millis() as u64);
+            self.output.note(&format!("stale: the node was last up to date {age} ago"));
+        }
+    }
+
+    /// Prints why the command waits, whenever the reason changes.
+    fn waiting_notes(&self) -> impl Fn(&str) + Send + Sync + 'static {
+        let (output, last) = (self.output, Mutex::new(String::new()));
+        let patience = if output.is_watched() { Duration::ZERO } else { UNWATCHED_PATIENCE };
+        let first_wait = OnceLock::new();
+        move |reason| {
+            if first_wait.get_or_init(Instant::now).elapsed() < patience {
+                return;
+            }
+            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            if *last != reason {
+                output.note(&format!("waiting: {reason}"));
+                *last = reason.to_owned();
+            }
+        }
+    }
+
+    fn warn_if_exposed(&self, profile: &Path) {
+        let is_exposed = |metadata: Metadata| metadata.permissions().mode() & 0o007 != 0;
+        if self.output.is_watched() && fs::metadata(profile).is_ok_and(is_exposed) {
+            let path = profile.display();
+            self.output.note(&format!(
+                "warning: every user of this machine can read the key in {path}; `chmod o=` \
+                 removes their access"
+            ));
+        }
+    }
+
+    /// A client for the cluster selected by the global flags.
+    pub fn default_client(&self) -> Result<Client, CliError> {
+        self.client_of(None)
+    }
+
+    /// Rejects a command whose two addresses name different clusters. If the second one has no
+    /// profile, it belongs to the cluster of the first.
+    pub fn same_cluster(&self, first: Option<&str>, second: Option<&str>) -> Result<(), CliError> {
+        let first = first.unwrap_or(&self.global.profile);
+        match second {
+            Some(second) if second != first => Err(CliError::usage(
+                format!(
+                    "{first} and {second} are different clusters, and this command works within one"
+                ),
+                "copy the records with `ratoon export` and `ratoon import`",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the cluster's endpoints to the profile, so that commands reach the cluster even if the
+    /// node used so far is gone. Existing endpoints stay first, because the user may have chosen
+    /// them. `removed` is the endpoint of a node that has left the cluster.
+    pub fn learn_endpoints(&self, endpoints: &[String], removed: Option<&str>) {
+        let learn = |profile: &mut Profile| {
+            let before = profile.endpoints.clone();
+            let has_left = |known: &String| Some(known.as_str()) == removed;
+            profile.endpoints.retain(|known| !has_left(known) || endpoints.contains(known));
+            for endpoint in endpoints {
+                if !profile.endpoints.contains(endpoint) {
+                    profile.endpoints.push(endpoint.clone());
+                }
+            }
+            // An endpoint that was given, and works, comes first: the others may be old.
+            for endpoint in self.global.endpoints.iter().rev() {
+                if let Some(at) = profile.endpoints.iter().position(|known| known == endpoint) {
+                    profile.endpoints[..=at].rotate_right(1);
+                }
+            }
+            if profile.endpoints.is_empty() {
+                profile.endpoints = before;
+            }
+        };
+        let updated = || -> Result<(), CliError> {
+            let path = Profile::path_in(&self.config_directory()?, &self.global.profile)?;
+            Ok(Profile::edit_file(&path, learn)?)
+        };
+        if let Err(error) = updated() {
+            // The command itself has succeeded.
+            self.output.note(&format!("the profile's endpoints were not updated: {error}"));
+        }
+    }
+
+    /// The same client, with a longer timeout for work that should survive an outage.
+    pub fn patient(&self, client: &Client) -> Client {
+        client.with_timeout(self.global.timeout.unwrap_or(PATIENCE))
+    }
+
+    /// The same client, with a timeout for calls that read the whole state.
+    pub fn for_long_calls(&self, client: &Client) -> Client {
+        match self.global.timeout {
+            Some(timeout) => client.with_timeout(timeout),
+            None => client.with_timeout(LONG_CALL).with_outage_timeout(OUTAGE_TIMEOUT),
+        }
+    }
+
+    /// All nodes, or only `one`.
+    pub async fn members(&self, one: Option<NodeId>) -> Result<Members, CliError> {
+        let client = self.default_client()?;
+        let status = client.status(false).await?;
+        let leader = (status.leader != 0).then_some(NodeId(status.leader));
+        let mut members = Members { reachable: Vec::new(), unreachable: Vec::new(), leader };
+        let mut nodes = status.nodes;
+        nodes.retain(|node| one.is_none_or(|one| one.0 == node.id));
+        if let (Some(one), true) = (one, nodes.is_empty()) {
+            return Err(Failure::new(Code::NodeNotFound, format!("there is no node {one}")).into());
+        }
+        let endpoints = node_endpoints(&client).await;
+        for node in nodes {
+            let id = NodeId(node.id);
+            match node.addresses {
+                Some(addresses) if node.reachable => {
+                    let endpoint = endpoints.get(&id).unwrap_or(&addresses.api);
+                    let client = client.pinned(endpoint)?;
+                    members.reachable.push(Member { id, client });
+                }
+                _ => members.unreachable.push(id),
+            }
+        }
+        if members.reachable.is_empty() {
+            return Err(unreachable_nodes(&members.unreachable));
+        }
+        Ok(members)
+    }
+}
+
+impl Members {
+    pub fn lose(&mut self, silent: &[NodeId]) {
+        self.reachable.retain(|member| !silent.contains(&member.id));
+        self.unreachable.extend(silent);
+    }
+
+    pub fn unreachable_ids(&self) -> Vec<u64> {
+        self.unreachable.iter().map(|node| node.0).collect()
+    }
+}
+
+/// The node at each endpoint of the client. Through a tunnel, the addresses that the nodes advertise may
+/// lead nowhere.
+async fn node_endpoints(client: &Client) -> BTreeMap<NodeId, String> {
+    let endpoints = client.endpoints();
+    let asked = endpoints.into_iter().map(|endpoint| async {
+        let client = client.pinned(&endpoint).ok()?.with_timeout(ENDPOINT_ANSWERS_IN);
+        let status = client.status(true).await.ok()?;
+        Some((NodeId(status.nodes.first()?.id), endpoint))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// The advertised API addresses of all nodes.
+pub async fn api_endpoints(client: &Client) -> Result<Vec<String>, Failure> {
+    let nodes = client.list_nodes().await?;
+    Ok(nodes.into_iter().filter_map(|node| Some(node.addresses?.api)).collect())
+}
+
+/// The error for nodes that did not answer.
+pub fn unreachable_nodes(nodes: &[NodeId]) -> CliError {
+    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    Failure::new(Code::Unavailable, format!("no answer from node {}", names.join(", ")))
+        .hint("`ratoon status` shows which nodes answer; try again when they do")
+        .into()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_of_the_cluster_are_added_once_after_those_chosen_by_the_user() {
+        let directory = tempfile::tempdir().unwrap();
+        let profile = Profile {
+            endpoints: vec!["balancer:443".into(), "a:7402".into()],
+            server_name: "api.test.ratoon".into(),
+            ca_pem: "ca".into(),
+            certificate_pem: "certificate".into(),
+            key_pem: "key".into(),
+            file: None,
+        };
+        profile.save_to(directory.path(), "lab").unwrap();
+        let context = Context::new(GlobalFlags {
+            profile: "lab".into(),
+            endpoints: vec!["tunnel:1".into()],
+            json: false,
+            timeout: None,
+            stale: false,
+            config_dir: Some(directory.path().to_owned()),
+        });
+        let learnt = ["a:7402".to_owned(), "b:7402".to_owned()];
+        context.learn_endpoints(&learnt, None);
+        context.learn_endpoints(&learnt, None);
+        let load = || Profile::load_from(directory.path(), "lab").unwrap();
+        assert_eq!(load().endpoints, ["balancer:443", "a:7402", "b:7402"]);
+        context.learn_endpoints(&["b:7402".to_owned(), "c:7402".to_owned()], Some("a:7402"));
+        assert_eq!(load().endpoints, ["balancer:443", "b:7402", "c:7402"]);
+        assert_eq!(load().key_pem, "key");
+    }
+}

@@ -1,0 +1,224 @@
+//! Text and JSON output for collections: settings, lineage, tags and leases, space.
+
+use serde_json::{Value, json};
+
+use super::text;
+use ratoon_api::v1;
+
+/// `NS/NAME`.
+pub fn full_name(name: Option<&v1::CollectionName>) -> String {
+    name.map(|name| format!("{}/{}", name.namespace, name.name)).unwrap_or_default()
+}
+
+/// The source of a clone, as it is called now.
+fn source_name(origin: &v1::Origin) -> String {
+    match &origin.name {
+        Some(name) => full_name(Some(name)),
+        None => format!("dropped (id {})", origin.collection_id),
+    }
+}
+
+/// A new collection: the response to its creation has only these fields.
+pub fn created_document(collection: &v1::Collection) -> Value {
+    json!({
+        "collection": full_name(collection.name.as_ref()),
+        "collection_id": collection.collection_id,
+        "created_index": collection.created_index,
+        "created_unix_ms": collection.created_unix_ms,
+    })
+}
+
+pub fn document(collection: &v1::Collection) -> Value {
+    with_counts(json!(collection), collection.inexact)
+}
+
+pub fn dropped_document(dropped: &v1::DroppedCollection) -> Value {
+    with_counts(json!(dropped), dropped.inexact)
+}
+
+/// Inexact counts become null.
+fn with_counts(mut document: Value, inexact: bool) -> Value {
+    if inexact {
+        document["records"] = Value::Null;
+        document["bytes"] = Value::Null;
+    }
+    document
+}
+
+fn cell(inexact: bool, figure: String) -> String {
+    if inexact { "-".to_owned() } else { figure }
+}
+
+pub fn table(collections: &[v1::Collection]) -> String {
+    let rows = collections.iter().map(|collection| {
+        vec![
+            full_name(collection.name.as_ref()),
+            cell(collection.inexact, collection.records.to_string()),
+            cell(collection.inexact, text::size(collection.bytes)),
+            text::time(collection.created_unix_ms),
+            collection.origin.as_ref().map(source_name).unwrap_or_default(),
+        ]
+    });
+    let header = ["COLLECTION", "RECORDS", "SIZE", "CREATED", "CLONE OF"];
+    text::table(&header, &[1, 2], rows.collect())
+}
+
+pub fn dropped_table(dropped: &[v1::DroppedCollection]) -> String {
+    let rows = dropped.iter().map(|dropped| {
+        vec![
+            full_name(dropped.name.as_ref()),
+            dropped.collection_id.to_string(),
+            cell(dropped.inexact, dropped.records.to_string()),
+            cell(dropped.inexact, text::size(dropped.bytes)),
+            dropped.dropped_unix_ms.map(text::time).unwrap_or_default(),
+        ]
+    });
+    let header = ["COLLECTION", "ID", "RECORDS", "SIZE", "DROPPED"];
+    text::table(&header, &[1, 2, 3], rows.collect())
+}
+
+pub fn details_document(
+    found: &v1::DescribeCollectionResponse,
+    space: Option<&v1::MeasureSpaceResponse>,
+) -> Value {
+    let mut whole = document(&found.collection.clone().unwrap_or_default());
+    whole["index"] = found.index.into();
+    whole["lineage"] = json!(found.lineage);
+    whole["tags"] = found.tags.into();
+    whole["leases"] = found.leases.into();
+    whole["clones"] = json!(found.clones);
+    if let Some(space) = space {
+        whole["space"] = json!({
+            "own": space.own,
+            "below": space.below,
+            "shared_bytes": space.shared_bytes,
+            "retained_bytes": space.retained_bytes,
+            "keys_read": space.keys_read,
+            "index": space.index,
+        });
+    }
+    whole
+}
+
+/// One collection as lines of name and value.
+pub fn details_text(
+    found: &v1::DescribeCollectionResponse,
+    space: Option<&v1::MeasureSpaceResponse>,
+) -> String {
+    let collection = found.collection.clone().unwrap_or_default();
+    let settings = collection.settings.clone().unwrap_or_default();
+    let name = full_name(collection.name.as_ref());
+    let holds = match collection.inexact {
+        true => format!("not counted: run `ratoon scan {name} --count`"),
+        false => {
+            let records = text::counted(collection.records, "record");
+            format!("{records}, {}", text::size(collection.bytes))
+        }
+    };
+    let mut lines = vec![
+        ("collection", name),
+        ("id", collection.collection_id.to_string()),
+        ("created", moment(collection.created_index, collection.created_unix_ms)),
+        ("holds", holds),
+        ("history", text::duration(settings.history_ms.unwrap_or_default())),
+        ("values up to", text::size(settings.value_bytes_max.unwrap_or_default())),
+        ("schema label", settings.schema_label.unwrap_or_default()),
+        ("content type", settings.content_type.unwrap_or_default()),
+        ("readable from", moment(collection.gc_horizon_index, collection.gc_horizon_unix_ms)),
+        ("tags", found.tags.to_string()),
+        ("leases", found.leases.to_string()),
+    ];
+    lines.extend(found.lineage.iter().map(|from| {
+        let moment = moment(from.index, from.unix_ms);
+        ("cloned from", format!("{} as of {moment}", source_name(from)))
+    }));
+    if collection.origin.is_some() {
+        lines.push(("depth", collection.depth.to_string()));
+    }
+    if let (Some(records), Some(bytes)) = (collection.copied_records, collection.copied_bytes) {
+        let records = text::counted(records, "record");
+        lines.push(("materializing", format!("{records} copied, {}", text::size(bytes))));
+    }
+    lines.extend(found.clones.iter().map(|clone| ("cloned by", full_name(Some(clone)))));
+    lines.extend(space.into_iter().flat_map(space_lines));
+    // A label or type that is not set.
+    lines.retain(|(_, text)| !text.is_empty());
+    let line = |(name, text): (&str, String)| format!("{name:<14} {text}");
+    lines.into_iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn space_lines(space: &v1::MeasureSpaceResponse) -> Vec<(&'static str, String)> {
+    let shown = |layer: &v1::LayerSpace| {
+        let of = match &layer.collection {
+            Some(name) => format!(" of {}", full_name(Some(name))),
+            None => " of a dropped or truncated collection".to_owned(),
+        };
+        format!("{} in {}{of}", text::size(layer.bytes), text::counted(layer.versions, "version"))
+    };
+    let mut lines = Vec::new();
+    lines.extend(space.own.iter().map(|own| ("own layer", shown(own))));
+    lines.extend(space.below.iter().map(|below| ("reads through", shown(below))));
+    lines.push(("shares", text::size(space.shared_bytes)));
+    lines.push(("retains", text::size(space.retained_bytes)));
+    lines
+}
+
+pub fn moment(index: u64, unix_ms: u64) -> String {
+    format!("index {index}, {}", text::time(unix_ms))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn name(name: &str) -> Option<v1::CollectionName> {
+        Some(v1::CollectionName { namespace: "lab".into(), name: name.into() })
+    }
+
+    #[test]
+    fn a_clone_is_described_with_its_source_settings_and_space() {
+        let from = v1::Origin { name: name("c"), collection_id: 5, index: 8, unix_ms: 1_000 };
+        let settings = v1::CollectionSettings {
+            history_ms: Some(3_600_000),
+            value_bytes_max: Some(1 << 20),
+            ..Default::default()
+        };
+        let collection = v1::Collection {
+            name: name("d"),
+            records: 1,
+            inexact: true,
+            depth: 1,
+            settings: Some(settings),
+            origin: Some(from.clone()),
+            ..Default::default()
+        };
+        let found = v1::DescribeCollectionResponse {
+            collection: Some(collection.clone()),
+            lineage: vec![from],
+            clones: name("e").into_iter().collect(),
+            ..Default::default()
+        };
+        let own = v1::LayerSpace { versions: 2, bytes: 7, ..Default::default() };
+        let space =
+            v1::MeasureSpaceResponse { own: Some(own), shared_bytes: 3, ..Default::default() };
+        let shown = details_text(&found, Some(&space));
+        for line in [
+            "holds          not counted: run `ratoon scan lab/d --count`",
+            "history        1h",
+            "cloned from    lab/c as of index 8, 1970-01-01T00:00:01Z",
+            "cloned by      lab/e",
+            "own layer      7 B in 2 versions of a dropped or truncated collection",
+            "shares         3 B",
+        ] {
+            assert!(shown.lines().any(|shown| shown == line), "no {line:?} in\n{shown}");
+        }
+        assert!(!details_text(&found, None).contains("shares"));
+        let document = details_document(&found, Some(&space));
+        assert_eq!(document["origin"]["collection"], "lab/c");
+        assert_eq!(document["space"]["own"]["bytes"], 7);
+        assert!(table(&[collection]).ends_with("lab/c"));
+        let gone = v1::Origin { collection_id: 5, ..Default::default() };
+        assert_eq!(source_name(&gone), "dropped (id 5)");
+    }
+}

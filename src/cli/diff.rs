@@ -1,0 +1,246 @@
+//! `diff`, `merge` and `collection reset`.
+
+use clap::Args;
+use serde_json::json;
+
+use super::address::{self, Address};
+use super::context::Context;
+use super::end::interrupted;
+use super::failure::{CliError, EXIT_NEGATIVE};
+use super::{fetch, record_json, text};
+use ratoon_api::types::{
+    CloneCollection, Code, CollectionName, Failure, LinkAction, Moment, Name, OnConflict,
+    SettingsChange,
+};
+use ratoon_api::v1;
+use ratoon_client::Client;
+
+const DIFF_EXAMPLES: &str = "\
+Prints one line for each key that differs, in key order: add, change or delete, as seen from the first
+argument. Records differ by value, content type or expiry. The exit code is 1 if there is a difference.
+
+With one argument, a clone: what `ratoon merge` would change in its source, with conflicts marked.
+
+Examples:
+  ratoon diff lab/users                        before a merge
+  ratoon diff prod/users@-1h prod/users        what has changed in the last hour
+  ratoon diff prod/users lab/users --values
+  ratoon diff central:prod/users shop/users    with a remote";
+
+const MERGE_EXAMPLES: &str = "\
+Writes to the source what the clone has changed since it was created or last merged. Readers see all
+changes at once. The clone stays as it is, and can be merged again.
+
+A conflict is a record that both have changed, with different results. Conflicts are listed, nothing is
+merged, and the exit code is 1. Make these records equal, or choose a side.
+
+A merge of more than 5,000 changes runs in the cluster, and continues if you interrupt the command.
+Other writes to the source wait for it.
+
+Examples:
+  ratoon merge lab/users
+  ratoon merge lab/users --theirs";
+
+#[derive(Debug, Args)]
+#[command(after_help = DIFF_EXAMPLES)]
+pub struct Arguments {
+    /// The old content; or a clone, if it is the only argument.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
+    first: Address,
+    /// The new content.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
+    second: Option<Address>,
+    /// Also print the old and the new value. Only --json shows content types and expiry times.
+    #[arg(long)]
+    values: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = MERGE_EXAMPLES)]
+pub struct MergeArguments {
+    /// The clone.
+    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
+    clone: Address,
+    /// In a conflict, keep the record of the source.
+    #[arg(long, conflicts_with = "theirs")]
+    ours: bool,
+    /// In a conflict, take the record of the clone.
+    #[arg(long)]
+    theirs: bool,
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let Arguments { first, second, values } = arguments;
+    let print = Printer { context, values, conflicts_only: false };
+    let count = match &second {
+        None => print.all(&context.client(&first)?, None, &first).await?,
+        Some(second) if fetch::is_remote(context, &first.profile, &second.profile).await? => {
+            with_copy(context, &first, second, async |client, copy| {
+                print.all(client, Some(copy), second).await
+            })
+            .await?
+        }
+        Some(second) if fetch::is_remote(context, &second.profile, &first.profile).await? => {
+            with_copy(context, second, &first, async |client, copy| {
+                print.all(client, Some(&first), copy).await
+            })
+            .await?
+        }
+        Some(second) => {
+            context.same_cluster(first.profile.as_deref(), second.profile.as_deref())?;
+            print.all(&context.client(&first)?, Some(&first), second).await?
+        }
+    };
+    if count == 0 { Ok(()) } else { Err(CliError::silent(EXIT_NEGATIVE)) }
+}
+
+/// Fetches a remote collection into a temporary clone of a local one, so that only the ranges that
+/// differ are sent.
+async fn with_copy(
+    context: &Context,
+    remote: &Address,
+    local: &Address,
+    compare: impl AsyncFnOnce(&Client, &Address) -> Result<u64, CliError>,
+) -> Result<u64, CliError> {
+    let (client, name) = (context.client(local)?, Name::temporary(rand::random()));
+    let target = CollectionName { namespace: name.clone(), name };
+    client.create_namespace(&target.namespace).await?;
+    let work = async {
+        let overwrite = temporary_clone(&client, local, &target).await?;
+        let request = v1::StartLinkRequest {
+            scope: target.to_string(),
+            remote: remote.profile.clone().unwrap_or_default(),
+            source: remote.collection.to_string(),
+            moment: (&remote.moment).into(),
+            overwrite,
+            ..Default::default()
+        };
+        fetch::fetch(context, &client, request).await?;
+        compare(
+            &client,
+            &Address { profile: None, collection: target.clone(), moment: Moment::Now },
+        )
+        .await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        error = interrupted("") => Err(error),
+    };
+    // The link and the clone may not exist. If they remain, the namespace cannot be dropped.
+    let _unlinked = client.change_link(&(&target).into(), LinkAction::Drop).await;
+    let _dropped = client.drop_collection(&target).await;
+    if let Err(failure) = client.drop_namespace(&target.namespace).await {
+        context.output.note(&format!("the temporary clone {target} remains: {}", failure.message));
+    }
+    result
+}
+
+/// Creates a clone that takes no space after it is dropped. Returns its id.
+pub async fn temporary_clone(
+    client: &Client,
+    of: &Address,
+    target: &CollectionName,
+) -> Result<u64, Failure> {
+    let settings = SettingsChange { history_ms: Some(60_000), ..SettingsChange::default() };
+    let (source, moment, target) = (of.collection.clone(), of.moment.clone(), target.clone());
+    Ok(client
+        .clone_collection(&CloneCollection { source, moment, target, settings })
+        .await?
+        .collection_id)
+}
+
+struct Printer<'a> {
+    context: &'a Context,
+    values: bool,
+    conflicts_only: bool,
+}
+
+impl Printer<'_> {
+    /// Returns the number of lines.
+    async fn all(
+        &self,
+        client: &Client,
+        from: Option<&Address>,
+        to: &Address,
+    ) -> Result<u64, CliError> {
+        let from = from.map(|from| (&from.collection, &from.moment));
+        let (mut diff, mut count) =
+            (client.diff(from, (&to.collection, &to.moment), !self.values), 0);
+        while let Some(page) = diff.next().await? {
+            let shown = page.differences.iter().filter(|it| it.conflict || !self.conflicts_only);
+            let lines: Vec<String> = shown.map(|difference| self.line(difference)).collect();
+            count += lines.len() as u64;
+            self.context.output.line(&lines.join("\n"))?;
+        }
+        Ok(count)
+    }
+
+    fn line(&self, v1::Difference { key, from, to, conflict }: &v1::Difference) -> String {
+        let op = match (from, to) {
+            (None, _) => "add",
+            (_, None) => "delete",
+            _ => "change",
+        };
+        if self.context.output.json {
+            let [from, to] =
+                [from, to].map(|it| it.as_ref().map(|it| record_json::encode(it, self.values)));
+            let mut document = json!({"op": op, "from": from, "to": to, "conflict": conflict});
+            record_json::set_key(&mut document, "key", key);
+            return document.to_string();
+        }
+        let mut line =
+            format!("{}\t{}", if *conflict { "conflict" } else { op }, text::escape(key));
+        for side in [from, to].into_iter().filter(|_| self.values) {
+            line += &format!(
+                "\t{}",
+                side.as_ref().map_or("-".to_owned(), |it| text::value(it, text::escape))
+            );
+        }
+        line
+    }
+}
+
+pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<(), CliError> {
+    let MergeArguments { clone, ours, theirs } = arguments;
+    let (client, name) = (context.patient(&context.client(&clone)?), &clone.collection);
+    let on_conflict = match (ours, theirs) {
+        (true, _) => OnConflict::Ours,
+        (_, true) => OnConflict::Theirs,
+        _ => OnConflict::Refuse,
+    };
+    let merged = match client.merge(name, on_conflict).await {
+        Err(failure) if failure.code == Code::MergeConflict => {
+            let print = Printer { context, values: false, conflicts_only: true };
+            let conflicts = text::counted(print.all(&client, None, &clone).await?, "conflict");
+            let message = format!("{name} has {conflicts} with its source; nothing was merged");
+            return Err(Failure { message, ..failure }.into());
+        }
+        merged => merged?,
+    };
+    report(context, "merged", name, &merged)
+}
+
+pub async fn reset(context: &Context, target: &Address) -> Result<(), CliError> {
+    let Address { collection, moment, .. } = target;
+    if *moment == Moment::Now {
+        return Err(CliError::usage(
+            "a reset needs an earlier moment",
+            format!("write for example {collection}@-10m"),
+        ));
+    }
+    let reset = context.patient(&context.client(target)?).reset(collection, moment).await?;
+    report(context, "reset", collection, &reset)
+}
+
+fn report(
+    context: &Context,
+    verb: &str,
+    name: &CollectionName,
+    done: &v1::MergeResponse,
+) -> Result<(), CliError> {
+    let document = json!({"collection": name.to_string(), "changed_records": done.changed, "index": done.index});
+    context.output.result(
+        document,
+        &format!("{verb} {name}: {} changed", text::counted(done.changed, "record")),
+    )
+}

@@ -1,0 +1,272 @@
+//! `export`: writes a collection, as it is at one index, to a directory tree or a file.
+//!
+//! A tree is written only after all keys were checked to be safe paths. A file appears under its
+//! name only when it is complete.
+
+mod path;
+mod sink;
+mod tree;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Instant;
+
+use bytes::Bytes;
+use clap::Args;
+use serde_json::json;
+use tokio::sync::mpsc;
+
+use self::path::PathChecker;
+use self::sink::{RemoteFile, Sink};
+use super::address::{self, Address};
+use super::context::Context;
+use super::end::interrupted;
+use super::failure::CliError;
+use super::format::Format;
+use super::parse;
+use super::progress::Progress;
+use super::text::{self, Listing};
+use ratoon_api::limits::EXPORT_PAGES_AHEAD;
+use ratoon_api::types::{CollectionName, Moment, ScanOptions, ScanPage, ScanShow};
+use ratoon_client::{Client, Pages};
+
+const EXAMPLES: &str = "\
+Formats:
+  tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
+         '..', empty components or NUL, too long, or below another key), nothing is written: exit
+         code 3.
+  lines  One value per line, unchanged: the inverse of importing JSON lines.
+  jsonl  One record per line with key, value and content type; supports any bytes. `import --format
+         jsonl` reads it.
+
+PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. In a pipe, only
+`set -o pipefail` reports the failure. A directory that is not empty requires --force; its other
+files remain, and equal files are not written again.
+
+Exit code 6: the file system refused some files of a tree. They are listed, and the others were
+exported. If it changed a name or took it for another, as in Readme and readme, the exit code is 3.
+
+Examples:
+  ratoon export lab/photos photos/
+  ratoon export prod/users users.jsonl --format lines
+  set -o pipefail; ratoon export prod/users - --format jsonl | gzip > users.gz
+  ratoon export prod/users@-10m before.jsonl --format jsonl
+  ratoon export lab/photos copy/ --stale --endpoint node3:7402   the state of that node";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
+    source: Address,
+    /// The directory or file to write; `-` is stdout.
+    path: PathBuf,
+    /// Form of the output.
+    #[arg(long, default_value = "tree")]
+    format: Format,
+    /// Only keys with this prefix, which is removed from their names.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// Write into a directory that is not empty, or replace a file.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    records: u64,
+    /// Key and value bytes.
+    bytes: u64,
+    /// Files that already had the same content.
+    unchanged: u64,
+    /// Records that expire.
+    expiring: u64,
+    /// The index at which all records were read.
+    index: u64,
+}
+
+#[derive(Clone)]
+struct Source {
+    client: Client,
+    collection: CollectionName,
+    prefix: Bytes,
+    moment: Moment,
+}
+
+impl Source {
+    fn pages(&self, keys_only: bool) -> Pages {
+        let show = if keys_only { ScanShow::Keys } else { ScanShow::Records };
+        let (prefix, moment) = (self.prefix.clone(), self.moment.clone());
+        let options = ScanOptions { prefix, moment, show, ..ScanOptions::default() };
+        self.client.scan_pages(&self.collection, options)
+    }
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let mut source = Source {
+        client: context.client(&arguments.source)?,
+        collection: arguments.source.collection.clone(),
+        prefix: parse::key_bound(&arguments.prefix, false)?,
+        moment: arguments.source.moment.clone(),
+    };
+    let described = source.client.describe_collection(&source.collection).await?;
+    let bytes = described.collection.unwrap_or_default().bytes;
+    source.client = context.patient(&source.client);
+    sink::check(&arguments.path, arguments.format, arguments.force)?;
+    if arguments.format == Format::Tree {
+        check_keys(context, &source, &arguments.path).await?;
+    }
+    let started = Instant::now();
+    let whole = source.prefix.is_empty() && source.moment == Moment::Now;
+    let progress = match whole {
+        true => Progress::bytes(context.output, "exporting", bytes),
+        false => Progress::unbounded(context.output, "exporting"),
+    };
+    let is_stdout = sink::is_stdout(&arguments.path);
+    let is_tree = arguments.format == Format::Tree;
+    let open = move || Sink::open(&arguments.path, arguments.format);
+    let counts = copy(&source, open, progress).await?;
+    let seconds = started.elapsed().as_secs_f64();
+    if is_tree && counts.expiring > 0 {
+        context.output.note(&format!(
+            "files have no expiry: {} will not expire after an import; --format jsonl keeps it",
+            text::counted(counts.expiring, "record")
+        ));
+    }
+    if is_stdout {
+        // stdout contains the exported records.
+        return Ok(());
+    }
+    let document = json!({
+        "collection": source.collection.to_string(),
+        "records": counts.records,
+        "bytes": counts.bytes,
+        "unchanged_records": counts.unchanged,
+        "index": counts.index,
+        "seconds": seconds,
+    });
+    let mut text = format!(
+        "exported {} at index {}: {} records, {} in {seconds:.1} s",
+        source.collection,
+        counts.index,
+        counts.records,
+        text::size(counts.bytes)
+    );
+    if counts.unchanged > 0 {
+        text.push_str(&format!("; {} files were already equal", counts.unchanged));
+    }
+    context.output.result(document, &text)
+}
+
+/// Fails unless every key can be a file below `root`.
+async fn check_keys(context: &Context, source: &Source, root: &Path) -> Result<(), CliError> {
+    let progress = Progress::unbounded(context.output, "checking the keys");
+    let mut checker = PathChecker::below(root)?;
+    let mut bad = Listing::default();
+    let mut pages = source.pages(true);
+    while let Some(page) = pages.next(u64::MAX).await? {
+        for record in &page.records {
+            progress.add(record.key.len() as u64);
+            let Err(problem) = checker.check(strip(&record.key, &source.prefix)?) else { continue };
+            bad.push(|| format!("{} ({problem})", text::escape(&record.key)));
+        }
+    }
+    if bad.count == 0 {
+        return Ok(());
+    }
+    let count = text::counted(bad.count, "key");
+    Err(CliError::refused(
+        "unsafe_keys",
+        format!("{count} cannot be file names; nothing was written\n{}", bad.text()),
+        "--format jsonl supports any key",
+    ))
+}
+
+fn strip<'a>(key: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], CliError> {
+    key.strip_prefix(prefix)
+        .ok_or_else(|| CliError::defect("a scan returned a key outside its prefix"))
+}
+
+/// Reads pages in this task and writes them on another thread.
+async fn copy(
+    source: &Source,
+    open: impl FnOnce() -> Result<Sink, CliError> + Send + 'static,
+    progress: Progress,
+) -> Result<Counts, CliError> {
+    let (sender, mut receiver) = mpsc::channel(EXPORT_PAGES_AHEAD);
+    let (Source { client, collection, prefix, moment }, stop) =
+        (source.clone(), tokio_util::sync::CancellationToken::new());
+    let stopped = stop.clone();
+    let mut writing = tokio::task::spawn_blocking(move || -> Result<Counts, CliError> {
+        let mut counts = Counts::default();
+        let mut sink = open()?;
+        // None marks the end. If the sender is dropped without it, the scan has failed and the
+        // export is incomplete.
+        let mut complete = false;
+        while let Some(page) = receiver.blocking_recv() {
+            let Some(page): Option<ScanPage> = page else {
+                complete = true;
+                break;
+            };
+            counts.index = page.index;
+            for mut record in page.records {
+                let bytes = record.key.len() as u64 + record.content_bytes();
+                let file = record
+                    .file()
+                    .map(|_| client.read_file(&collection, &record, &moment))
+                    .transpose()?;
+                strip(&record.key, &prefix)?;
+                record.key = record.key.slice(prefix.len()..);
+                counts.unchanged += u64::from(
+                    !sink.write(&record, file.map(|it| RemoteFile(it, stopped.clone())))?,
+                );
+                counts.records += 1;
+                counts.expiring += u64::from(record.expires_unix_ms.is_some());
+                counts.bytes += bytes;
+                progress.add(bytes);
+            }
+        }
+        if complete {
+            sink.finish()?;
+        }
+        Ok(counts)
+    });
+    let hint = "run the same command again; a directory needs --force, and equal files are not \
+                written again";
+    // It lives until the writer has ended: otherwise, a signal would leave the temporary file.
+    let mut interrupted = pin!(interrupted(hint));
+    let (read, written) = tokio::select! {
+        biased;
+        error = &mut interrupted => {
+            stop.cancel();
+            // Its error is only a consequence.
+            let _stopped = writing.await;
+            return Err(error);
+        }
+        both = async { (send_pages(source, sender).await, (&mut writing).await) } => both,
+    };
+    let written = written.map_err(CliError::defect)?;
+    match (read, written) {
+        (Ok(()), written) => written,
+        (Err(error), Ok(_)) => Err(error),
+        // If the writer failed, the reader's error is only a consequence.
+        (Err(_), Err(error)) => Err(error),
+    }
+}
+
+/// Sends every page, and None after the last. Stops if the writer has ended.
+async fn send_pages(
+    source: &Source,
+    sender: mpsc::Sender<Option<ScanPage>>,
+) -> Result<(), CliError> {
+    let mut pages = source.pages(false);
+    loop {
+        let page = pages.next(u64::MAX).await?;
+        let last = page.is_none();
+        if sender.send(page).await.is_err() || last {
+            pages.close().await;
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Export targets: a directory tree, one file of lines, or stdout.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use super::path::PathChecker;
+use super::tree::{Content, TreeWriter, check_root, has_size};
+use crate::failure::CliError;
+use crate::format::Format;
+use crate::output::output_error;
+use crate::{record_json, text};
+use ratoon_api::types::{Code, Record};
+use ratoon_client::Download;
+use tokio_util::sync::CancellationToken;
+
+/// The content of a record that is a file, and what stops its download.
+pub struct RemoteFile(pub Download, pub CancellationToken);
+
+impl Content for RemoteFile {
+    fn is_at(&self, path: &Path) -> bool {
+        let digest = |file| Ok(blake3::Hasher::new().update_reader(file)?.finalize());
+        has_size(path, self.0.file.size)
+            && File::open(path)
+                .and_then(digest)
+                .is_ok_and(|it| self.0.file.blake3 == it.as_bytes()[..])
+    }
+
+    fn write_to(mut self, file: &mut File) -> io::Result<()> {
+        loop {
+            match tokio::runtime::Handle::current()
+                .block_on(self.1.run_until_cancelled(self.0.next()))
+            {
+                Some(Ok(Some(data))) => file.write_all(&data)?,
+                Some(Ok(None)) => return Ok(()),
+                Some(Err(it)) if matches!(it.code, Code::Corrupt | Code::ChunkMissing) => {
+                    return Err(io::Error::other(it));
+                }
+                Some(Err(failure)) => return Err(io::Error::other(CliError::from(failure))),
+                None => return Err(io::Error::other(CliError::defect("the export was stopped"))),
+            }
+        }
+    }
+}
+
+pub enum Sink {
+    Tree(TreeWriter, PathChecker),
+    /// A temporary file that is renamed to the path when it is complete.
+    File(BufWriter<NamedTempFile>, PathBuf, Format),
+    Stdout(BufWriter<io::Stdout>, Format),
+    /// A pipe or a device, which must not be replaced by a file.
+    Stream(BufWriter<File>, Format),
+}
+
+/// Whether something at this path can only be written to.
+fn is_stream(path: &Path) -> bool {
+    let is_other = |metadata: fs::Metadata| !metadata.is_file() && !metadata.is_dir();
+    fs::metadata(path).is_ok_and(is_other)
+}
+
+pub fn is_stdout(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Rejects an existing target unless `force` is set. Changes nothing.
+pub fn check(path: &Path, format: Format, force: bool) -> Result<(), CliError> {
+    match format {
+        Format::Tree if is_stdout(path) => Err(CliError::usage(
+            "a tree cannot be written to stdout",
+            "name a directory, or add --format jsonl",
+        )),
+        Format::Tree => check_root(path, force),
+        _ if is_stdout(path) || is_stream(path) => Ok(()),
+        _ if fs::symlink_metadata(path).is_err() => Ok(()),
+        _ if force && !path.is_dir() => Ok(()),
+        _ => Err(CliError::refused(
+            "target_exists",
+            format!("{} exists", path.display()),
+            "name another file, or add --force to replace a file",
+        )),
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    }
+}
+
+impl Sink {
+    pub fn open(path: &Path, format: Format) -> Result<Self, CliError> {
+        if format == Format::Tree {
+            return Ok(Sink::Tree(TreeWriter::create(path)?, PathChecker::below(path)?));
+        }
+        if is_stdout(path) {
+            return Ok(Sink::Stdout(BufWriter::new(io::stdout()), format));
+        }
+        if is_stream(path) {
+            let stream = File::options().write(true).open(path);
+            let stream =
+                stream.map_err(CliError::file(format!("could not open {}", path.display())))?;
+            return Ok(Sink::Stream(BufWriter::new(stream), format));
+        }
+        let file = tempfile::Builder::new()
+            .prefix(".ratoon-")
+            .permissions(Permissions::from_mode(0o600))
+            .tempfile_in(directory_of(path))
+            .map_err(CliError::file(format!("could not create {}", path.display())))?;
+        Ok(Sink::File(BufWriter::new(file), path.to_owned(), format))
+    }
+
+    /// Writes one record; returns false if the target already had it, or if `finish` will list it
+    /// as missing. Records must be passed in key order.
+    pub fn write(&mut self, record: &Record, file: Option<RemoteFile>) -> Result<bool, CliError> {
+        match self {
+            Sink::Tree(tree, checker) => {
+                if let Err(problem) = checker.check(&record.key) {
+                    // The key was written after all keys were checked.
+                    tree.skip(&record.key, problem);
+                    return Ok(false);
+                }
+                match file {
+                    Some(file) => tree.write(&record.key, file),
+                    None => tree.write(&record.key, &record.value),
+                }
+            }
+            Sink::File(file, path, format) => {
+                let failed = CliError::file(format!("could not write {}", path.display()));
+                let line = line(record, *format)?;
+                file.write_all(&line).map_err(failed).map(|()| true)
+            }
+            Sink::Stream(stream, format) => {
+                let line = line(record, *format)?;
+                stream.write_all(&line).map_err(stream_failed()).map(|()| true)
+            }
+            Sink::Stdout(stdout, format) => {
+                let line = line(record, *format)?;
+                stdout.write_all(&line).map_err(output_error).map(|()| true)
+            }
+        }
+    }
+
+    /// Makes the export durable, and renames a file to its final name.
+    pub fn finish(self) -> Result<(), CliError> {
+        match self {
+            Sink::Tree(tree, _) => tree.finish(),
+            Sink::Stream(mut stream, _) => stream.flush().map_err(stream_failed()),
+            Sink::Stdout(mut stdout, _) => stdout.flush().map_err(output_error),
+            Sink::File(file, path, _) => {
+                let failed = || CliError::file(format!("could not write {}", path.display()));
+                let file = file.into_inner().map_err(|error| failed()(error.into_error()))?;
+                file.as_file().sync_all().map_err(failed())?;
+                file.persist(&path).map_err(|error| failed()(error.error))?;
+                let directory = File::open(directory_of(&path)).map_err(failed())?;
+                directory.sync_all().map_err(failed())
+            }
+        }
+    }
+}
+
+fn stream_failed() -> impl FnOnce(io::Error) -> CliError {
+    CliError::file("could not write to the pipe or device")
+}
+
+/// Encodes a record as one line.
+fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
+    if record.file().is_some_and(|file| format == Format::Lines || !file.chunks.is_empty()) {
+        let message = format!(
+            "{} is a file, whose content does not fit into a line",
+            text::escape(&record.key)
+        );
+        return Err(CliError::refused(
+            "not_a_line",
+            message,
+            "export a tree, or use `ratoon backup`",
+        ));
+    }
+    let mut line = match format {
+        Format::Jsonl => record_json::encode(record, true).to_string().into_bytes(),
+        Format::Lines | Format::Tree => {
+            let problem = if record.value.contains(&b'\n') {
+                "has a newline in its value"
+            } else if record.value.trim_ascii().is_empty() {
+                "has a blank value"
+            } else {
+                ""
+            };
+            if !problem.is_empty() {
+                return Err(CliError::refused(
+                    "not_a_line",
+                    format!(
+                        "the record {} {problem}, so it cannot be one line",
+                        text::escape(&record.key)
+                    ),
+                    "--format jsonl supports any value",
+                ));
+            }
+            record.value.to_vec()
+        }
+    };
+    line.push(b'\n');
+    Ok(line)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn record(key: &'static str, value: &'static str) -> Record {
+        Record { key: key.into(), value: value.into(), version: 3, ..Record::default() }
+    }
+
+    #[test]
+    fn a_file_appears_under_its_name_only_when_it_is_complete() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("out");
+        let mut open = Sink::open(&path, Format::Lines).unwrap();
+        open.write(&record("a", "{1}"), None).unwrap();
+        drop(open);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "no temporary file remains");
+
+        let mut open = Sink::open(&path, Format::Lines).unwrap();
+        open.write(&record("a", "{1}"), None).unwrap();
+        open.write(&record("b", "{2}\r"), None).unwrap();
+        assert!(!path.exists());
+        open.finish().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"{1}\n{2}\r\n");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn existing_targets_are_replaced_only_with_force() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("out");
+        fs::write(&path, "old").unwrap();
+        assert_eq!(check(&path, Format::Jsonl, false).unwrap_err().code, "target_exists");
+        check(&path, Format::Jsonl, true).unwrap();
+        assert!(check(directory.path(), Format::Jsonl, true).is_err());
+        assert!(check(Path::new("-"), Format::Tree, true).is_err());
+        check(Path::new("-"), Format::Lines, false).unwrap();
+    }
+
+    #[test]
+    fn values_that_are_not_lines_are_refused_with_their_key() {
+        for value in ["a\nb", "", " \t"] {
+            let error = line(&record("k", value), Format::Lines).unwrap_err();
+            assert_eq!((error.exit, error.code), (3, "not_a_line"));
+        }
+        let json = line(&record("k", "a\nb"), Format::Jsonl).unwrap();
+        let expected =
+            r#"{"content_type":"","key":"k","value":"a\nb","value_bytes":3,"version":3}"#;
+        assert_eq!(json, format!("{expected}\n").into_bytes());
+    }
+
+    #[test]
+    fn an_unsafe_key_does_not_stop_an_export_that_has_already_started() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("out");
+        let mut open = Sink::open(&root, Format::Tree).unwrap();
+        open.write(&record("a", "1"), None).unwrap();
+        assert!(!open.write(&record("a/b", "1"), None).unwrap());
+        assert!(open.write(&record("b", "1"), None).unwrap());
+        let error = open.finish().unwrap_err();
+        assert!(error.exit == 6 && error.message.contains("a/b (is below"), "{error}");
+    }
+}

@@ -1,0 +1,282 @@
+//! `remote`, `fetch` and `push`: copies between clusters.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::address::{self, Scoped};
+use super::context::Context;
+use super::failure::CliError;
+use super::progress::Progress;
+use super::{parse, text};
+use ratoon_api::proto::failure_from_proto;
+use ratoon_api::types::{Code, Failure, LinkAction, Name, Retry, Scope};
+use ratoon_api::v1::{self, LinkState};
+use ratoon_client::{Client, Profile};
+
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(250);
+
+const ADD_EXAMPLES: &str = "\
+The cluster stores the profile with its private key, and its nodes call the other cluster with it. Give
+that client only the rights that the link needs: read to fetch and mirror; own to push, to promote, and
+for --max-lag.
+
+Example:
+  ratoon client create shop-7 --grant prod=read --output shop-7.toml  there
+  ratoon remote add central shop-7.toml                               here";
+
+pub const FETCH_EXAMPLES: &str = "\
+The copy becomes visible at once, when it is complete and verified. Then it is writable. Another fetch
+sends only what has changed; during it, the copy is read-only and shows its old content.
+
+The cluster does the work, and continues after restarts and outages, also if you interrupt the command.
+The same command waits for it again. `ratoon mirror list` shows it, and `ratoon mirror drop` cancels it.
+
+Examples:
+  ratoon fetch central:prod/users lab/users
+  ratoon fetch central:prod/users@release-7 lab/users --rate 1MB
+  ratoon fetch central:prod prod                a whole namespace";
+
+pub const PUSH_EXAMPLES: &str = "\
+Like `ratoon fetch`, but this cluster opens the connection. The push runs as long as the command does,
+and the same command continues it. Until then, an existing target is read-only; `ratoon mirror drop` in
+the other cluster cancels the push.
+
+Examples:
+  ratoon push shop/sales central:sales/shop-7
+  ratoon push prod backup:prod --rate 1MB       a whole namespace";
+
+#[derive(Debug, Subcommand)]
+pub enum RemoteVerb {
+    /// Make another cluster known to this one.
+    #[command(after_help = ADD_EXAMPLES)]
+    Add {
+        /// The name for it in this cluster.
+        #[arg(value_parser = parse::name)]
+        name: Name,
+        /// A profile of the other cluster, from `ratoon client create`.
+        file: PathBuf,
+        /// Where the nodes of this cluster reach its API, instead of the endpoints in the profile.
+        #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse::endpoint)]
+        at: Vec<String>,
+        /// Replace the profile of an existing remote. Its links continue.
+        #[arg(long)]
+        replace: bool,
+    },
+    /// List the remotes.
+    List,
+    /// Remove a remote.
+    Drop {
+        /// The name of the remote.
+        #[arg(value_parser = parse::name)]
+        name: Name,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// What to copy: [REMOTE:]NS[/NAME][@MOMENT].
+    #[arg(value_parser = address::scope_with_moment)]
+    pub source: Scoped,
+    /// Where to: [REMOTE:]NS[/NAME].
+    #[arg(value_parser = address::scope)]
+    pub target: Scoped,
+    /// Replace the content of an existing target. Without this flag, the error message names the id.
+    #[arg(long, value_name = "ID")]
+    pub overwrite: Option<u64>,
+    /// Limit the bytes per second on the wire, for example 500KB.
+    #[arg(long, value_parser = parse::byte_rate)]
+    pub rate: Option<u64>,
+}
+
+impl Arguments {
+    /// `far` is the one of source and target that is in the other cluster.
+    pub fn request(&self, far: &Scoped) -> Result<v1::StartLinkRequest, CliError> {
+        let remote = far.prefix.clone().ok_or_else(|| {
+            let hint =
+                format!("write REMOTE:{}; `ratoon remote list` shows the remotes", far.scope);
+            CliError::usage(format!("{} names no remote", far.scope), hint)
+        })?;
+        Ok(v1::StartLinkRequest {
+            scope: self.target.scope.to_string(),
+            remote,
+            source: self.source.scope.to_string(),
+            moment: (&self.source.moment).into(),
+            overwrite: self.overwrite.unwrap_or(0),
+            rate: self.rate.unwrap_or(0),
+            ..Default::default()
+        })
+    }
+}
+
+pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliError> {
+    let (client, output) = (context.default_client()?, context.output);
+    let (name, index, done) = match verb {
+        RemoteVerb::Add { name, file, at, replace } => {
+            let profile = Profile::read(&file)?;
+            let profile =
+                if at.is_empty() { profile } else { Profile { endpoints: at, ..profile } };
+            (name.clone(), client.set_remote(&name, &profile, replace).await?, "added")
+        }
+        RemoteVerb::Drop { name } => (name.clone(), client.drop_remote(&name).await?, "dropped"),
+        RemoteVerb::List => {
+            let remotes = client.list_remotes().await?;
+            let documents = remotes.iter().map(|it| {
+                json!({"remote": it.name, "server_name": it.server_name, "endpoints": Profile::from(it).endpoints})
+            });
+            let rows =
+                remotes.iter().map(|it| vec![it.name.clone(), it.endpoints.clone()]).collect();
+            let table = text::table(&["REMOTE", "ENDPOINTS"], &[], rows);
+            return output.result(json!({"remotes": documents.collect::<Vec<_>>()}), &table);
+        }
+    };
+    output
+        .result(json!({"remote": name.as_str(), "index": index}), &format!("{done} remote {name}"))
+}
+
+/// Whether the prefix of one address names a remote of the cluster of the other address, and not a
+/// profile.
+pub async fn is_remote(
+    context: &Context,
+    far: &Option<String>,
+    near: &Option<String>,
+) -> Result<bool, CliError> {
+    let near = near.as_ref().unwrap_or(&context.global.profile);
+    let Some(far) = far.as_ref().filter(|far| *far != near) else { return Ok(false) };
+    let profiles = Profile::list_in(&context.config_directory()?)?;
+    if !profiles.contains(near) || !profiles.contains(far) {
+        return Ok(profiles.contains(near));
+    }
+    match context.client_of(Some(near))?.list_remotes().await {
+        Ok(remotes) => Ok(remotes.iter().any(|remote| remote.name == *far)),
+        Err(failure) if failure.code == Code::PermissionDenied => Ok(false),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// Shows the progress of a link, and why it waits.
+struct Display<'a> {
+    context: &'a Context,
+    bar: Option<Progress>,
+    waits_for: Option<String>,
+}
+
+impl Display<'_> {
+    fn show(&mut self, link: &v1::Link) {
+        let output = self.context.output;
+        let code = link.failure.as_ref().map(|failure| failure.code.clone());
+        if let Some(failure) = link.failure.as_ref().filter(|_| code != self.waits_for) {
+            output.note(&format!("waiting: {}", failure.message));
+        }
+        self.waits_for = code;
+        let (arrived_bytes, total_bytes) = link.copied_bytes();
+        if matches!(link.state(), LinkState::Bootstrapping | LinkState::CatchingUp)
+            && total_bytes > 0
+        {
+            let bar = self.bar.get_or_insert_with(|| match link.source_index {
+                0 => Progress::bytes(output, "copying", total_bytes),
+                _ => Progress::unbounded(output, "copying"),
+            });
+            bar.set_total(total_bytes);
+            bar.set(arrived_bytes);
+        }
+    }
+}
+
+/// Polls a link until `is_done`, or until it has a failure that does not pass by itself. `--timeout`
+/// limits the time without any progress.
+pub async fn follow(
+    context: &Context,
+    client: &Client,
+    scope: &Scope,
+    is_done: impl Fn(&v1::Link) -> bool,
+) -> Result<v1::Link, Failure> {
+    let (client, began) = (context.patient(client), Instant::now());
+    let mut display = Display { context, bar: None, waits_for: None };
+    let mut progress = ((None, None), began);
+    loop {
+        let link = client.link(scope).await?;
+        if (link.received, link.awaited) != progress.0 {
+            progress = ((link.received, link.awaited), Instant::now());
+        }
+        match link.failure.clone().map(failure_from_proto) {
+            Some(failure) if failure.retry == Retry::Never => return Err(failure),
+            _ if is_done(&link) => return Ok(link),
+            failure if context.global.timeout.is_some_and(|limit| progress.1.elapsed() > limit) => {
+                let reason =
+                    failure.map_or("the source does not answer".to_owned(), |it| it.message);
+                let hint = match link.fencing {
+                    true => {
+                        "the promotion happens as soon as the source answers, unless you run it with --cancel"
+                    }
+                    false => "the cluster keeps trying; `ratoon mirror list` shows the state",
+                };
+                return Err(Failure::new(Code::Unavailable, reason).hint(hint));
+            }
+            _ => display.show(&link),
+        }
+        tokio::time::sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
+    }
+}
+
+/// Starts a link and follows it. A new link that its source refuses is removed again.
+pub async fn start(
+    context: &Context,
+    client: &Client,
+    request: v1::StartLinkRequest,
+    is_done: impl Fn(&v1::Link) -> bool,
+) -> Result<v1::Link, Failure> {
+    let scope = request.scope.parse()?;
+    let is_new = client.link(&scope).await.is_err_and(|failure| failure.code == Code::LinkNotFound);
+    client.start_link(request).await?;
+    match follow(context, client, &scope, is_done).await {
+        Err(failure) if is_new && failure.retry == Retry::Never => {
+            // If this fails too, `mirror list` shows the link with the first failure.
+            let _dropped = client.change_link(&scope, LinkAction::Drop).await;
+            Err(failure)
+        }
+        ended => ended,
+    }
+}
+
+pub async fn fetch(
+    context: &Context,
+    client: &Client,
+    request: v1::StartLinkRequest,
+) -> Result<v1::Link, Failure> {
+    start(context, client, request, |link| link.state() == LinkState::Copied).await
+}
+
+pub async fn run_fetch(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let (request, client) = (
+        arguments.request(&arguments.source)?,
+        context.client_of(arguments.target.prefix.as_deref())?,
+    );
+    let link = fetch(context, &client, request).await?;
+    report(context, &format!("fetched {}:{} into {}", link.remote, link.source, link.scope), &link)
+}
+
+pub async fn run_push(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let (link, client) = (
+        arguments.request(&arguments.target)?,
+        context.client_of(arguments.source.prefix.as_deref())?,
+    );
+    let (remote, mut display) =
+        (link.remote.clone(), Display { context, bar: None, waits_for: None });
+    let request = v1::PushRequest { remote: remote.clone(), link: Some(link) };
+    let link = context.patient(&client).push(request, move |link| display.show(link)).await?;
+    report(context, &format!("pushed {} to {remote}:{}", link.source, link.scope), &link)
+}
+
+fn report(context: &Context, what: &str, link: &v1::Link) -> Result<(), CliError> {
+    let v1::Received { records, wire_bytes, .. } = link.received.unwrap_or_default();
+    let (bytes, _) = link.copied_bytes();
+    let (records, bytes, wire) =
+        (text::counted(records, "record"), text::size(bytes), text::size(wire_bytes));
+    context
+        .output
+        .result(json!(link), &format!("{what}: {records} changed, {bytes} ({wire} on the wire)"))
+}

@@ -1,0 +1,182 @@
+//! Reads the records of one file, which may have JSON lines, a JSON array, JSON documents of several
+//! lines, or CSV with a header. The first bytes decide.
+
+use bytes::Bytes;
+
+use super::duplicates::LineNumber;
+use super::elements::ElementReader;
+use super::lines::{KeyPath, Line, LineReader, NOT_UTF8};
+use super::rows::{RowReader, delimiter};
+use super::source::{Input, Source, foreign_format};
+use crate::failure::CliError;
+use crate::{record_json, text};
+use ratoon_api::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_LINE_BYTES_MAX};
+use ratoon_api::types::Record;
+
+/// MIME type of a value that is a JSON document.
+const JSON: &str = "application/json";
+
+/// How documents become records.
+#[derive(Clone, Copy, Debug)]
+pub struct Mapping<'a> {
+    /// Prefix for all keys.
+    pub prefix: &'a [u8],
+    /// The field with the key; None: documents are whole records.
+    pub key: Option<&'a KeyPath>,
+    pub value_bytes_max: usize,
+}
+
+pub struct Documents<'a> {
+    source: &'a Source,
+    mapping: Mapping<'a>,
+    /// Replaces the path of the mapping: the column of a CSV file.
+    column: Option<KeyPath>,
+    reader: Reader,
+    /// Documents read so far.
+    count: u64,
+}
+
+enum Reader {
+    Lines(LineReader<Input>),
+    Elements(ElementReader<Input>),
+    Rows(RowReader),
+}
+
+pub enum Document {
+    Record(Record),
+    /// Over the limits; the text describes it. The key is unknown if even the line was too long.
+    TooLarge(Option<Bytes>, String),
+    Blank,
+}
+
+impl<'a> Documents<'a> {
+    /// Opens a file and recognizes its form.
+    pub fn open(source: &'a Source, mapping: Mapping<'a>) -> Result<Self, CliError> {
+        let failed = || CliError::file(format!("could not read {source}"));
+        let (head, input) = source.open().map_err(failed())?;
+        if let Some((what, hint)) = foreign_format(&head) {
+            return Err(unknown_format(format!("{source} is {what}"), hint));
+        }
+        let limit = match mapping.key {
+            Some(_) => mapping.value_bytes_max,
+            None => RECORD_LINE_BYTES_MAX,
+        };
+        let start = head.trim_ascii_start();
+        let first_line = start.split(|&byte| byte == b'\n').next().unwrap_or_default();
+        let is_array = start.starts_with(b"[");
+        // Only a document of several lines has a line with nothing but its opening bracket.
+        if is_array || first_line.trim_ascii_end() == b"{" {
+            let elements = ElementReader::new(input, is_array, limit).map_err(failed())?;
+            return Ok(Documents::new(source, mapping, Reader::Elements(elements)));
+        }
+        let column = mapping.key.map(KeyPath::to_string);
+        let is_object = start.is_empty() || start.starts_with(b"{");
+        let delimiter = match &column {
+            Some(column) if !is_object => delimiter(&head, column),
+            _ => None,
+        };
+        // If only the first lines are bad, the others show that this is JSON.
+        if is_object || delimiter.is_none() && head.windows(2).any(|pair| pair == b"\n{") {
+            let lines = LineReader::new(input, limit);
+            return Ok(Documents::new(source, mapping, Reader::Lines(lines)));
+        }
+        let Some(column) = column else {
+            return Err(unknown_format(
+                format!("{source} is not JSON"),
+                "--format jsonl reads what `ratoon export --format jsonl` has written",
+            ));
+        };
+        let Some(delimiter) = delimiter else {
+            return Err(unknown_format(
+                format!("{source} is neither JSON nor CSV with a column {column}"),
+                "the first line of a CSV file has the names of its columns, in UTF-8; --key selects one",
+            ));
+        };
+        let rows = RowReader::new(input, delimiter).map_err(failed())?.map_err(|problem| {
+            unknown_format(format!("{source} {problem}"), "give each column its own name")
+        })?;
+        let column = Some(KeyPath::field(&column));
+        Ok(Documents { column, ..Documents::new(source, mapping, Reader::Rows(rows)) })
+    }
+
+    fn new(source: &'a Source, mapping: Mapping<'a>, reader: Reader) -> Self {
+        Documents { source, mapping, column: None, reader, count: 0 }
+    }
+
+    /// Where the last document begins, if this is the file number `file`.
+    pub fn position(&self, file: u32) -> LineNumber {
+        let line = match &self.reader {
+            Reader::Lines(lines) => lines.number(),
+            Reader::Elements(elements) => elements.number(),
+            Reader::Rows(rows) => rows.number(),
+        };
+        LineNumber { file, line, document: self.count }
+    }
+
+    /// Reads the next document; None at the end. The inner error describes what is wrong with it.
+    pub fn next_document(&mut self) -> Result<Option<Result<Document, String>>, CliError> {
+        self.count += 1;
+        let line = match &mut self.reader {
+            Reader::Lines(lines) => lines.next_line(),
+            Reader::Elements(elements) => elements.next_element(),
+            Reader::Rows(rows) => rows.next_row(),
+        };
+        let line = line.map_err(CliError::file(format!("could not read {}", self.source)))?;
+        let line = match line {
+            Some(Line::Broken(problem)) => {
+                let line = self.position(0).line;
+                return Err(CliError::refused(
+                    "bad_syntax",
+                    format!("{}:{line} {problem}; nothing after it can be read", self.source),
+                    "correct the file",
+                ));
+            }
+            line => line,
+        };
+        let key = self.column.as_ref().or(self.mapping.key);
+        Ok(line.map(|line| match line {
+            Line::Bad(problem) | Line::Broken(problem) => Err(problem),
+            Line::TooLong(bytes) => {
+                Ok(Document::TooLarge(None, format!("has {}", text::size(bytes))))
+            }
+            Line::Whole(line) if line.trim_ascii().is_empty() => Ok(Document::Blank),
+            Line::Whole(line) => record_of(line, self.mapping, key),
+        }))
+    }
+}
+
+fn unknown_format(message: String, hint: &str) -> CliError {
+    CliError::refused("unknown_format", format!("{message}; nothing was written"), hint)
+}
+
+fn record_of(line: &[u8], mapping: Mapping<'_>, key: Option<&KeyPath>) -> Result<Document, String> {
+    let Mapping { prefix, value_bytes_max, .. } = mapping;
+    let mut record = match key {
+        None => record_json::decode(line)?,
+        Some(_) if str::from_utf8(line).is_err() => return Err(NOT_UTF8.to_owned()),
+        Some(path) => Record {
+            key: path.key_of(line)?.into(),
+            value: Bytes::copy_from_slice(line),
+            version: 0,
+            content_type: JSON.to_owned(),
+            expires_unix_ms: None,
+        },
+    };
+    if !prefix.is_empty() {
+        record.key = [prefix, &record.key].concat().into();
+    }
+    if record.key.is_empty() {
+        return Err("has an empty key".to_owned());
+    }
+    if record.content_type.len() > CONTENT_TYPE_BYTES_MAX {
+        return Err(format!("has a content type over {CONTENT_TYPE_BYTES_MAX} bytes"));
+    }
+    let problem = if record.key.len() > KEY_BYTES_MAX {
+        format!("has a key of {} bytes", record.key.len())
+    } else if record.value.len() > value_bytes_max {
+        format!("has a value of {}", text::size(record.value.len() as u64))
+    } else {
+        return Ok(Document::Record(record));
+    };
+    Ok(Document::TooLarge(Some(record.key), problem))
+}

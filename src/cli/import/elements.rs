@@ -1,0 +1,312 @@
+//! Splits JSON arrays, or JSON documents of several lines, into single documents.
+//!
+//! Each document becomes one line: whitespace between its tokens is removed, everything else stays
+//! as it is. Its syntax is checked later, like that of a line.
+
+use std::io::{self, BufRead};
+
+use super::lines::Line;
+
+/// Reads documents of at most `limit` bytes; longer ones are only counted.
+pub struct ElementReader<R> {
+    input: R,
+    /// Whether the documents are the elements of arrays.
+    is_array: bool,
+    document: Document,
+    /// The current line, starting at 1.
+    line: u64,
+    /// The first line of the last document.
+    number: u64,
+    position: Position,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// Before a document, or before the end.
+    Before,
+    /// Before an element, because a comma came last.
+    AfterComma,
+    /// After the closing bracket of the array.
+    AfterArray,
+    End,
+}
+
+/// The document that is being read.
+struct Document {
+    text: Vec<u8>,
+    limit: usize,
+    /// All bytes, including those that `text` has no place for.
+    length: u64,
+    depth: u64,
+    in_string: bool,
+    is_escaped: bool,
+    /// Whether whitespace was removed before the next byte.
+    gap: bool,
+}
+
+enum Step {
+    Inside,
+    /// The byte closed the outermost bracket of the document.
+    Complete,
+    /// The byte does not belong to the document: it is a `,` or a bracket of the array around it.
+    Outside,
+}
+
+impl Document {
+    fn push(&mut self, byte: u8) -> Step {
+        if self.in_string {
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = true,
+                b'"' => self.in_string = false,
+                _ => {}
+            }
+            self.keep(byte);
+            return Step::Inside;
+        }
+        match byte {
+            b' ' | b'\t' | b'\r' | b'\n' => {
+                self.gap = self.length > 0;
+                return Step::Inside;
+            }
+            b',' | b']' | b'}' if self.depth == 0 => return Step::Outside,
+            b'[' | b'{' => self.depth += 1,
+            b']' | b'}' => self.depth -= 1,
+            b'"' => self.in_string = true,
+            _ => {}
+        }
+        // `1 2` must not become `12`.
+        let is_word = |byte: u8| !b"{}[],:\"".contains(&byte);
+        if self.gap && is_word(byte) && self.text.last().is_some_and(|&last| is_word(last)) {
+            self.keep(b' ');
+        }
+        self.gap = false;
+        self.keep(byte);
+        match byte {
+            b']' | b'}' if self.depth == 0 => Step::Complete,
+            _ => Step::Inside,
+        }
+    }
+
+    fn keep(&mut self, byte: u8) {
+        self.length += 1;
+        if self.text.len() < self.limit {
+            self.text.push(byte);
+        }
+    }
+
+    fn clear(&mut self) {
+        self.text.clear();
+        (self.length, self.depth) = (0, 0);
+        (self.in_string, self.is_escaped, self.gap) = (false, false, false);
+    }
+}
+
+impl<R: BufRead> ElementReader<R> {
+    /// The input starts with `[` if it is an array.
+    pub fn new(input: R, is_array: bool, limit: usize) -> io::Result<Self> {
+        let document = Document {
+            text: Vec::new(),
+            limit,
+            length: 0,
+            depth: 0,
+            in_string: false,
+            is_escaped: false,
+            gap: false,
+        };
+        let position = Position::Before;
+        let mut reader = ElementReader { input, is_array, document, line: 1, number: 1, position };
+        if is_array {
+            let opening = reader.next_token()?;
+            assert_eq!(opening, Some(b'['));
+        }
+        Ok(reader)
+    }
+
+    /// First line of the last document, starting at 1.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn next_element(&mut self) -> io::Result<Option<Line<'_>>> {
+        match self.position {
+            Position::Before | Position::AfterComma => {}
+            Position::AfterArray => {
+                let after = self.next_token()?;
+                self.number = self.line;
+                match after {
+                    // Several answers of a server, one after the other.
+                    Some(b'[') => self.position = Position::Before,
+                    after => {
+                        self.position = Position::End;
+                        let problem = "follows the end of an array, and is no other array";
+                        return Ok(after.map(|_| Line::Broken(problem.into())));
+                    }
+                }
+            }
+            Position::End => return Ok(None),
+        }
+        self.document.clear();
+        loop {
+            let Some(byte) = self.next_byte()? else { return Ok(self.at_end()) };
+            if self.document.length == 0 {
+                self.number = self.line;
+            }
+            match self.document.push(byte) {
+                Step::Complete if !self.is_array => break,
+                Step::Inside | Step::Complete => {}
+                Step::Outside => {
+                    let is_empty = self.document.length == 0;
+                    match byte {
+                        b',' if self.is_array && !is_empty => {
+                            self.position = Position::AfterComma;
+                            break;
+                        }
+                        b']' if self.is_array && !is_empty => {
+                            self.position = Position::AfterArray;
+                            break;
+                        }
+                        b']' if self.is_array && self.position == Position::Before => {
+                            self.position = Position::AfterArray;
+                            return self.next_element();
+                        }
+                        _ => {}
+                    }
+                    self.position = Position::End;
+                    let byte = char::from(byte);
+                    return Ok(Some(Line::Broken(format!("has an unexpected `{byte}`"))));
+                }
+            }
+        }
+        Ok(Some(match self.document.length > self.document.limit as u64 {
+            true => Line::TooLong(self.document.length),
+            false => Line::Whole(&self.document.text),
+        }))
+    }
+
+    fn at_end(&mut self) -> Option<Line<'_>> {
+        self.position = Position::End;
+        let is_complete = !self.is_array && self.document.length == 0;
+        (!is_complete).then(|| Line::Broken("starts a document or an array without an end".into()))
+    }
+
+    fn next_byte(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            match self.input.fill_buf() {
+                Ok(available) => {
+                    let Some(&byte) = available.first() else { return Ok(None) };
+                    self.input.consume(1);
+                    self.line += u64::from(byte == b'\n');
+                    return Ok(Some(byte));
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// The next byte that is not whitespace.
+    fn next_token(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            match self.next_byte()? {
+                Some(b' ' | b'\t' | b'\r' | b'\n') => {}
+                byte => return Ok(byte),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Documents with their line numbers.
+    fn read(input: &str, is_array: bool, limit: usize) -> Vec<(u64, String)> {
+        let mut reader = ElementReader::new(input.as_bytes(), is_array, limit).unwrap();
+        let mut read = Vec::new();
+        while let Some(line) = reader.next_element().unwrap() {
+            let text = match line {
+                Line::Whole(text) => String::from_utf8(text.to_vec()).unwrap(),
+                Line::TooLong(length) => format!("<{length}>"),
+                Line::Bad(problem) | Line::Broken(problem) => problem,
+            };
+            read.push((reader.number(), text));
+        }
+        read
+    }
+
+    fn texts(input: &str, is_array: bool) -> Vec<String> {
+        read(input, is_array, 100).into_iter().map(|(_, text)| text).collect()
+    }
+
+    #[test]
+    fn elements_of_an_array_become_lines_that_keep_their_numbers_and_strings() {
+        let input = "\n[\n  {\"id\": 1.50,\n \"a\": \" ],\\\" \"},\n  [1, 2]\n, 3 ]\n";
+        let expected = [(3, "{\"id\":1.50,\"a\":\" ],\\\" \"}"), (5, "[1,2]"), (6, "3")];
+        let expected = expected.map(|(line, text)| (line, text.to_owned()));
+        assert_eq!(read(input, true, 100), expected);
+        assert_eq!(texts(" [ ] ", true), [""; 0]);
+        assert_eq!(read("[\"12345\",1]", true, 6), [(1, "<7>".into()), (1, "1".into())]);
+        assert_eq!(texts("[1, 2][3]\n[ ]\n[4]", true), ["1", "2", "3", "4"]);
+    }
+
+    #[test]
+    fn documents_of_several_lines_need_no_array() {
+        assert_eq!(texts("{\n \"a\": 1\n}\n{\n}\n", false), ["{\"a\":1}", "{}"]);
+    }
+
+    #[test]
+    fn invalid_syntax_is_never_repaired() {
+        assert_eq!(texts("[{\"a\": 1 2}]", true), ["{\"a\":1 2}"]);
+        for (input, is_array, problem) in [
+            ("[{}, {", true, "without an end"),
+            ("[{}", true, "without an end"),
+            ("{\n\"a\"", false, "without an end"),
+            ("[{}] {}", true, "follows the end"),
+            ("{\n},\n{\n}", false, "unexpected `,`"),
+            ("[{},]", true, "unexpected `]`"),
+            ("[{},,{}]", true, "unexpected `,`"),
+            ("[}", true, "unexpected `}`"),
+            ("{\n}\n]", false, "unexpected `]`"),
+        ] {
+            let last = texts(input, is_array).pop().unwrap();
+            assert!(last.contains(problem), "{input}: {last}");
+        }
+    }
+
+    fn json() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            any::<bool>().prop_map(Value::from),
+            any::<i64>().prop_map(Value::from),
+            "[a\\\\\"\\]\\[{}, \n]{0,6}".prop_map(Value::from),
+        ];
+        leaf.prop_recursive(3, 12, 4, |inner| {
+            prop_oneof![
+                proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
+                proptest::collection::btree_map("[a ,\"]{0,3}", inner, 0..4)
+                    .prop_map(|map| Value::Object(map.into_iter().collect())),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn every_array_is_split_into_its_elements(
+            elements in proptest::collection::vec(json(), 0..5), is_pretty in any::<bool>(),
+        ) {
+            let array = Value::from(elements.clone());
+            let text = match is_pretty {
+                true => serde_json::to_string_pretty(&array).unwrap(),
+                false => array.to_string(),
+            };
+            let expected: Vec<String> = elements.iter().map(Value::to_string).collect();
+            let read: Vec<String> =
+                read(&text, true, 10_000).into_iter().map(|(_, text)| text).collect();
+            prop_assert_eq!(read, expected);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Uploads the large files of a tree, from the thread that reads it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use prost::Message;
+
+use crate::content;
+use crate::failure::CliError;
+use ratoon_api::files::{Chunk, ChunkRef, ChunkSink, FILE_TYPE, File, FileWriter, Upload};
+use ratoon_api::types::{Failure, Record};
+
+struct Discard;
+
+#[tonic::async_trait]
+impl ChunkSink for Discard {
+    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
+        Ok(vec![false; chunks.len()])
+    }
+
+    fn store(&self, _: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+}
+
+/// An upload that sends nothing.
+pub fn dry_run() -> Upload {
+    Upload::new(Arc::new(Discard), 1)
+}
+
+/// The outer error ends the import; the inner one concerns only this file. The record has no time, so that
+/// equal content makes an equal record.
+pub async fn read(
+    upload: &mut Upload,
+    key: Bytes,
+    path: &Path,
+) -> Result<Result<Record, CliError>, Failure> {
+    let (mut content, mut writer) =
+        (futures::stream::iter([content::local(path)]).try_flatten(), FileWriter::default());
+    loop {
+        match content.try_next().await {
+            Ok(Some(data)) => writer.write(upload, &data).await?,
+            Ok(None) => break,
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    let value = writer.finish(upload, File::default()).await?.encode_to_vec().into();
+    Ok(Ok(Record { key, value, content_type: FILE_TYPE.to_owned(), ..Record::default() }))
+}

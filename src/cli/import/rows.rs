@@ -1,0 +1,211 @@
+//! Reads CSV with a header: each row becomes a JSON object with the names of the columns.
+//!
+//! All values are text, because a number such as 007 would lose its zeros.
+
+use std::io::{self, Read};
+
+use csv::{ByteRecord, ErrorKind, ReaderBuilder, Trim};
+
+use super::lines::{Line, NOT_UTF8};
+use super::source::Input;
+use ratoon_api::limits::RECORD_LINE_BYTES_MAX;
+
+/// Separators, in the order in which they are tried.
+const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+
+pub struct RowReader {
+    rows: csv::Reader<Bounded>,
+    /// Names of the columns as JSON strings.
+    columns: Vec<String>,
+    row: ByteRecord,
+    json: Vec<u8>,
+    number: u64,
+}
+
+/// The separator of a CSV file whose header has this column.
+pub fn delimiter(head: &[u8], column: &str) -> Option<u8> {
+    DELIMITERS.into_iter().find(|&delimiter| {
+        let mut reader =
+            ReaderBuilder::new().delimiter(delimiter).trim(Trim::Headers).from_reader(head);
+        reader.headers().is_ok_and(|header| header.iter().any(|name| name == column))
+    })
+}
+
+impl RowReader {
+    /// The inner error describes what is wrong with the header.
+    pub fn new(input: Input, delimiter: u8) -> io::Result<Result<Self, String>> {
+        let input = Bounded {
+            input,
+            left: RECORD_LINE_BYTES_MAX,
+            quotes: 0,
+            has_crlf: false,
+            has_ended: false,
+        };
+        let mut rows =
+            ReaderBuilder::new().delimiter(delimiter).trim(Trim::Headers).from_reader(input);
+        let names: Vec<&str> = rows.headers().map_err(io::Error::other)?.iter().collect();
+        let twice = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name));
+        if let Some((_, name)) = twice {
+            return Ok(Err(format!("has two columns {name:?}")));
+        }
+        let columns = names.into_iter().map(json_text).collect();
+        let (row, json) = (ByteRecord::new(), Vec::new());
+        Ok(Ok(RowReader { rows, columns, row, json, number: 1 }))
+    }
+
+    /// First line of the last row, starting at 1.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn next_row(&mut self) -> io::Result<Option<Line<'_>>> {
+        self.rows.get_mut().left = RECORD_LINE_BYTES_MAX;
+        self.number = self.line();
+        match self.rows.read_byte_record(&mut self.row) {
+            Ok(false) => return Ok(None),
+            _ if self.is_open_at_end() => {
+                let problem = "starts a row without an end; perhaps it lacks a closing quote";
+                return Ok(Some(Line::Broken(problem.into())));
+            }
+            Ok(true) => {}
+            Err(error) => {
+                return match error.into_kind() {
+                    ErrorKind::Io(error) => Err(error),
+                    ErrorKind::UnequalLengths { expected_len, len, .. } => {
+                        Ok(Some(Line::Bad(format!("has {len} columns, the header {expected_len}"))))
+                    }
+                    other => Err(io::Error::other(format!("{other:?}"))),
+                };
+            }
+        }
+        self.json.clear();
+        if self.row.iter().all(<[u8]>::is_empty) {
+            // Spreadsheets write such rows below a table.
+            return Ok(Some(Line::Whole(b"")));
+        }
+        for (column, value) in self.columns.iter().zip(&self.row) {
+            let Ok(value) = str::from_utf8(value) else {
+                return Ok(Some(Line::Bad(NOT_UTF8.into())));
+            };
+            let separator = if self.json.is_empty() { '{' } else { ',' };
+            self.json.extend(format!("{separator}{column}:{}", json_text(value)).bytes());
+        }
+        self.json.push(b'}');
+        Ok(Some(Line::Whole(&self.json)))
+    }
+
+    /// The line at which the next row begins. The reader counts a line with its LF, which it reads
+    /// only with the next row if a CR came before.
+    fn line(&self) -> u64 {
+        self.rows.position().line() + u64::from(self.rows.get_ref().has_crlf)
+    }
+
+    /// A row that lacks a closing quote contains all rows after it.
+    fn is_open_at_end(&self) -> bool {
+        let Bounded { quotes, has_ended, .. } = self.rows.get_ref();
+        *has_ended && quotes % 2 == 1 && self.line() > self.number
+    }
+}
+
+fn json_text(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+/// Fails if a row is too long. Otherwise, a missing quote would read the rest of the file into
+/// memory.
+struct Bounded {
+    input: Input,
+    /// Bytes that the current row may still read.
+    left: usize,
+    /// Number of `"` so far.
+    quotes: u64,
+    /// Lines end with CRLF.
+    has_crlf: bool,
+    has_ended: bool,
+}
+
+impl Read for Bounded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left == 0 {
+            return Err(io::Error::other("a row has no end; perhaps it lacks a closing quote"));
+        }
+        let length = buffer.len().min(self.left);
+        let read = self.input.read(&mut buffer[..length])?;
+        self.left -= read;
+        self.quotes += buffer[..read].iter().filter(|&&byte| byte == b'"').count() as u64;
+        self.has_crlf |= buffer[..read].windows(2).any(|pair| pair == b"\r\n");
+        self.has_ended = read == 0;
+        Ok(read)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::io::{BufReader, Cursor};
+
+    use super::*;
+
+    fn reader(text: &str, delimiter: u8) -> Result<RowReader, String> {
+        RowReader::new(Box::new(Cursor::new(text.to_owned())), delimiter).unwrap()
+    }
+
+    fn read(text: &str, delimiter: u8) -> Vec<(u64, String)> {
+        let mut reader = reader(text, delimiter).unwrap();
+        let mut read = Vec::new();
+        while let Some(line) = reader.next_row().unwrap() {
+            let text = match line {
+                Line::Whole(text) => String::from_utf8(text.to_vec()).unwrap(),
+                Line::Bad(problem) | Line::Broken(problem) => problem,
+                Line::TooLong(length) => format!("<{length}>"),
+            };
+            read.push((reader.number(), text));
+        }
+        read
+    }
+
+    #[test]
+    fn rows_become_objects_in_the_order_of_the_columns() {
+        let text = "id, name\r\n007,\"a \"\"b\"\",\nc\"\r\n8,\n";
+        let expected =
+            [(2, r#"{"id":"007","name":"a \"b\",\nc"}"#), (4, r#"{"id":"8","name":""}"#)];
+        assert_eq!(read(text, b','), expected.map(|(line, text)| (line, text.to_owned())));
+    }
+
+    #[test]
+    fn the_separator_is_the_one_that_yields_the_column_of_the_key() {
+        assert_eq!(delimiter(b"name,id\n", "id"), Some(b','));
+        assert_eq!(delimiter(b"a,b;id\n", "id"), Some(b';'));
+        assert_eq!(delimiter(b"name\tid", "id"), Some(b'\t'));
+        assert_eq!(delimiter(b"id", "id"), Some(b','));
+        assert_eq!(delimiter(b"name,no", "id"), None);
+        assert_eq!(delimiter(b"", "id"), None);
+    }
+
+    #[test]
+    fn a_bad_row_does_not_hide_the_next() {
+        let rows = read("a,b\n1\n2,3\n", b',');
+        assert!(rows[0].1.contains("1 columns, the header 2"), "{rows:?}");
+        assert_eq!(rows[1].1, r#"{"a":"2","b":"3"}"#);
+        assert_eq!(read("a,b\n,\n1,\n", b',')[0].1, "", "an empty row counts as a blank line");
+        assert!(reader("a,b,a\n", b',').err().unwrap().contains("two columns"));
+    }
+
+    #[test]
+    fn a_missing_quote_never_hides_the_other_rows() {
+        for text in ["a,b\n1,\"x\n2,y\n3,z\n", "a,b\n\"1,x\n2,y\n3,z"] {
+            let rows = read(text, b',');
+            assert!(rows[0].1.contains("closing quote"), "{rows:?}");
+        }
+        let rows = read("a,b\n1,5\" pipe\n2,\"x\ny\"\n3,z", b',');
+        assert_eq!(rows.len(), 3, "{rows:?}");
+    }
+
+    #[test]
+    fn a_missing_quote_does_not_read_the_rest_into_memory() {
+        let endless = io::Cursor::new("a,b\n1,\"").chain(io::repeat(b'x'));
+        let input: Input = Box::new(BufReader::new(endless));
+        let mut reader = RowReader::new(input, b',').unwrap().unwrap();
+        assert!(reader.next_row().unwrap_err().to_string().contains("closing quote"));
+    }
+}

@@ -1,0 +1,124 @@
+//! `lease open|renew|close|list`: leases, which keep moments of collections readable.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::address::{self, Address};
+use super::context::Context;
+use super::failure::CliError;
+use super::{describe, parse, text};
+use ratoon_api::types::{Code, OpenLease};
+use ratoon_api::v1;
+
+const OPEN_EXAMPLES: &str = "\
+Prints the lease's id and the index that it keeps readable. A lease expires when it is not renewed,
+or when the collection has grown by --bytes-max, so that a crashed client cannot fill the disk.
+
+Examples:
+  ratoon lease open prod/users --ttl 1h
+  ratoon scan prod/users@4711           at the printed index, for an hour
+  ratoon lease close 4712";
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Create a lease, which keeps a moment of a collection readable until it expires.
+    #[command(after_help = OPEN_EXAMPLES)]
+    Open(OpenArguments),
+    /// Renew a lease.
+    Renew {
+        /// Its id, as `lease open` printed it.
+        #[arg(value_name = "LEASE", value_parser = id())]
+        lease: u64,
+        /// The lease expires this long from now unless it is renewed again; at most a day.
+        #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "10m")]
+        ttl: Duration,
+    },
+    /// Release a lease.
+    Close {
+        /// Its id, as `lease open` printed it.
+        #[arg(value_name = "LEASE", value_parser = id())]
+        lease: u64,
+    },
+    /// List the leases of the cluster, oldest first.
+    List,
+}
+
+#[derive(Debug, Args)]
+pub struct OpenArguments {
+    /// The collection, as it is now or at an earlier moment.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
+    target: Address,
+    /// The lease expires after this time unless it is renewed; at most a day.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "10m")]
+    ttl: Duration,
+    /// The lease also ends when the collection has grown by this size.
+    #[arg(long, value_name = "SIZE", value_parser = parse::byte_count, default_value = "1GiB")]
+    bytes_max: u64,
+}
+
+fn id() -> clap::builder::RangedU64ValueParser {
+    clap::value_parser!(u64).range(1..)
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let output = context.output;
+    match verb {
+        Verb::Open(arguments) => open(context, arguments).await,
+        Verb::Renew { lease, ttl } => {
+            let index =
+                context.default_client()?.renew_lease(lease, parse::milliseconds(ttl)).await?;
+            let document = json!({"lease": lease, "index": index});
+            output.result(document, &format!("renewed lease {lease}"))
+        }
+        Verb::Close { lease } => {
+            let (index, text) = match context.default_client()?.close_lease(lease).await {
+                Ok(index) => (Some(index), format!("closed lease {lease}")),
+                // Scripts close their leases at the end, whatever has happened to them.
+                Err(failure) if failure.code == Code::LeaseExpired => {
+                    (None, format!("lease {lease} is not open any more"))
+                }
+                Err(failure) => return Err(failure.into()),
+            };
+            output.result(json!({"lease": lease, "index": index}), &text)
+        }
+        Verb::List => {
+            let leases = context.default_client()?.list_leases().await?;
+            output.result(json!({"leases": leases}), &table(&leases))
+        }
+    }
+}
+
+async fn open(context: &Context, arguments: OpenArguments) -> Result<(), CliError> {
+    let OpenArguments { target, ttl, bytes_max } = arguments;
+    let client = context.client(&target)?;
+    let (Address { collection, moment, .. }, ttl_ms) = (target, parse::milliseconds(ttl));
+    let request = OpenLease { collection, moment, ttl_ms, bytes_max };
+    let opened = client.open_lease(&request).await?;
+    let name = request.collection.to_string();
+    let document = json!({
+        "lease": opened.lease,
+        "collection": name,
+        "moment_index": opened.moment_index,
+        "moment_unix_ms": opened.moment_unix_ms,
+        "index": opened.index,
+    });
+    let kept = describe::moment(opened.moment_index, opened.moment_unix_ms);
+    context.output.result(document, &format!("lease {} keeps {name} at {kept}", opened.lease))
+}
+
+fn table(leases: &[v1::Lease]) -> String {
+    let rows = leases.iter().map(|lease| {
+        vec![
+            lease.id.to_string(),
+            describe::full_name(lease.collection.as_ref()),
+            lease.moment_index.to_string(),
+            text::time(lease.expires_unix_ms),
+            text::size(lease.grown_bytes),
+            text::size(lease.bytes_max),
+        ]
+    });
+    let header = ["LEASE", "COLLECTION", "INDEX", "EXPIRES", "GROWN", "AT MOST"];
+    text::table(&header, &[0, 2, 4, 5], rows.collect())
+}

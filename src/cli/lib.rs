@@ -1,0 +1,347 @@
+//! The command line, one file per verb.
+//!
+//! A verb parses its arguments, calls the client library or runs a node, and prints the result.
+//! Results are printed to stdout, everything else to stderr. Commands access a running node only
+//! through the client library, never through its data directory.
+
+pub mod address;
+mod arguments;
+mod audit;
+pub mod backup;
+mod ca;
+mod channels;
+mod chaos;
+mod client;
+mod client_key;
+mod clock;
+mod clone;
+mod collection;
+mod completions;
+mod content;
+pub mod context;
+mod delete;
+pub mod describe;
+mod diff;
+mod digest;
+pub mod end;
+mod export;
+pub mod failure;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod fake_node;
+mod fetch;
+mod file;
+mod format;
+#[cfg(test)]
+mod fuzz;
+mod get;
+mod global_flags;
+mod history;
+mod import;
+mod lease;
+mod materialize;
+mod mirror;
+mod namespace;
+mod node;
+pub mod node_commands;
+pub mod output;
+pub mod parse;
+mod patch;
+mod profile;
+pub mod progress;
+mod put;
+mod record;
+mod record_json;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod round_trip_tests;
+mod scan;
+mod scrub;
+mod settings_flags;
+mod snapshot;
+mod status;
+mod tag;
+pub mod text;
+mod token;
+mod transfer;
+mod watch;
+
+use std::ffi::{OsStr, OsString};
+use std::io::Write;
+
+use clap::builder::Resettable;
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Command, CommandFactory, FromArgMatches};
+
+use self::arguments::{CommandLine, Verb};
+use self::context::Context;
+use self::end::{end, first_signal};
+use self::failure::CliError;
+use self::node_commands::{NodeCommand, Runner};
+use self::output::Output;
+
+pub use self::failure::{
+    EXIT_DEFECT, EXIT_DONE, EXIT_INCOMPLETE, EXIT_NEGATIVE, EXIT_REFUSED, EXIT_UNAVAILABLE,
+    EXIT_UNKNOWN, EXIT_USAGE,
+};
+
+/// Values of a variable that clap interprets as false.
+const FALSE: [&str; 7] = ["", "0", "f", "false", "n", "no", "off"];
+
+/// Runs the command line of this process, and exits with its code.
+///
+/// A panic in any thread aborts the process with the exit code for a defect. A node that has broken
+/// an assertion must not continue, and acknowledged data is already on disk.
+pub fn main(runner: Runner) -> ! {
+    // Data, exports and profiles are private, also inside a directory that others can read.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    std::panic::set_hook(Box::new(|panic| {
+        // If stderr is closed, the message is lost; the exit code remains.
+        let _ignored = writeln!(
+            std::io::stderr().lock(),
+            "error: {panic}\nhint: this is a bug of ratoon {}; please report it with this text and \
+             the log",
+            env!("CARGO_PKG_VERSION"),
+        );
+        end(EXIT_DEFECT);
+    }));
+    let code = run(std::env::args_os(), runner);
+    // If stdout is closed, nobody reads the rest; the exit code remains.
+    let _ignored = std::io::stdout().flush();
+    end(code)
+}
+
+/// Runs a command line, starting with the program's name, and returns the exit code.
+fn run(arguments: impl IntoIterator<Item = OsString>, runner: Runner) -> u8 {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    if arguments.len() <= 1 && std::env::var_os("RATOON_JSON").is_none_or(|json| json.is_empty()) {
+        // Clap does not print the help by itself while RATOON_ variables are set.
+        if let Err(help) = parse_line(&["ratoon".into(), "--help".into()]) {
+            // If the text cannot be printed, the exit code remains.
+            let _ignored = help.print();
+        }
+        return EXIT_USAGE;
+    }
+    let line = match parse_line(&arguments) {
+        Ok(line) => line,
+        Err(error) => return refuse(&arguments, &error),
+    };
+    let mut context = Context { runner, ..Context::new(line.global) };
+    context.output.is_confirmation = line.verb.only_confirms();
+    match run_verb(&context, line.verb) {
+        Ok(()) => EXIT_DONE,
+        Err(error) => {
+            if !error.message.is_empty() {
+                context.output.error(&error);
+            }
+            error.exit
+        }
+    }
+}
+
+fn parse_line(arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
+    let grammar = with_paragraphs(CommandLine::command());
+    // Scripts and containers set variables without a value to pass on nothing.
+    let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
+    let matches = without_variables(grammar.clone(), is_empty).try_get_matches_from(arguments);
+    let line = matches.and_then(|matches| {
+        let mut line = CommandLine::from_arg_matches(&matches)?;
+        line.global.drop_empty_endpoints(&matches)?;
+        Ok(line)
+    });
+    line.map_err(|mut error| {
+        // The usage would contain every flag whose variable is set.
+        let plain = without_variables(grammar, |_| true).try_get_matches_from(arguments);
+        if let Err(plain) = plain
+            && let Some(usage) = plain.get(ContextKind::Usage)
+        {
+            error.insert(ContextKind::Usage, usage.clone());
+        }
+        error
+    })
+}
+
+/// Makes clap ignore some variables.
+fn without_variables(grammar: Command, is_ignored: fn(&OsStr) -> bool) -> Command {
+    let grammar = grammar.mut_args(|argument| match argument.get_env().is_some_and(is_ignored) {
+        true => argument.env(Resettable::Reset),
+        false => argument,
+    });
+    grammar.mut_subcommands(|verb| without_variables(verb, is_ignored))
+}
+
+/// Joins the lines of each paragraph below the flags, so that clap can wrap it to the terminal.
+fn with_paragraphs(grammar: Command) -> Command {
+    let grammar = match grammar.get_after_help().map(|text| paragraphs(&text.to_string())) {
+        Some(text) => grammar.after_help(text),
+        None => grammar,
+    };
+    grammar.mut_subcommands(with_paragraphs)
+}
+
+/// Indented lines, such as examples, and headings keep their own line.
+fn paragraphs(text: &str) -> String {
+    let is_text = |line: &str| !line.is_empty() && !line.starts_with(' ');
+    let (mut joined, mut is_open) = (String::with_capacity(text.len()), false);
+    for (number, line) in text.lines().enumerate() {
+        if number > 0 {
+            joined.push(if is_open && is_text(line) { ' ' } else { '\n' });
+        }
+        joined.push_str(line);
+        is_open = is_text(line) && !line.ends_with(':');
+    }
+    joined
+}
+
+/// Prints an error of the command line to stderr, or help and version to stdout.
+fn refuse(arguments: &[OsString], error: &clap::Error) -> u8 {
+    let json = arguments.iter().any(|argument| argument == "--json")
+        || std::env::var("RATOON_JSON").is_ok_and(|value| !FALSE.contains(&&*value.to_lowercase()));
+    if error.use_stderr() && json {
+        Output::new(json).error(&usage_report(error));
+        return EXIT_USAGE;
+    }
+    // If the text cannot be printed, the exit code remains.
+    let _ignored = error.print();
+    match error.use_stderr() {
+        true => EXIT_USAGE,
+        false => EXIT_DONE,
+    }
+}
+
+/// Converts an error of clap.
+fn usage_report(error: &clap::Error) -> CliError {
+    let message = match error.kind() {
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "no verb given".to_owned(),
+        _ => {
+            let text = error.to_string();
+            let paragraph = text.split("\n\n").next().unwrap_or_default();
+            let words: Vec<&str> = paragraph.split_whitespace().collect();
+            words.join(" ").trim_start_matches("error: ").to_owned()
+        }
+    };
+    CliError::usage(message, "`ratoon --help` shows the verbs, `ratoon VERB --help` its flags")
+}
+
+fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
+    if context.global.stale && !verb.reads() {
+        return Err(CliError::usage(
+            "--stale only works with get, scan, history, export, watch, diff, reads of files, `collection \
+             describe`, and the lists of namespaces, collections, tags, leases, slots and mirrors",
+            "run the command without it",
+        ));
+    }
+    if matches!(verb, Verb::File(_) | Verb::Import(_) | Verb::Export(_)) {
+        // Where the kernel uses huge pages unasked, they would add a fifth to the memory of a transfer.
+        let _refused = nix::sys::prctl::set_thp_disable(true);
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(CliError::file("could not start the threads of the command"))?;
+    let ended = runtime.block_on(run_async(context, verb));
+    context.note_data_age();
+    // A thread blocked by a disk or a terminal must not delay the exit.
+    runtime.shutdown_background();
+    ended
+}
+
+async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
+    if !matches!(
+        verb,
+        Verb::Start(_)
+            | Verb::Import(_)
+            | Verb::Export(_)
+            | Verb::Diff(_)
+            | Verb::Backup(backup::Verb::Verify(_) | backup::Verb::Restore(_))
+    ) {
+        // The first process of a container ignores signals that it does not handle.
+        drop(first_signal()?);
+    }
+    match verb {
+        Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).await,
+        Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).await,
+        Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).await,
+        Verb::Status(arguments) => status::run(context, arguments).await,
+        Verb::Chaos(arguments) => chaos::run(&arguments),
+        Verb::Put(arguments) => put::run(context, arguments).await,
+        Verb::Get(arguments) => get::run(context, arguments).await,
+        Verb::Patch(arguments) => patch::run(context, arguments).await,
+        Verb::Delete(arguments) => delete::run(context, arguments).await,
+        Verb::Scan(arguments) => scan::run(context, arguments).await,
+        Verb::History(arguments) => history::run(context, arguments).await,
+        Verb::Clone(arguments) => clone::run(context, arguments).await,
+        Verb::Import(arguments) => import::run(context, arguments).await,
+        Verb::Export(arguments) => export::run(context, arguments).await,
+        Verb::Watch(arguments) => watch::run(context, arguments).await,
+        Verb::Diff(arguments) => diff::run(context, arguments).await,
+        Verb::Merge(arguments) => diff::merge(context, arguments).await,
+        Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).await,
+        Verb::Push(arguments) => fetch::run_push(context, arguments).await,
+        Verb::Mirror(verb) => mirror::run(context, verb).await,
+        Verb::Remote(verb) => fetch::run_remote(context, verb).await,
+        Verb::Slot(verb) => watch::run_slot(context, verb).await,
+        Verb::File(verb) => file::run(context, verb).await,
+        Verb::Backup(verb) => backup::run(context, verb).await,
+        Verb::Scrub(arguments) => scrub::run(context, arguments).await,
+        Verb::Digest => digest::run(context).await,
+        Verb::Token(verb) => token::run(context, verb).await,
+        Verb::Node(verb) => node::run(context, verb).await,
+        Verb::Audit(arguments) => audit::run(context, arguments).await,
+        Verb::Client(verb) => client::run(context, verb).await,
+        Verb::Ca(verb) => ca::run(context, &verb).await,
+        Verb::Clock(verb) => clock::run(context, &verb).await,
+        Verb::Namespace(verb) => namespace::run(context, verb).await,
+        Verb::Collection(verb) => collection::run(context, verb).await,
+        Verb::Tag(verb) => tag::run(context, verb).await,
+        Verb::Lease(verb) => lease::run(context, verb).await,
+        Verb::Snapshot(verb) => snapshot::run(context, verb).await,
+        Verb::Transfer(verb) => transfer::run(context, verb).await,
+        Verb::Profile(verb) => profile::run(context, &verb).await,
+        Verb::Completions(arguments) => completions::run(context.output, &arguments),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn help_is_wrapped_by_paragraph_and_examples_keep_their_lines() {
+        let text = "One\ntwo.\n\nThree\nfour:\n  a\n  b\n\nExamples:\n  c";
+        let expected = "One two.\n\nThree four:\n  a\n  b\n\nExamples:\n  c";
+        assert_eq!(paragraphs(text), expected);
+    }
+
+    fn report(arguments: &str) -> CliError {
+        let arguments = std::iter::once("ratoon").chain(arguments.split(' '));
+        usage_report(&CommandLine::try_parse_from(arguments).unwrap_err())
+    }
+
+    #[test]
+    fn usage_errors_are_one_sentence_in_json() {
+        let report = report("node promote zero --json");
+        assert_eq!((report.exit, report.code), (2, "usage"));
+        assert!(report.message.contains("invalid value 'zero'"), "{}", report.message);
+        assert!(!report.message.contains('\n') && !report.message.starts_with("error"));
+    }
+
+    #[test]
+    fn a_write_with_the_stale_flag_is_a_usage_error() {
+        let line = "ratoon --stale namespace create x --config-dir /nowhere";
+        let line = CommandLine::try_parse_from(line.split(' ')).unwrap();
+        let refused = run_verb(&Context::new(line.global), line.verb).unwrap_err();
+        assert_eq!(refused.exit, EXIT_USAGE);
+        assert!(refused.message.contains("--stale"), "{}", refused.message);
+    }
+
+    #[test]
+    fn a_missing_profile_is_a_usage_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let line = format!("ratoon --json status --config-dir {}", directory.path().display());
+        assert_eq!(run(line.split(' ').map(OsString::from), node_commands::refuse), EXIT_USAGE);
+    }
+}

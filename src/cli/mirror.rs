@@ -1,0 +1,251 @@
+//! `mirror`: read-only copies that follow another cluster, and can take over from it.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::address::{self, Scoped};
+use super::context::Context;
+use super::failure::CliError;
+use super::{fetch, parse, text};
+use ratoon_api::types::LinkAction;
+use ratoon_api::v1::{self, LinkState};
+
+const CREATE_EXAMPLES: &str = "\
+The mirror always shows a state that its source had. The command waits until the mirror follows, but the
+cluster continues if you interrupt it. Run it again to change the options, or to follow another cluster
+after a promotion. For a fenced source, it starts the failback.
+
+Examples:
+  ratoon mirror create central:prod/catalog shop/catalog
+  ratoon mirror create eu:prod prod --max-lag 1m     a whole namespace
+  ratoon get shop/catalog@within=30s apples          read only if it is that fresh
+  ratoon get shop/catalog@source=4711 apples         wait for a write of the source";
+
+const PROMOTE_EXAMPLES: &str = "\
+The source stops accepting writes, the mirror receives the last ones, and then accepts writes itself.
+Nothing is lost.
+
+With --force, the mirror accepts writes at once. It lacks what it had not received yet, and the source
+goes on accepting writes until it can be reached and fenced. A failback keeps those writes in a clone.";
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The namespace or collection in this cluster.
+    #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
+    target: Scoped,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Follow a collection or namespace of a remote.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create {
+        #[command(flatten)]
+        link: fetch::Arguments,
+        /// Make the source refuse writes while this mirror is further behind; at least 5s.
+        #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+        max_lag: Option<Duration>,
+        /// Do not wait until the mirror follows.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// List mirrors, fenced sources and fetched copies, with their state and lag.
+    #[command(alias = "status")]
+    List,
+    /// Make a mirror writable, and its source read-only.
+    #[command(after_help = PROMOTE_EXAMPLES)]
+    Promote {
+        #[command(flatten)]
+        target: Target,
+        /// Do not wait for the source; writes may be lost.
+        #[arg(long, conflicts_with = "cancel")]
+        force: bool,
+        /// Stop trying to fence the source. A fence that was already set stays.
+        #[arg(long)]
+        cancel: bool,
+    },
+    /// Make a source read-only, if its promoted mirror cannot do that.
+    Fence(Target),
+    /// Compare a mirror with its source, and repair what differs. This also happens once a day.
+    Verify(Target),
+    /// End a mirror, fence, fetch or push. The content stays, and becomes writable.
+    Drop {
+        #[command(flatten)]
+        target: Target,
+        /// Confirm that it is to accept writes independently of the other cluster.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let (Target { target }, action) = match verb {
+        Verb::Create { link, max_lag, no_wait } => {
+            return create(context, link, max_lag, no_wait).await;
+        }
+        Verb::List => return list(context).await,
+        Verb::Drop { target, force } => return drop_link(context, &target.target, force).await,
+        Verb::Promote { target, force: true, .. } => (target, LinkAction::ForcePromote),
+        Verb::Promote { target, cancel: true, .. } => (target, LinkAction::CancelPromotion),
+        Verb::Promote { target, .. } => (target, LinkAction::Promote),
+        Verb::Fence(target) => (target, LinkAction::Fence),
+        Verb::Verify(target) => (target, LinkAction::Verify),
+    };
+    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    // A source has no link before it is fenced.
+    let before = client.link(scope).await.unwrap_or_default();
+    client.change_link(scope, action).await?;
+    let link = match action {
+        LinkAction::Promote => {
+            fetch::follow(context, &client, scope, |it| {
+                !it.fencing || it.state() == LinkState::Promoted
+            })
+            .await?
+        }
+        LinkAction::Verify => {
+            fetch::follow(context, &client, scope, |it| !it.verifying && it.lag_entries == 0)
+                .await?
+        }
+        _ => client.link(scope).await?,
+    };
+    let source = format!("{}:{}", link.remote, link.source);
+    let repaired = |link: &v1::Link| link.received.unwrap_or_default().repaired_ranges;
+    let shown = match action {
+        LinkAction::Promote if link.state() != LinkState::Promoted => {
+            return Err(CliError::refused("cancelled", "the promotion was cancelled", "try again"));
+        }
+        LinkAction::Promote | LinkAction::ForcePromote if before.state() == LinkState::Promoted => {
+            format!("{scope} was already promoted")
+        }
+        LinkAction::Promote if !link.was_forced => {
+            format!("promoted {scope}; {source} is fenced, and no write was lost")
+        }
+        LinkAction::Promote => {
+            let message = format!("{scope} was promoted by force meanwhile, so writes may be lost");
+            return Err(CliError::refused(
+                "forced",
+                message,
+                "`ratoon mirror list` shows the state",
+            ));
+        }
+        LinkAction::ForcePromote => format!(
+            "promoted {scope}; it lacks the writes of {source} after index {} ({}), at most those of \
+             the last {}\n{source} accepts writes until it can be reached and fenced",
+            link.source_index,
+            text::time(link.source_unix_ms),
+            text::seconds(before.age_ms.next_multiple_of(1000)),
+        ),
+        LinkAction::Verify => {
+            let repaired =
+                text::counted(repaired(&link).saturating_sub(repaired(&before)), "range");
+            format!("{scope} equals {source}; {repaired} repaired")
+        }
+        _ => format!("the state of {scope} is {}", link.state().name()),
+    };
+    context.output.result(json!(link), &shown)
+}
+
+async fn create(
+    context: &Context,
+    arguments: fetch::Arguments,
+    max_lag: Option<Duration>,
+    no_wait: bool,
+) -> Result<(), CliError> {
+    let lag_ms_max = max_lag.map_or(0, parse::milliseconds);
+    let request =
+        v1::StartLinkRequest { mirror: true, lag_ms_max, ..arguments.request(&arguments.source)? };
+    let client = context.client_of(arguments.target.prefix.as_deref())?;
+    let follows = |link: &v1::Link| {
+        link.state() == LinkState::Following && link.received.is_some_and(|it| it.wire_bytes > 0)
+    };
+    let link = fetch::start(context, &client, request, |link| no_wait || follows(link)).await?;
+    let mut shown =
+        format!("{} mirrors {}:{}: {}", link.scope, link.remote, link.source, link.state().name());
+    if !link.lost.is_empty() {
+        shown += &format!("\nthe clone {} has the writes that the new source lacks", link.lost);
+    }
+    context.output.result(json!(link), &shown)
+}
+
+async fn list(context: &Context) -> Result<(), CliError> {
+    let links = context.default_client()?.list_links().await?;
+    let rows = links.iter().map(|link| {
+        let source = match (link.state(), link.remote.as_str()) {
+            (LinkState::Fenced, _) => "-".to_owned(),
+            (_, "") => format!("pushed {}", link.source),
+            (_, remote) => format!("{remote}:{}", link.source),
+        };
+        let lag = match link.lag_ms {
+            Some(ms @ ..10_000) => format!("{ms}ms"),
+            lag => lag.map_or("-".to_owned(), text::seconds),
+        };
+        let (index, epoch) = (link.source_index.to_string(), link.epoch.to_string());
+        vec![link.scope.clone(), source, link.state().name(), lag, index, epoch]
+    });
+    let header = ["SCOPE", "SOURCE", "STATE", "LAG", "SOURCE INDEX", "EPOCH"];
+    let mut shown = text::table(&header, &[3, 4, 5], rows.collect());
+    for link in &links {
+        notes(link).for_each(|note| shown += &format!("\n{}: {note}", link.scope));
+    }
+    context.output.result(json!({"links": links}), &shown)
+}
+
+fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
+    let (state, received) = (link.state(), link.received.unwrap_or_default());
+    let (copied, total) = link.copied_bytes();
+    let awaited = link.awaited.unwrap_or_default();
+    let what = if awaited.is_files { "the content of files" } else { "records" };
+    let failure = link.failure.clone().unwrap_or_default();
+    let notes = [
+        (
+            link.source_index == 0 && total > 0,
+            format!("{} of about {} received", text::size(copied), text::size(total)),
+        ),
+        (
+            awaited.arrived_bytes < awaited.bytes,
+            format!(
+                "waits for {what}: {} of {} have arrived",
+                text::size(awaited.arrived_bytes),
+                text::size(awaited.bytes)
+            ),
+        ),
+        (
+            link.fencing && state == LinkState::Promoted,
+            "the former source is not fenced yet, and may accept writes".into(),
+        ),
+        (link.fencing && state != LinkState::Promoted, "a promotion waits for the source".into()),
+        (!failure.message.is_empty(), failure.message),
+        (!failure.hint.is_empty() && state != LinkState::Disconnected, failure.hint),
+        (
+            !link.lost.is_empty(),
+            format!("the clone {} has the content from before the promotion", link.lost),
+        ),
+        (
+            received.repaired_ranges > 0,
+            format!("{} repaired", text::counted(received.repaired_ranges, "range")),
+        ),
+    ];
+    notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
+}
+
+async fn drop_link(context: &Context, target: &Scoped, force: bool) -> Result<(), CliError> {
+    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    let link = client.link(scope).await?;
+    if !force && (link.is_mirror || matches!(link.state(), LinkState::Fenced | LinkState::Promoted))
+    {
+        return Err(CliError::refused(
+            "needs_force",
+            format!(
+                "{scope} would accept writes independently of the other cluster, without a failback"
+            ),
+            "`ratoon mirror promote` changes roles safely; --force separates the two",
+        ));
+    }
+    let index = client.change_link(scope, LinkAction::Drop).await?;
+    context.output.result(
+        json!({"scope": link.scope, "index": index}),
+        &format!("dropped the link of {scope}"),
+    )
+}

@@ -1,0 +1,101 @@
+//! `node list|promote|remove|transfer-leader`.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::context::Context;
+use super::failure::CliError;
+use super::{parse, text};
+use ratoon_api::types::{Name, NodeId};
+use ratoon_api::v1;
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List the nodes with their roles and addresses.
+    List,
+    /// Promote a learner to a voter; it must be close to the commit index.
+    Promote(Target),
+    /// Remove a node from the cluster permanently.
+    #[command(
+        after_help = "The node's data cannot be used afterwards. To return, the machine must join \
+                      again. Also replaces its endpoint in the profile by those of the other nodes."
+    )]
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Even if it has content of files that no majority of the other voters has.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Transfer leadership to a voter.
+    TransferLeader(Target),
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Id of the node, as `ratoon node list` shows it.
+    #[arg(value_name = "NODE", value_parser = parse::node_id)]
+    node: NodeId,
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let output = context.output;
+    let client = context.default_client()?;
+    match verb {
+        Verb::List => {
+            let nodes = client.list_nodes().await?;
+            output.result(json!({"nodes": nodes}), &nodes_text(&nodes))
+        }
+        Verb::Promote(Target { node }) => {
+            let index = client.promote_node(node).await?;
+            let document = json!({"node": node.0, "index": index});
+            output.result(document, &format!("node {node} is a voter"))
+        }
+        Verb::Remove { target: Target { node }, force } => {
+            let api = |node: v1::Node| (node.id, node.addresses.unwrap_or_default().api);
+            let mut endpoints: BTreeMap<u64, String> =
+                client.list_nodes().await?.into_iter().map(api).collect();
+            let clients = client.list_clients().await?;
+            let index = if force {
+                client.remove_node_by_force(node).await?
+            } else {
+                client.remove_node(node).await?
+            };
+            let local = Name::of_local_administrator(node);
+            if clients.iter().any(|client| client.name == local.as_str() && !client.disabled) {
+                output.note(&format!(
+                    "the administrator {local}, created on that node, still has access"
+                ));
+            }
+            if output.is_watched() {
+                output
+                    .note("if others may read the disk of that node, also run `ratoon ca rotate`");
+            }
+            let removed = endpoints.remove(&node.0);
+            let endpoints: Vec<String> = endpoints.into_values().collect();
+            context.learn_endpoints(&endpoints, removed.as_deref());
+            let document = json!({"node": node.0, "index": index});
+            output.result(document, &format!("node {node} has left the cluster"))
+        }
+        Verb::TransferLeader(Target { node }) => {
+            let leader = client.transfer_leader(node).await?;
+            output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))
+        }
+    }
+}
+
+fn nodes_text(nodes: &[v1::Node]) -> String {
+    let rows = nodes.iter().map(|node| {
+        let addresses = node.addresses.clone().unwrap_or_default();
+        vec![
+            node.id.to_string(),
+            node.role().name().to_owned(),
+            addresses.api,
+            addresses.raft,
+            addresses.bulk,
+        ]
+    });
+    text::table(&["NODE", "ROLE", "API", "RAFT", "BULK"], &[0], rows.collect())
+}

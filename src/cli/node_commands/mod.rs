@@ -1,0 +1,168 @@
+//! The commands that run a node, or read a data directory or a backup. They need a database, so this crate
+//! has only their grammar. The program passes their implementation to `run`.
+
+mod flags;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use futures::future::LocalBoxFuture;
+use ratoon_api::types::{Moment, Scope};
+
+pub use self::flags::NodeFlags;
+use crate::address::{self, Scoped};
+use crate::context::Context;
+use crate::failure::CliError;
+use crate::parse;
+
+#[derive(Debug)]
+pub enum NodeCommand {
+    Init(InitArguments),
+    Start(StartArguments),
+    Join(JoinArguments),
+    CreateProfile { data: PathBuf },
+    ListRestorePoints { url: String, key_file: PathBuf },
+    VerifyBackup(BackupSource),
+    RestoreBackup(RestoreArguments),
+}
+
+/// Executes a `NodeCommand`.
+pub type Runner = fn(&Context, NodeCommand) -> LocalBoxFuture<'_, Result<(), CliError>>;
+
+/// The `Runner` of a program that contains no node.
+pub fn refuse(_: &Context, _: NodeCommand) -> LocalBoxFuture<'_, Result<(), CliError>> {
+    let message = "this program has only the commands for clients";
+    Box::pin(async move { Err(CliError::usage(message, "run the command with `ratoon`")) })
+}
+
+const INIT_EXAMPLES: &str = "\
+Creates the data directory with the node's identity, the cluster's CA, an empty state and
+ratoon.toml. Also creates a profile with a client certificate, which commands on this machine use to
+connect to the cluster. --profile sets the name of the profile, --config-dir (or --profile-dir) its
+directory. A start script may repeat the command: a node that exists stays as it is, and gets a new
+profile only if there is none. Fails if the profile belongs to another cluster.
+
+With --from, the new cluster has the content of a backup. Its clients need new profiles, and its backups
+another URL.
+
+Examples:
+  ratoon init --data /var/lib/ratoon
+  ratoon init --data /tmp/one --profile test
+  ratoon init --data /var/lib/ratoon --from s3://company-backups/ratoon --key-file backup.key";
+
+#[derive(Debug, Args)]
+#[command(after_help = INIT_EXAMPLES)]
+pub struct InitArguments {
+    #[command(flatten)]
+    pub backup: BootstrapFlags,
+    /// Restore the last point at or before this log index or time, like 4711 or -2h.
+    #[arg(long, value_name = "MOMENT", requires = "from", value_parser = address::bare_moment, allow_hyphen_values = true)]
+    pub at: Option<Moment>,
+    /// Restore all files to the disk of this node, also those that were in object stores.
+    #[arg(long, requires = "from")]
+    pub local_files: bool,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+const START_EXAMPLES: &str = "\
+Logs go to stderr. SIGTERM or Ctrl-C shuts the node down in order; a second signal stops it at once,
+without losing acknowledged writes. With --join-file, a machine that has not joined yet joins first, so
+the same command works for every start.
+
+Examples:
+  ratoon start --data /var/lib/ratoon
+  ratoon start --data /var/lib/ratoon --join-file token.txt
+  ratoon start --data /var/lib/ratoon --peer node1:7400";
+
+#[derive(Debug, Args)]
+#[command(after_help = START_EXAMPLES)]
+pub struct StartArguments {
+    /// Join with this token of `ratoon token create` first, unless the machine has already joined. Other
+    /// users of this machine can see it in the list of processes; --join-file and RATOON_JOIN hide it.
+    #[arg(long, value_name = "TOKEN", env = "RATOON_JOIN", hide_env_values = true)]
+    pub join: Option<String>,
+    /// Read the join token from this file; `-` is stdin.
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    pub join_file: Option<PathBuf>,
+    /// Also look for the other nodes at this raft address; may be repeated. Needed only if all
+    /// nodes have moved since the last start.
+    #[arg(long = "peer", value_name = "HOST:PORT", value_parser = parse::endpoint)]
+    pub peers: Vec<String>,
+    #[command(flatten)]
+    pub backup: BootstrapFlags,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+const JOIN_EXAMPLES: &str = "\
+Gets the node's identity from the cluster, and writes it to the data directory together with
+ratoon.toml. A machine that has already joined remains unchanged. `ratoon start --join-file FILE`
+joins and then runs the node.
+
+Examples:
+  ratoon join --data /var/lib/ratoon --join-file token.txt
+  ssh admin ratoon token create --json | jq -r .token | ratoon join --data /var/lib/ratoon --join-file -";
+
+#[derive(Debug, Args)]
+#[command(after_help = JOIN_EXAMPLES)]
+pub struct JoinArguments {
+    /// The token that `ratoon token create` printed. Other users of this machine can see it in the list of
+    /// processes; --join-file and RATOON_JOIN hide it.
+    #[arg(env = "RATOON_JOIN", hide_env_values = true)]
+    pub token: Option<String>,
+    /// Read the token from this file; `-` is stdin.
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub join_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub backup: BootstrapFlags,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+const RESTORE_EXAMPLES: &str = "\
+This machine rebuilds the records of the whole backup in $TMPDIR, and sends what you have chosen. The
+cluster compares it by range sums before it shows it. New collections get their settings and tags, but no
+history; clones become independent. The same command continues an interrupted restore.
+
+Examples:
+  ratoon backup restore s3://company-backups/ratoon prod/users lab/users --key-file backup.key
+  ratoon backup restore s3://company-backups/ratoon prod old --at -2h --key-file backup.key";
+
+#[derive(Debug, Args)]
+pub struct BackupSource {
+    /// Where the backups are.
+    #[arg(value_parser = parse::store_url)]
+    pub url: String,
+    /// The file of `ratoon backup key`.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: PathBuf,
+    /// Use the last restore point at or before this log index or time, like 4711 or -2h.
+    #[arg(long, value_name = "MOMENT", value_parser = address::bare_moment, allow_hyphen_values = true)]
+    pub at: Option<Moment>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = RESTORE_EXAMPLES)]
+pub struct RestoreArguments {
+    #[command(flatten)]
+    pub backup: BackupSource,
+    /// What to restore: NS or NS/NAME.
+    pub source: Scope,
+    /// Where to: NS or NS/NAME.
+    #[arg(value_parser = address::scope)]
+    pub target: Scoped,
+    /// Replace the content of an existing target at once. Without this flag, the error message names the id.
+    #[arg(long, value_name = "ID")]
+    pub overwrite: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub struct BootstrapFlags {
+    /// Take the data of a new node from the backups at this URL.
+    #[arg(long, value_name = "URL", value_parser = parse::store_url, requires = "key_file")]
+    pub from: Option<String>,
+    /// The key of these backups.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    pub key_file: Option<PathBuf>,
+}

@@ -1,0 +1,284 @@
+//! Parsers of arguments: keys, sizes, durations, endpoints, cursors. Errors describe the expected
+//! syntax.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
+
+use super::failure::CliError;
+use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
+use ratoon_api::proto::check_address;
+use ratoon_api::types::{Name, NodeId, unescape};
+
+/// A profile name, which is also a file name.
+pub fn profile_name(text: &str) -> Result<String, String> {
+    match Name::parse("profile", text) {
+        Ok(name) => Ok(name.as_str().to_owned()),
+        Err(failure) => Err(failure.message),
+    }
+}
+
+pub fn namespace(text: &str) -> Result<Name, String> {
+    Name::parse("namespace", text).map_err(|failure| failure.message)
+}
+
+/// The name of a slot or a remote.
+/// An absolute path stands for a directory.
+pub fn store_url(text: &str) -> Result<String, String> {
+    let url = format!(
+        "{}{}",
+        if text.starts_with('/') { "file://" } else { "" },
+        text.trim_end_matches('/')
+    );
+    ratoon_api::types::validate_store_url(&url).map(|()| url).map_err(|failure| failure.hint)
+}
+
+pub fn name(text: &str) -> Result<Name, String> {
+    Name::parse("the", text).map_err(|failure| failure.message)
+}
+
+pub fn node_id(text: &str) -> Result<NodeId, String> {
+    match text.parse() {
+        Ok(0) | Err(_) => {
+            Err("a node id is a positive number; `ratoon node list` shows all ids".into())
+        }
+        Ok(id) => Ok(NodeId(id)),
+    }
+}
+
+pub fn client(text: &str) -> Result<Name, String> {
+    Name::parse("client", text).map_err(|failure| failure.message)
+}
+
+/// An endpoint, `host:port`.
+pub fn endpoint(text: &str) -> Result<String, String> {
+    check_address(text).map_err(|problem| format!("{problem}; write host:port"))?;
+    Ok(text.to_owned())
+}
+
+/// A key as the commands print it, where `\xNN` is a byte; or hexadecimal digits with `--key-hex`.
+pub fn key(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
+    let bytes = key_bound(text, hex)?;
+    if bytes.is_empty() {
+        return Err(CliError::usage("the key is empty", "keys have 1 to 4096 bytes"));
+    }
+    if bytes.len() > KEY_BYTES_MAX {
+        return Err(CliError::usage(
+            format!("the key has {} bytes", bytes.len()),
+            format!("keys have 1 to {KEY_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// A prefix or bound of keys: like a key, but may be empty.
+pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
+    let bytes = match hex {
+        false => unescape(text.as_bytes()).into(),
+        true => decode_hex(text.as_bytes(), "the key")?,
+    };
+    if bytes.len() > SCAN_BOUND_BYTES_MAX {
+        return Err(CliError::usage(
+            format!("the key has {} bytes", bytes.len()),
+            format!("keys have at most {KEY_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// A cursor printed by `scan`.
+pub fn cursor(text: &str) -> Result<Bytes, CliError> {
+    let bytes = decode_hex(text.as_bytes(), "the cursor")?;
+    if bytes.is_empty() || bytes.len() > SCAN_BOUND_BYTES_MAX {
+        return Err(CliError::usage(
+            "this is not a cursor of `ratoon scan`",
+            "copy it from the last scan, or scan without --cursor",
+        ));
+    }
+    Ok(bytes)
+}
+
+fn decode_hex(text: &[u8], what: &str) -> Result<Bytes, CliError> {
+    HEXLOWER_PERMISSIVE.decode(text).map(Bytes::from).map_err(|error| {
+        CliError::usage(
+            format!("{what} is not hexadecimal: {error}"),
+            "write two digits 0-9 a-f for each byte, without 0x or spaces",
+        )
+    })
+}
+
+/// A size with a unit: `500000`, `64KiB`, `20MiB`, `1GiB`, `10MB`; a trailing `/s` is allowed.
+pub fn byte_count(text: &str) -> Result<u64, String> {
+    let wrong = || format!("{text:?} is not a size; write for example 20MiB, 500KB or 1000000");
+    let plain = text.trim().strip_suffix("/s").unwrap_or(text.trim());
+    let digits = plain.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = plain.split_at(digits);
+    let number: u64 = number.parse().map_err(|_| wrong())?;
+    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" | "kb" => 1_000,
+        "m" | "mb" => 1_000_000,
+        "g" | "gb" => 1_000_000_000,
+        "kib" => 1 << 10,
+        "mib" => 1 << 20,
+        "gib" => 1 << 30,
+        _ => return Err(wrong()),
+    };
+    number.checked_mul(factor).ok_or_else(wrong)
+}
+
+/// A rate in bytes per second; `none` and `0` mean no limit.
+pub fn byte_rate(text: &str) -> Result<u64, String> {
+    match text {
+        "none" => Ok(0),
+        _ => match byte_count(text)? {
+            rate @ 1..BULK_RATE_MIN => {
+                Err(format!("{rate} bytes per second is too low; the minimum is {BULK_RATE_MIN}"))
+            }
+            rate => Ok(rate),
+        },
+    }
+}
+
+/// A duration of at least one millisecond: `30s`, `1h`, `2m 30s`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; write for example 30s, 10m or 1h"))?;
+    match duration.as_millis() {
+        0 => Err("the duration is zero; write for example 30s".to_owned()),
+        _ => Ok(duration),
+    }
+}
+
+/// A duration that may be zero: `0s`.
+pub fn duration_or_none(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; write for example 30s, 10m, 1h or 0s"))
+}
+
+/// A number of records, absolute or in percent.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Share {
+    Records(u64),
+    Percent(f64),
+}
+
+impl Share {
+    pub fn of(self, total: u64) -> u64 {
+        match self {
+            Share::Records(records) => records,
+            Share::Percent(percent) => (total as f64 * percent / 100.0) as u64,
+        }
+    }
+}
+
+pub fn share(text: &str) -> Result<Share, String> {
+    let wrong = || format!("{text:?} is neither a number nor a percentage; write for example 5%");
+    match text.strip_suffix('%') {
+        None => text.parse().map(Share::Records).map_err(|_| wrong()),
+        Some(percent) => match percent.trim().parse() {
+            Ok(percent @ 0.0..=100.0) => Ok(Share::Percent(percent)),
+            _ => Err(wrong()),
+        },
+    }
+}
+
+pub fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The first key after all keys with `prefix`; empty if there is none.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let kept = prefix.iter().rposition(|byte| *byte != 0xff).map_or(0, |at| at + 1);
+    let mut end = prefix[..kept].to_vec();
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    end.into()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn endpoints_need_a_host_and_a_port() {
+        for text in ["127.0.0.1:7402", "node-1.example:1", "[::1]:7402"] {
+            assert_eq!(endpoint(text).unwrap(), text);
+        }
+        for text in [
+            "",
+            "host",
+            "host:",
+            ":7402",
+            "host:0",
+            "host:70000",
+            "::1:7402",
+            "https://h:1",
+            "h:+1",
+        ] {
+            assert!(endpoint(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn sizes_can_have_binary_and_decimal_units() {
+        assert_eq!(byte_count("20MiB").unwrap(), 20 << 20);
+        assert_eq!(byte_count("20 MB/s").unwrap(), 20_000_000);
+        assert_eq!(byte_count("7").unwrap(), 7);
+        assert_eq!(byte_rate("none").unwrap(), 0);
+        assert_eq!(byte_rate("0").unwrap(), 0);
+        assert!(byte_rate("10KiB").is_err());
+        for text in [
+            "",
+            "MiB",
+            "1.5MiB",
+            "-1",
+            "5 parsecs",
+            "99999999999999999999",
+            "18446744073709551615GiB",
+        ] {
+            assert!(byte_count(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn keys_are_raw_bytes_or_hex_digits() {
+        assert_eq!(key(OsStr::from_bytes(b"a\xff"), false).unwrap(), &b"a\xff"[..]);
+        assert_eq!(key(OsStr::new("00fF"), true).unwrap(), &b"\x00\xff"[..]);
+        assert!(key(OsStr::new("0"), true).is_err());
+        assert!(key(OsStr::new(""), false).is_err());
+        assert!(key(OsStr::new(&"k".repeat(4097)), false).is_err());
+        assert!(key_bound(OsStr::new(""), false).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_share_is_a_number_or_a_percentage() {
+        assert_eq!(share("7").unwrap().of(100), 7);
+        assert_eq!(share("2.5%").unwrap().of(1000), 25);
+        for text in ["", "%", "-1", "101%", "NaN%", "5 records"] {
+            assert!(share(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_prefix_is_the_first_key_after_it() {
+        assert_eq!(prefix_end(b"ab"), &b"ac"[..]);
+        assert_eq!(prefix_end(b"a\xff\xff"), &b"b"[..]);
+        assert!(prefix_end(b"\xff").is_empty() && prefix_end(b"").is_empty());
+    }
+
+    proptest! {
+        #[test]
+        fn any_key_survives_its_hex_form(bytes in proptest::collection::vec(any::<u8>(), 1..64)) {
+            let text = data_encoding::HEXLOWER.encode(&bytes);
+            prop_assert_eq!(key(OsStr::new(&text), true).unwrap(), bytes);
+        }
+    }
+}

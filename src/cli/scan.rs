@@ -1,0 +1,168 @@
+//! `scan`: lists records in key order, page by page, all at the same index.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use data_encoding::HEXLOWER;
+use serde_json::json;
+
+use super::address::{self, Address};
+use super::context::Context;
+use super::failure::CliError;
+use super::{parse, record_json, text};
+use ratoon_api::types::{Record, ScanOptions, ScanShow};
+use ratoon_client::Pages;
+
+const EXAMPLES: &str = "\
+Prints key, size of the value in bytes, version and content type, separated by tabs. Unprintable
+bytes are written \\xNN. Every command accepts a key in this form, in single quotes. With --json,
+prints one record per line, with its value. If --limit leaves out records, the last line is
+{\"cursor\": ...}.
+
+Examples:
+  ratoon scan prod/users --prefix a
+  ratoon scan prod/users --from alice --to bob --keys-only
+  ratoon scan prod/users --reverse --limit 1        the last record
+  ratoon scan prod/users@-10m --prefix a --count    number of records ten minutes ago
+  ratoon scan prod/users --limit 100 --json";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The collection.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
+    target: Address,
+    /// Only keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// First key.
+    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
+    from: OsString,
+    /// Last key, exclusive.
+    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
+    to: OsString,
+    /// Print at most this many records, then a cursor.
+    #[arg(long, value_name = "RECORDS", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Print only the keys.
+    #[arg(long)]
+    keys_only: bool,
+    /// Continue the scan that printed this cursor, at the same index.
+    #[arg(long)]
+    cursor: Option<String>,
+    /// --prefix, --from and --to are hexadecimal digits.
+    #[arg(long)]
+    key_hex: bool,
+    /// Scan in descending key order.
+    #[arg(long)]
+    reverse: bool,
+    /// Print only the number of records and their key and value bytes.
+    #[arg(long, conflicts_with_all = ["limit", "keys_only", "cursor", "reverse"])]
+    count: bool,
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let bound = |text| parse::key_bound(text, arguments.key_hex);
+    let options = ScanOptions {
+        prefix: bound(&arguments.prefix)?,
+        start: bound(&arguments.from)?,
+        end: bound(&arguments.to)?,
+        cursor: arguments.cursor.as_deref().map(parse::cursor).transpose()?.unwrap_or_default(),
+        show: match (arguments.count, arguments.keys_only) {
+            (true, _) => ScanShow::Count,
+            (false, true) => ScanShow::Keys,
+            (false, false) => ScanShow::Records,
+        },
+        moment: arguments.target.moment.clone(),
+        reverse: arguments.reverse,
+        ..ScanOptions::default()
+    };
+    let client = context.client(&arguments.target)?;
+    let collection = &arguments.target.collection;
+    let mut pages = client.scan_pages(collection, options);
+    let printed = match arguments.count {
+        true => count(context, &mut pages).await,
+        false => print(context, &mut pages, &arguments).await,
+    };
+    // The scan may be unfinished, for example if the output was piped to `head`.
+    pages.close().await;
+    printed
+}
+
+async fn print(
+    context: &Context,
+    pages: &mut Pages,
+    arguments: &Arguments,
+) -> Result<(), CliError> {
+    let mut left = arguments.limit.unwrap_or(u64::MAX);
+    while let Some(page) = pages.next(left).await? {
+        let mut lines = String::new();
+        for record in &page.records {
+            lines.push_str(&line(context.output.json, record, arguments.keys_only));
+            lines.push('\n');
+        }
+        context.output.bytes(lines.as_bytes())?;
+        left = left.saturating_sub(page.records.len() as u64);
+        if left == 0 && !page.cursor.is_empty() {
+            let cursor = HEXLOWER.encode(&page.cursor);
+            context.output.note(&format!("more: the same command with --cursor {cursor}"));
+            return match context.output.json {
+                true => {
+                    let document = json!({"cursor": cursor, "index": page.index});
+                    context.output.line(&document.to_string())
+                }
+                false => Ok(()),
+            };
+        }
+    }
+    Ok(())
+}
+
+async fn count(context: &Context, pages: &mut Pages) -> Result<(), CliError> {
+    let (mut records, mut bytes, mut index) = (0, 0, 0);
+    while let Some(page) = pages.next(u64::MAX).await? {
+        records += page.count;
+        bytes += page.count_bytes;
+        index = page.index;
+    }
+    let document = json!({"records": records, "bytes": bytes, "index": index});
+    let text = format!("{}, {}", text::counted(records, "record"), text::size(bytes));
+    context.output.result(document, &text)
+}
+
+fn line(json: bool, record: &Record, keys_only: bool) -> String {
+    let key = || text::escape(&record.key);
+    match (json, keys_only) {
+        (true, _) => record_json::encode(record, !keys_only).to_string(),
+        (false, true) => key(),
+        (false, false) => {
+            let (bytes, version) = (record.content_bytes(), record.version);
+            format!(
+                "{}\t{bytes}\t{version}\t{}",
+                key(),
+                text::printable(record.content_type.as_bytes())
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_one_line_in_every_format() {
+        let record = Record {
+            key: b"a\n\xff".to_vec().into(),
+            value: b"xy".to_vec().into(),
+            version: 7,
+            ..Record::default()
+        };
+        assert_eq!(line(false, &record, false), "a\\x0a\\xff\t2\t7\t");
+        assert_eq!(line(false, &record, true), "a\\x0a\\xff");
+        let json =
+            r#"{"content_type":"","key_hex":"610aff","value":"xy","value_bytes":2,"version":7}"#;
+        assert_eq!(line(true, &record, false), json);
+        assert!(!line(true, &record, true).contains("value"));
+    }
+}

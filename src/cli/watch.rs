@@ -1,0 +1,255 @@
+//! `watch` prints the changes of a collection or namespace; `slot` manages what keeps its place.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::address::{self, Address, Scoped};
+use super::context::Context;
+use super::failure::CliError;
+use super::{parse, record_json, text};
+use ratoon_api::types::{Moment, Name, Retry, Scope};
+use ratoon_api::v1::{self, event::Kind};
+use ratoon_client::{Client, WatchOptions};
+
+/// A slot is moved this long after an event, and otherwise only to keep it alive.
+const SLOT_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_SLOT_INTERVAL: Duration = Duration::from_secs(600);
+
+const EXAMPLES: &str = "\
+Prints one line for each change, in the order of the commits: log index, operation, collection, key
+and value. The changes of one batch or merge have the same index. The expiry of a record is not a
+change. The operation `enter` announces a collection that already has records, such as a clone; they
+are printed only with --content.
+
+The watch survives the loss of nodes, and waits while the cluster is down. It never skips a change: if
+one is no longer stored, it fails with below_gc_horizon.
+
+Examples:
+  ratoon watch prod/users                     every version from now on
+  ratoon watch prod --from -10m --json        a whole namespace
+  ratoon watch prod/users --content           all records, then their changes
+  ratoon watch prod --slot search --no-follow what has changed since the last run";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// A namespace or a collection.
+    #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
+    target: Scoped,
+    /// Begin after this moment: an index, a time, -10m, or a tag.
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = address::bare_moment)]
+    from: Option<Moment>,
+    /// Print each changed key with its newest value, instead of every version.
+    #[arg(long)]
+    latest: bool,
+    /// Continue where this slot is, even beyond the history, and move it after printing. The slot is
+    /// created if necessary. Implies --latest.
+    #[arg(long, value_name = "NAME", conflicts_with = "from", value_parser = parse::name)]
+    slot: Option<Name>,
+    /// Begin with all records, as puts. With --slot, this is repeated until they were all printed once,
+    /// and when the slot is lost.
+    #[arg(long)]
+    content: bool,
+    /// End when there are no more changes.
+    #[arg(long)]
+    no_follow: bool,
+    /// Also print `progress` lines: all changes up to their index were printed.
+    #[arg(long)]
+    progress: bool,
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let Arguments { target, from, latest, slot, content, no_follow, progress } = arguments;
+    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    let mut options = WatchOptions {
+        from: from.unwrap_or_default(),
+        latest,
+        with_content: content,
+        ..WatchOptions::default()
+    };
+    let mut placeholder = match &slot {
+        Some(slot) => open_slot(&client, scope, slot, &mut options).await?,
+        None => None,
+    };
+    let mut watch = client.watch(scope, options);
+    let (mut has_begun, mut moved_at, mut interval) = (false, Instant::now(), IDLE_SLOT_INTERVAL);
+    loop {
+        let response = match watch.next().await {
+            Err(failure) if has_begun && !no_follow && failure.retry != Retry::Never => {
+                context.output.note(&format!("waiting: {}", failure.message));
+                continue;
+            }
+            response => response?,
+        };
+        has_begun = true;
+        let line = |event| event_line(event, &scope.namespace, context.output.json);
+        let mut lines: Vec<String> = response.events.iter().map(line).collect();
+        if !lines.is_empty() {
+            interval = SLOT_INTERVAL;
+        }
+        if progress && response.index > 0 {
+            lines.push(match context.output.json {
+                true => json!({"op": "progress", "index": response.index}).to_string(),
+                false => format!("{}\tprogress", response.index),
+            });
+        }
+        context.output.line(&lines.join("\n"))?;
+        let is_last = no_follow && response.caught_up;
+        if let Some((slot, placeholder)) =
+            slot.as_ref().zip(placeholder.take_if(|_| response.index > 0))
+        {
+            client.set_slot(scope, slot, response.index, 0).await?;
+            client.drop_slot(&scope.namespace, &placeholder).await?;
+        }
+        let is_due = response.index > 0 && (is_last || moved_at.elapsed() >= interval);
+        if let Some(slot) = slot.as_ref().filter(|_| is_due) {
+            match client.set_slot(scope, slot, response.index, 0).await {
+                Ok(_) => (moved_at, interval) = (Instant::now(), IDLE_SLOT_INTERVAL),
+                Err(failure) if is_last || failure.retry == Retry::Never => {
+                    return Err(failure.into());
+                }
+                // It is moved after the next response.
+                Err(_) => {}
+            }
+        }
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+/// Sets where a watch with a slot begins. While the first content is printed, the returned slot keeps the
+/// changes instead, so that an interrupted run does not look complete.
+async fn open_slot(
+    client: &Client,
+    scope: &Scope,
+    slot: &Name,
+    options: &mut WatchOptions,
+) -> Result<Option<Name>, CliError> {
+    let placeholder = Name::temporary(crc32c::crc32c(slot.as_str().as_bytes()));
+    let slots = client.list_slots().await?;
+    let is_here = |it: &&v1::Slot| it.scope.split('/').next() == Some(scope.namespace.as_str());
+    let find = |name: &Name| slots.iter().filter(is_here).find(|it| it.name == name.as_str());
+    options.latest = true;
+    if find(&placeholder).is_some() || (options.with_content && find(slot).is_none_or(|it| it.lost))
+    {
+        client.set_slot(scope, &placeholder, 0, 0).await?;
+        options.with_content = true;
+        return Ok(Some(placeholder));
+    }
+    options.from = Moment::Index(client.set_slot(scope, slot, 0, 0).await?);
+    options.has_content = true;
+    Ok(None)
+}
+
+fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
+    let (kind, collection) = (event.kind(), format!("{namespace}/{}", event.collection));
+    let op = kind.as_str_name().trim_start_matches("KIND_").to_lowercase();
+    let record = event.record.clone().unwrap_or_default();
+    let (key, end) = (text::escape(&record.key), text::escape(&event.end));
+    let previous = format!("{namespace}/{}", event.previous_name);
+    if !as_json {
+        let rest = match kind {
+            Kind::Put => format!("\t{key}\t{}", text::value(&record, text::escape)),
+            Kind::Delete => format!("\t{key}"),
+            Kind::DeleteRange => format!("\t{key}\t{end}"),
+            Kind::Rename => format!("\t{previous}"),
+            _ => String::new(),
+        };
+        return format!("{}\t{op}\t{collection}{rest}", event.index);
+    }
+    let mut document =
+        if kind == Kind::Put { record_json::encode(&record, true) } else { json!({}) };
+    match kind {
+        Kind::Delete => record_json::set_key(&mut document, "key", &record.key),
+        Kind::DeleteRange => {
+            record_json::set_key(&mut document, "start", &record.key);
+            record_json::set_key(&mut document, "end", &event.end);
+        }
+        Kind::Rename => document["from"] = previous.into(),
+        _ => {}
+    }
+    (document["index"], document["op"]) = (event.index.into(), op.into());
+    (document["collection"], document["collection_id"]) =
+        (collection.into(), event.collection_id.into());
+    document.to_string()
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SlotVerb {
+    /// Create a slot, or move it forward. It keeps the keys that change after its index.
+    Set {
+        /// A namespace or a collection.
+        #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
+        target: Scoped,
+        /// Name of the slot, unique in the namespace.
+        #[arg(value_parser = parse::name)]
+        slot: Name,
+        /// The log index; by default, a new slot begins now.
+        #[arg(long)]
+        index: Option<u64>,
+        /// The size of a collection's changes beyond which the slot is lost; by default 1GiB.
+        #[arg(long, value_name = "SIZE", value_parser = parse::byte_count)]
+        max_size: Option<u64>,
+    },
+    /// List the slots of watches, and of mirrors and copies in other clusters.
+    List,
+    /// Remove a slot.
+    Drop {
+        /// The namespace and the name of the slot.
+        #[arg(value_name = "NS/SLOT", value_parser = address::collection)]
+        slot: Address,
+    },
+}
+
+pub async fn run_slot(context: &Context, verb: SlotVerb) -> Result<(), CliError> {
+    let output = context.output;
+    match verb {
+        SlotVerb::Set { target, slot, index, max_size } => {
+            let client = context.client_of(target.prefix.as_deref())?;
+            let index = client
+                .set_slot(&target.scope, &slot, index.unwrap_or(0), max_size.unwrap_or(0))
+                .await?;
+            output.result(
+                json!({"slot": slot.as_str(), "index": index}),
+                &format!("slot {slot} is at index {index}"),
+            )
+        }
+        SlotVerb::List => {
+            let slots = context.default_client()?.list_slots().await?;
+            let rows = slots.iter().cloned().map(|slot| {
+                let note = match (slot.lost, slot.lag_ms_max) {
+                    (true, _) => "lost".to_owned(),
+                    (false, 0) => String::new(),
+                    (false, ms) => format!("max lag {}", text::duration(ms)),
+                };
+                let name =
+                    format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
+                vec![
+                    name,
+                    slot.scope,
+                    slot.client,
+                    slot.index.to_string(),
+                    text::time(slot.unix_ms),
+                    note,
+                ]
+            });
+            let table = text::table(
+                &["SLOT", "FOR", "CLIENT", "INDEX", "LAST SET", "NOTE"],
+                &[3],
+                rows.collect(),
+            );
+            output.result(json!({"slots": slots}), &table)
+        }
+        SlotVerb::Drop { slot } => {
+            let (client, slot) = (context.client(&slot)?, slot.collection);
+            let index = client.drop_slot(&slot.namespace, &slot.name).await?;
+            output.result(
+                json!({"slot": slot.name.as_str(), "index": index}),
+                &format!("dropped slot {slot}"),
+            )
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `init`: creates a cluster of one node.
+
+use serde_json::json;
+
+use super::settings;
+use crate::config::FILE_NAME;
+use crate::service;
+use ratoon_cli::context::Context;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::{InitArguments, NodeFlags};
+
+pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliError> {
+    let config = settings::of(&arguments.node)?;
+    let options = service::InitOptions {
+        profile: context.global.profile.clone(),
+        config_directory: context.config_directory()?,
+    };
+    let restoring = super::restore::restore_cluster(
+        context,
+        (&config, &options),
+        &arguments.backup,
+        arguments.at,
+        !arguments.local_files,
+    );
+    let (made, point) = match restoring.await? {
+        Some((made, point)) => (made, Some(point)),
+        None => (service::init(&config, &options).await?, None),
+    };
+    let data = config.data.display().to_string();
+    let next = format!("ratoon start --data {}", quoted(&data));
+    let mut document = json!({
+        "cluster_id": made.cluster.to_string(),
+        "node": made.node.0,
+        "data": data,
+        "created": made.is_new,
+        "profile": context.global.profile,
+        "profile_path": made.profile_path.display().to_string(),
+        "endpoints": made.endpoints,
+        "next_command": next,
+    });
+    let (cluster, node) = (made.cluster, made.node);
+    let mut done = match made.is_new {
+        true => format!("created cluster {cluster} with node {node}"),
+        false => {
+            note_ignored_settings(context, &arguments.node)?;
+            format!("this is already node {node} of cluster {cluster}")
+        }
+    };
+    let mut steps = "";
+    if let Some(point) = point {
+        steps = "\n\nthis is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, \
+                 and replace each old profile with `ratoon client renew`, which also ends the S3 credentials of that \
+                 client";
+        document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms});
+        done += &format!(
+            "\n  content  all writes up to {}",
+            ratoon_cli::describe::moment(point.index, point.unix_ms)
+        );
+    }
+    let text = format!(
+        "{done}\n  data     {data}\n  profile  {} ({})\n\nstart the node:\n\n  {next}{steps}",
+        context.global.profile,
+        made.profile_path.display(),
+    );
+    context.output.result(document, &text)
+}
+
+/// Names the flags that differ from the settings of a node that exists already.
+fn note_ignored_settings(context: &Context, node: &NodeFlags) -> Result<(), CliError> {
+    let ignored = settings::of(node)?.differences(&settings::load(&node.data, &[])?);
+    if !ignored.is_empty() {
+        context.output.note(&format!(
+            "the node keeps its own {}; to change it, edit {FILE_NAME} in the data directory or \
+             pass the flag to `ratoon start`",
+            ignored.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// Quotes `text` for a shell.
+pub fn quoted(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,@%".contains(c);
+    match !text.is_empty() && text.chars().all(plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_arguments_survive_a_shell() {
+        assert_eq!(quoted("/var/lib/ratoon"), "/var/lib/ratoon");
+        assert_eq!(quoted("it's here"), r"'it'\''s here'");
+        assert_eq!(quoted(""), "''");
+    }
+}

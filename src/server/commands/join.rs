@@ -1,0 +1,80 @@
+//! `join`: enrols this machine in a cluster, and exits.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::init::quoted;
+use super::settings;
+use crate::service;
+use ratoon_cli::context::Context;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::JoinArguments;
+use ratoon_core::types::{Failure, JoinToken};
+
+/// The token in an argument, a variable or a file. Errors do not repeat it.
+pub fn read_token(text: Option<&str>, file: Option<&Path>) -> Result<Option<JoinToken>, CliError> {
+    let from_file = match file {
+        None => None,
+        Some(path) if path == Path::new("-") => {
+            let read = std::io::read_to_string(std::io::stdin());
+            Some(read.map_err(CliError::file("could not read the join token from stdin"))?)
+        }
+        Some(path) => {
+            let attempted = format!("could not read the join token from {}", path.display());
+            Some(std::fs::read_to_string(path).map_err(CliError::file(attempted))?)
+        }
+    };
+    let text = from_file.as_deref().or(text);
+    let parse = |text: &str| {
+        text.parse().map_err(|failure: Failure| CliError::usage(failure.message, failure.hint))
+    };
+    text.map(parse).transpose()
+}
+
+/// The token, with other endpoints of the cluster before its own.
+pub fn through(endpoints: &[String], token: JoinToken) -> JoinToken {
+    JoinToken { endpoints: [endpoints, &token.endpoints].concat(), ..token }
+}
+
+pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliError> {
+    let config = settings::of(&arguments.node)?;
+    let token = read_token(arguments.token.as_deref(), arguments.join_file.as_deref())?;
+    let token = token.ok_or_else(|| {
+        CliError::usage("no join token", "pass --join-file FILE; `ratoon token create` makes one")
+    })?;
+    let token = through(&context.global.endpoints, token);
+    let node = service::join(&config, &token).await?;
+    if let Some(news) = super::restore::bootstrap(context, &arguments.backup, &config).await {
+        context.output.note(&news);
+    }
+    let data = config.data.display().to_string();
+    let next = format!("ratoon start --data {}", quoted(&data));
+    let document = json!({
+        "cluster_id": token.cluster.to_string(),
+        "node": node.0,
+        "data": data,
+        "next_command": next,
+    });
+    let text = format!(
+        "enrolled as node {node} of cluster {}\n\nstart the node:\n\n  {next}",
+        token.cluster
+    );
+    context.output.result(document, &text)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_does_not_repeat_a_damaged_token() {
+        let error = read_token(Some("ratoon1.secret.cut.off"), None).unwrap_err();
+        assert_eq!(error.exit, ratoon_cli::EXIT_USAGE);
+        assert!(!format!("{} {}", error.message, error.hint).contains("secret"));
+        assert_eq!(read_token(None, None).unwrap(), None);
+        let missing = read_token(None, Some(Path::new("/nowhere/token"))).unwrap_err();
+        assert!(missing.message.contains("/nowhere/token"), "{}", missing.message);
+    }
+}

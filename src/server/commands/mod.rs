@@ -1,0 +1,32 @@
+//! The commands that run a node, or read a data directory or a backup. `ratoon-cli` has their grammar, and
+//! all other commands.
+
+mod init;
+mod join;
+mod logging;
+mod profile;
+mod restore;
+mod settings;
+mod start;
+
+use futures::future::LocalBoxFuture;
+use ratoon_cli::context::Context;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::NodeCommand;
+
+/// The `Runner` of the program `ratoon`.
+pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result<(), CliError>> {
+    Box::pin(async move {
+        match command {
+            NodeCommand::Init(arguments) => init::run(context, arguments).await,
+            NodeCommand::Start(arguments) => start::run(context, arguments).await,
+            NodeCommand::Join(arguments) => join::run(context, arguments).await,
+            NodeCommand::CreateProfile { data } => profile::create(context, &data).await,
+            NodeCommand::ListRestorePoints { url, key_file } => {
+                restore::list_points(context, &url, &key_file).await
+            }
+            NodeCommand::VerifyBackup(source) => restore::verify(context, source).await,
+            NodeCommand::RestoreBackup(arguments) => restore::run(context, arguments).await,
+        }
+    })
+}

@@ -1,0 +1,338 @@
+//! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init`, `join` and `start`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::TryStreamExt;
+use serde_json::json;
+
+use crate::config::Config;
+use crate::node::{pack, with_reports};
+use crate::service::{BackupReader, InitOptions, Initialized};
+use crate::storage;
+use ratoon_cli::address::Scoped;
+use ratoon_cli::backup::{command, read_key};
+use ratoon_cli::context::Context;
+use ratoon_cli::end::interrupted;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, RestoreArguments};
+use ratoon_cli::progress::Progress;
+use ratoon_cli::{describe, parse, text};
+use ratoon_client::{Client, PageWriter, RemoteChunks};
+use ratoon_core::backup::{Restore, RestoredChunks, restore_points};
+use ratoon_core::files::{Meter, chunks_of_pages};
+use ratoon_core::kv::View;
+use ratoon_core::proto::internal::v1::{BackupPoint, PageRequest};
+use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
+use ratoon_core::proto::{decode_bounded, failure_from_proto};
+use ratoon_core::replica::LinkPacer;
+use ratoon_core::state::{files, links, read};
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{
+    Code, CollectionName, CreateTag, Failure, LinkAction, Moment, Name, Retry, Scope,
+};
+
+/// Rounds of a restore into a cluster that may fail.
+const FAILURES_MAX: u32 = 30;
+
+/// Gives a new node its data from a backup, if the flags name one. Returns what has happened, for people.
+pub async fn bootstrap(
+    context: &Context,
+    flags: &BootstrapFlags,
+    config: &Config,
+) -> Option<String> {
+    let (url, key_file) = flags.from.as_ref().zip(flags.key_file.as_ref())?;
+    let bar = Progress::unbounded(context.output, "downloading");
+    let progress = |bytes| bar.add(bytes);
+    let loading = async {
+        let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
+        Ok::<_, CliError>(reader.bootstrap(config).await?)
+    };
+    Some(match loading.await {
+        Ok(index) => format!("took the state at index {} and its files from {url}", index?),
+        Err(error) => {
+            format!("the node gets its data from the other nodes instead of the backup: {error}")
+        }
+    })
+}
+
+/// There may be no cluster whose clock could be asked.
+fn absolute(moment: Option<Moment>) -> Moment {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    match moment.unwrap_or_default() {
+        Moment::Ago(ms) => Moment::Time(parse::milliseconds(now).saturating_sub(ms)),
+        other => other,
+    }
+}
+
+/// None: the flags name no backup.
+pub async fn restore_cluster(
+    context: &Context,
+    (config, options): (&Config, &InitOptions),
+    flags: &BootstrapFlags,
+    at: Option<Moment>,
+    keeps_stores: bool,
+) -> Result<Option<(Initialized, BackupPoint)>, CliError> {
+    let Some((url, key_file)) = flags.from.as_ref().zip(flags.key_file.as_ref()) else {
+        return Ok(None);
+    };
+    let bar = Progress::unbounded(context.output, "restoring");
+    let progress = |bytes| bar.add(bytes);
+    let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
+    let plan = reader.plan(&absolute(at)).await?;
+    let (created, lost) = reader.restore_cluster(&plan, config, options, keeps_stores).await?;
+    if lost > 0 {
+        context.output.note(&format!(
+            "the old cluster had lost {lost} packs; files with their content cannot be read"
+        ));
+    }
+    Ok(Some((created, plan.point)))
+}
+
+/// Runs `work` on the state of a restore point, which is deleted afterwards.
+async fn with_state(
+    context: &Context,
+    source: &BackupSource,
+    work: impl AsyncFnOnce(&Restore, Arc<dyn View>, &Progress) -> Result<(), Failure>,
+) -> Result<BackupPoint, CliError> {
+    let (key, bar) =
+        (read_key(&source.key_file)?, Progress::unbounded(context.output, "reading the backup"));
+    let mut interruption = std::pin::pin!(interrupted("run the same command again"));
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let directory =
+        tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
+    let directory = directory.map_err(CliError::file("could not create a temporary directory"))?;
+    let working = async {
+        let progress = |bytes| bar.add(bytes);
+        let reader = BackupReader::open(&source.url, &key, &progress)?;
+        let plan = reader.plan(&absolute(source.at.clone())).await?;
+        let db = reader
+            .state(&plan, &directory.path().join("state"), &storage::Options::default())
+            .await?;
+        let result = work(&plan, db.view(), &bar).await;
+        db.discard();
+        result.map(|()| plan.point)
+    };
+    tokio::select! {
+        result = working => Ok(result?),
+        error = &mut interruption => Err(error),
+    }
+}
+
+pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {
+    let (mut objects, mut bytes) = (0, 0);
+    let check = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        files::check_references(&*view)?;
+        if let (_, lost @ 1..) = plan.packs(&*view)? {
+            let message =
+                format!("the cluster had lost {lost} packs of files before they were backed up");
+            return Err(Failure::new(Code::Corrupt, message)
+                .hint("upload these files again, or delete them"));
+        }
+        let mut all = plan.read(plan.objects());
+        while let Some(object) = all.try_next().await? {
+            (objects, bytes) = (objects + 1, bytes + object.len() as u64);
+            bar.add(object.len() as u64);
+        }
+        Ok(())
+    };
+    let BackupPoint { index, unix_ms, .. } = with_state(context, &source, check).await?;
+    if let (Ok(client), None) = (context.default_client(), &source.at) {
+        // A backup is also verified where no cluster runs, or where the profile is that of another.
+        let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
+        let _noted = client.set_backup(command(&source.url, BackupAction::NoteVerified)).await;
+    }
+    let shown = format!(
+        "{} can be restored; {objects} objects with {} are intact",
+        describe::moment(index, unix_ms),
+        text::size(bytes)
+    );
+    context.output.result(
+        json!({"index": index, "unix_ms": unix_ms, "objects": objects, "bytes": bytes}),
+        &shown,
+    )
+}
+
+pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), CliError> {
+    let RestoreArguments {
+        backup,
+        source,
+        target: Scoped { prefix, scope: target, .. },
+        overwrite,
+    } = arguments;
+    if source.name.is_some() != target.name.is_some() {
+        return Err(CliError::usage(
+            "source and target must both be collections, or both be namespaces",
+            "write NS/NAME or NS twice",
+        ));
+    }
+    let client = context.client_of(prefix.as_deref())?;
+    let existing =
+        client.list_namespaces().await?.into_iter().find(|it| it.name == target.namespace.as_str());
+    let client = context.patient(&client);
+    let restore = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        let names = match source.collection() {
+            Some(name) => read::describe(&*view, &name).map(|_| vec![name]),
+            None => read::collection_names(&*view, &source.namespace),
+        };
+        let names = names.map_err(|it| {
+            Failure::from(it).hint("the backup lacks it; choose another restore point with --at")
+        })?;
+        if existing.is_none() {
+            client.create_namespace(&target.namespace).await?;
+        }
+        let sender = Sender { client: &client, chunks: plan.chunks(view.clone()), view, bar };
+        let Some(id) = overwrite else {
+            return sender.create(names, &target).await.map_err(|failure| {
+                match (failure.code, &target.name, existing) {
+                    (Code::AlreadyExists, None, Some(it)) => failure.hint(format!(
+                        "choose another namespace, or replace all of this one with --overwrite {}",
+                        it.created_index
+                    )),
+                    _ => failure,
+                }
+            });
+        };
+        sender.send(&source, &target, &Moment::Now, id).await?;
+        client.change_link(&target, LinkAction::Drop).await.map(drop)
+    };
+    let BackupPoint { index, unix_ms, .. } = with_state(context, &backup, restore).await?;
+    let shown = format!(
+        "restored {source} into {target}, with the writes up to {}",
+        describe::moment(index, unix_ms)
+    );
+    context
+        .output
+        .result(json!({"target": target.to_string(), "index": index, "unix_ms": unix_ms}), &shown)
+}
+
+/// Sends collections of a restored state, as a cluster would push them.
+struct Sender<'a> {
+    client: &'a Client,
+    view: Arc<dyn View>,
+    chunks: RestoredChunks,
+    bar: &'a Progress,
+}
+
+impl Sender<'_> {
+    /// The links stay until the end, so that a second attempt may write to what the first has created.
+    async fn create(&self, names: Vec<CollectionName>, into: &Scope) -> Result<(), Failure> {
+        let names = names.into_iter().filter(|it| !it.name.is_temporary());
+        let pairs: Vec<_> = names
+            .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
+            .collect();
+        for (target, source) in &pairs {
+            let mut tags = read::list_tags(&*self.view, source)?;
+            let known = self.client.list_tags(target).await.unwrap_or_default();
+            tags.retain(|tag| {
+                tag.name != "merge-base" && known.iter().all(|it| it.name != tag.name)
+            });
+            tags.sort_by_key(|tag| tag.index);
+            for tag in tags {
+                let tag = Name::parse("tag", &tag.name)?;
+                self.send(&source.into(), &target.into(), &Moment::Tag(tag.clone()), 0).await?;
+                self.client
+                    .create_tag(&CreateTag { collection: target.clone(), tag, moment: Moment::Now })
+                    .await?;
+            }
+            self.send(
+                &source.into(),
+                &target.into(),
+                &Moment::Index(read::applied(&*self.view)?),
+                0,
+            )
+            .await?;
+        }
+        for (target, _) in &pairs {
+            self.client.change_link(&target.into(), LinkAction::Drop).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        source: &Scope,
+        target: &Scope,
+        moment: &Moment,
+        overwrite: u64,
+    ) -> Result<(), Failure> {
+        let options = StartLinkRequest {
+            scope: target.to_string(),
+            source: source.to_string(),
+            moment: moment.into(),
+            overwrite,
+            ..Default::default()
+        };
+        self.client.start_link(options.clone()).await?;
+        let (mut pacer, mut request, mut failures) = (LinkPacer::default(), None, 0);
+        loop {
+            match self.round(target, &mut pacer, request.take()).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(next)) => request = Some(links::restrict_to_push(next, &options)),
+                Err(failure) => {
+                    let (pause_ms, news) = pacer.failed(&failure, &Default::default());
+                    failures += u32::from(news.is_some());
+                    if news.is_some_and(|it| it.retry == Retry::Never) {
+                        // The target must not stay read-only. The first failure is the one to report.
+                        let _dropped = self.client.change_link(target, LinkAction::Drop).await;
+                        return Err(failure);
+                    }
+                    if failures > FAILURES_MAX {
+                        return Err(failure);
+                    }
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                }
+            }
+        }
+    }
+
+    /// Answers a request of the cluster, and returns its next one. Without a request, it only asks for that.
+    async fn round(
+        &self,
+        target: &Scope,
+        pacer: &mut LinkPacer,
+        request: Option<PageRequest>,
+    ) -> Result<Option<PageRequest>, Failure> {
+        let answer = match request {
+            None => self.client.poll_push(target, None).await?,
+            Some(mut request) => {
+                pacer.size(&mut request, 0);
+                let pages = links::read_pages(&*self.view, &request, 0)?;
+                let (roots, packed) = (chunks_of_pages(&pages)?, pack(&pages)?);
+                let meter = Meter::default();
+                let sink = RemoteChunks::new(self.client, &target.namespace, 0, meter.clone());
+                let copying = sink.upload().copy(&self.chunks, &roots);
+                with_reports(&meter, copying, |progress| async move {
+                    self.bar.add(progress.new_bytes)
+                })
+                .await?;
+                let (began, bytes) = (std::time::Instant::now(), packed.len() as u64);
+                let writer = PageWriter::new(self.client, target, 0, meter);
+                let answer = writer.write(request.step, packed, false).await?;
+                pacer.answered(bytes, parse::milliseconds(began.elapsed()), 0, 0);
+                self.bar.add(bytes);
+                answer
+            }
+        };
+        match answer.link.and_then(|link| link.failure) {
+            _ if !answer.request.is_empty() => decode_bounded("request", answer.request).map(Some),
+            Some(failure) => Err(failure_from_proto(failure)),
+            None => Ok(None),
+        }
+    }
+}
+
+pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Result<(), CliError> {
+    let manifest = BackupReader::open(url, &read_key(key_file)?, &drop)?.manifest().await?;
+    let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
+        let kind = if it.is_manual { "requested" } else { "scheduled" };
+        (
+            json!({"index": it.index, "unix_ms": it.unix_ms, "kind": kind}),
+            vec![it.index.to_string(), text::time(it.unix_ms), kind.to_owned()],
+        )
+    });
+    let (documents, rows): (Vec<_>, _) = points.unzip();
+    let document = json!({"cluster_id": data_encoding::HEXLOWER.encode(&manifest.cluster), "points": documents});
+    context.output.result(document, &text::table(&["INDEX", "TIME", "KIND"], &[0], rows))
+}

@@ -1,0 +1,91 @@
+//! `start`: runs a node until SIGTERM or SIGINT.
+
+use std::os::unix::process::CommandExt;
+
+use slog::{Logger, info, warn};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::join::{read_token, through};
+use super::settings;
+use super::{logging, restore};
+use crate::config;
+use crate::service::{self, Ended};
+use ratoon_cli::context::Context;
+use ratoon_cli::end::first_signal;
+use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
+use ratoon_cli::node_commands::StartArguments;
+
+const EXIT_TERMINATED: u8 = EXIT_SIGNAL + libc::SIGTERM as u8;
+
+pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), CliError> {
+    let config = settings::of(&arguments.node)?;
+    // Dropped last, to write the remaining log messages.
+    let (logger, guard) = logging::logger(&config.log);
+    warn_of_unknown_environment(&logger);
+    let shutdown = CancellationToken::new();
+    let stopping = stop_on_signal(first_signal()?, shutdown.clone(), logger.clone());
+    let stopping = tokio::spawn(stopping);
+    let run = async {
+        // The file of the token need not exist any more after the node has joined.
+        let file = arguments.join_file.filter(|_| !config.data.join("identity").exists());
+        if let Some(token) = read_token(arguments.join.as_deref(), file.as_deref())? {
+            let token = through(&context.global.endpoints, token);
+            let joined = tokio::select! {
+                joined = service::join(&config, &token) => joined?,
+                () = shutdown.cancelled() => return Ok(Ended::Stopped),
+            };
+            info!(logger, "enrolled"; "node" => joined.0);
+        }
+        let Some(news) = shutdown
+            .run_until_cancelled(restore::bootstrap(context, &arguments.backup, &config))
+            .await
+        else {
+            return Ok(Ended::Stopped);
+        };
+        news.iter().for_each(|news| info!(logger, "{news}"));
+        Ok::<_, CliError>(service::start(config, arguments.peers, logger, shutdown.clone()).await?)
+    };
+    if run.await? == Ended::Rebuilt && !shutdown.is_cancelled() {
+        drop(guard);
+        return Err(restart());
+    }
+    // SIGTERM is how a service is stopped. Ctrl-C must also end the loop that runs the command.
+    match stopping.await {
+        Ok(Some(signal)) if signal != EXIT_TERMINATED => Err(CliError::silent(signal)),
+        _ => Ok(()),
+    }
+}
+
+/// Runs this command again in the same process, so that a supervisor sees no exit. To the node this is a
+/// crash, which it must survive anyway. Returns only if that fails.
+fn restart() -> CliError {
+    // The file is gone if an upgrade has replaced it.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = std::process::Command::new(program.unwrap_or("/proc/self/exe".into()));
+    let mut arguments = std::env::args_os();
+    let error = command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    CliError::file("the state is repaired, but the node must be started again")(error)
+}
+
+/// Warns of `RATOON_` variables that have no effect, because they may be misspelt settings.
+fn warn_of_unknown_environment(logger: &Logger) {
+    let names: Vec<String> =
+        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
+    for name in config::unknown_environment(names.iter().map(String::as_str)) {
+        warn!(logger, "ignored an unknown environment variable"; "name" => name);
+    }
+}
+
+/// Requests an orderly shutdown. Returns the exit code of the signal.
+async fn stop_on_signal(
+    signal: oneshot::Receiver<u8>,
+    shutdown: CancellationToken,
+    logger: Logger,
+) -> Option<u8> {
+    let code = signal.await.ok()?;
+    let name = if code == EXIT_TERMINATED { "SIGTERM" } else { "SIGINT" };
+    info!(logger, "shutting down"; "signal" => name);
+    shutdown.cancel();
+    Some(code)
+}
