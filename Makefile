@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/ratoon
-# All targets share one target directory outside the clone and one profile (dev), so that the dependencies are
+# All targets share one target directory outside the clone and one profile (release), so that the dependencies are
 # compiled only once.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CACHE)/target)
 # .ci/rocksdb compiles RocksDB here. Cargo links it instead of compiling it again.
@@ -15,8 +15,9 @@ export ROCKSDB_STATIC := 1
 CARGO := cargo
 # Always build the whole workspace. The packages that cargo builds determine the features of their
 # dependencies, so with other packages it would compile the dependencies again.
-BUILD := $(CARGO) build --locked --workspace
-BIN := $(CARGO_TARGET_DIR)/debug
+FLAGS := --locked --release --workspace
+BUILD := $(CARGO) build $(FLAGS)
+BIN := $(CARGO_TARGET_DIR)/release
 # SEEDS and STORM configure `make chaos`. ARGS are passed to the program that a target runs, for example
 # ARGS='--report out.json'.
 SEEDS ?= 100
@@ -50,8 +51,8 @@ demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='
 
 .PHONY: test
 test: prepare ## Run all tests, or some: ARGS='transfer::receiver'.
-	PROPTEST_DISABLE_FAILURE_PERSISTENCE=true $(CARGO) $(TEST) --locked --workspace --no-fail-fast $(ARGS)
-	$(CARGO) test --locked --workspace --doc $(ARGS)
+	PROPTEST_DISABLE_FAILURE_PERSISTENCE=true $(CARGO) $(TEST) $(FLAGS) --no-fail-fast $(ARGS)
+	$(CARGO) test $(FLAGS) --doc $(ARGS)
 
 # `verify` never writes to the tree; `fix` does.
 .PHONY: verify
@@ -66,11 +67,11 @@ format:
 
 .PHONY: clippy
 clippy: prepare
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(FLAGS) --all-targets -- -D warnings
 
 .PHONY: docs
 docs: prepare ## Build the documentation of the code. Warnings are errors.
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(FLAGS) --no-deps
 
 .PHONY: deny
 deny:
@@ -91,16 +92,16 @@ bugs-apply:
 
 .PHONY: fix
 fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
-	$(CARGO) clippy --locked --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy $(FLAGS) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 .PHONY: bench
 bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'.
-	$(CARGO) bench --locked --profile dev -- $(ARGS)
+	$(CARGO) bench --locked --workspace -- $(ARGS)
 
 .PHONY: bad-links
 bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. Needs root or user namespaces.
-	$(CARGO) bench --locked --workspace --profile dev --bench bad_links -- --links all --runs 1 $(ARGS)
+	$(CARGO) bench --locked --workspace --bench bad_links -- --links all --runs 1 $(ARGS)
 
 .PHONY: chaos
 chaos: simulation storm ## Simulate SEEDS=100 clusters and pairs with faults, then run short storms.
@@ -135,7 +136,7 @@ bugs: prepare ## Check that the tests find known bugs. Arguments: ARGS='--seeds 
 	chaos/bugs/run $(ARGS)
 
 # Fuzz targets are unit tests in modules named `fuzz`; see docs/testing.md.
-FUZZ := $(CARGO) test --locked --workspace --lib -- fuzz::
+FUZZ := $(CARGO) test $(FLAGS) --lib -- fuzz::
 
 .PHONY: fuzz
 fuzz: prepare ## Fuzz every parser, SECONDS=60 each.

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_core::proto::v1::Repair;
-use ratoon_core::state::scrub::REPAIR_COMPLETED;
+use ratoon_core::types::REPAIR_COMPLETED;
 use ratoon_harness::files::{files_ending, flip_bit};
 
 use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint};
