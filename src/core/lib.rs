@@ -7,10 +7,15 @@
 pub mod backup;
 pub mod codec;
 pub mod files;
+pub mod health;
 pub mod integrity;
 pub mod kv;
+#[cfg(test)]
+mod layers;
+pub mod log;
 pub mod manifest;
 mod messages;
+pub mod pack;
 pub mod proto;
 pub mod raft;
 pub mod replica;

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
 
-use crate::files::PackId;
 use crate::limits::{
     BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, NODES_MAX,
     RANGES_PER_REQUEST_MAX,
 };
 use crate::manifest::is_part_name;
+use crate::pack::PackId;
 use crate::proto::internal::v1 as wire;
 use crate::proto::{failure_from_proto, failure_to_proto};
 use crate::types::{

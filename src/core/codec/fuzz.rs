@@ -12,10 +12,10 @@ use super::peer::*;
 use super::pull_record::*;
 use super::*;
 use crate::limits::CHUNK_BYTES_MIN;
+use crate::log::{HardState, InstallPlan, LogStart};
 use crate::manifest::{Manifest, Part};
 use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
-use crate::raft::{HardState, InstallPlan, LogStart};
 use crate::types::{
     Action, Addresses, ByteRange, ChunkHeader, ChunkSet, ClientCommand, CloneCollection, ClusterId,
     CollectCommand, CollectionCommand, CollectionName, Command, Condition, ConfState, CopyBelow,

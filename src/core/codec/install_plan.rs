@@ -1,7 +1,7 @@
 //! Encoding of an install plan, with which a node finishes an interrupted install at boot.
 
 use super::frame::{self, FrameError};
-use crate::raft::{HardState, InstallPlan, LogStart};
+use crate::log::{HardState, InstallPlan, LogStart};
 use crate::types::Digest;
 
 const VERSION: u8 = 1;

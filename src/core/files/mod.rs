@@ -1,14 +1,13 @@
 //! How nodes keep the chunks of files in packs. It includes `ratoon_api::files`, which cuts files into
 //! chunks. docs/packs.md explains the design.
 
-mod pack;
 mod replica;
 mod replication;
 mod upkeep;
 
 pub use ratoon_api::files::*;
 
-pub use pack::{Pack, PackId, parse_index};
+pub use crate::pack::{Pack, PackId, parse_index};
 pub use replica::{FileOptions, Host, Packs, Place, Suspects, User};
 pub use replication::Pipeline;
 pub use upkeep::Upkeep;

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::pack::{Pack, PackId, index_bytes, parse_index};
 use super::{Chunk, ChunkRef, ChunkSource, Pipeline, first_chunks};
 use crate::fault::{self, Point};
 use crate::kv::View;
 use crate::limits::{CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
 use crate::objects::{Objects, PutMode};
+use crate::pack::{Pack, PackId, index_bytes, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack, PackRow};
 use crate::state::{files, read};
 use crate::types::{

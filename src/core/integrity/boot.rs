@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::Health;
+use crate::health::Health;
 use crate::kv::{KvError, StoreFault};
 use crate::raft::{Boot, LogStore, Offer};
 use crate::replica::{Live, ReplicaError};

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::future::join_all;
 use prost::Message;
 
-use super::health::{Findings, VIEW_IDLE_MS};
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
+use crate::health::{Findings, VIEW_IDLE_MS};
 use crate::kv::View;
 use crate::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
 use crate::types::{Code, Command, Failure, Index, NodeId, Retry};

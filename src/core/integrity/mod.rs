@@ -2,17 +2,15 @@
 //!
 //! | to | see |
 //! |---|---|
-//! | know whether this node may serve | `health.rs` |
-//! | notice an entry that was applied wrongly | `chain.rs`, `monitor.rs` |
+//! | know whether this node may serve | `crate::health` |
+//! | notice an entry that was applied wrongly | `monitor.rs` |
 //! | read and compare all stored rows | `scrub.rs` |
 //! | decide which rows are right | `copies.rs`, `reconcile.rs` |
 //! | build a new state, and switch to it | `repair.rs`, `boot.rs` |
 //! | answer the calls of all this | `serve.rs`, `ranges.rs` |
 
 mod boot;
-mod chain;
 mod copies;
-mod health;
 mod monitor;
 mod ranges;
 mod reconcile;
@@ -27,7 +25,6 @@ use slog::Logger;
 
 pub use boot::{OpenedState, open_state};
 pub use copies::ask;
-pub use health::Health;
 pub use monitor::monitor;
 pub use repair::repair;
 pub use scrub::{check_own, scrub};

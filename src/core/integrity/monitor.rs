@@ -10,8 +10,8 @@ use futures::stream::FuturesUnordered;
 use slog::{error, info};
 
 use super::copies::ask;
-use super::health::VIEW_IDLE_MS;
 use super::{CallKind, Cause, Host, ScrubCall, listed, own_view};
+use crate::health::VIEW_IDLE_MS;
 use crate::state::read;
 use crate::storage::{Generations, Storage};
 use crate::types::{Failure, Index, NodeId};

@@ -5,10 +5,10 @@ use bytes::Bytes;
 
 use super::commands::client_from;
 use super::internal::v1 as wire;
+use super::keyring::{decode_keyring, encode_keyring};
 use super::membership::addresses_from;
 use super::{DecodeError, v1};
 use super::{node_id, session_from};
-use crate::codec::keys::{decode_keyring, encode_keyring};
 use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX};
 use crate::types::{
     ClientCommand, CollectCommand, CollectionCommand, Command, Digest, Grants, LinkCommand,

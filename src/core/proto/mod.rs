@@ -7,6 +7,7 @@ mod changes;
 mod commands;
 mod entry;
 pub mod fields;
+pub(crate) mod keyring;
 mod membership;
 mod reply;
 

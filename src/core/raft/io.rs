@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 
-use super::{HardState, LogEntry, LogStart, LogWrite};
+use super::{LogEntry, LogStart, LogWrite};
+use crate::log::InstallPlan;
 use crate::types::{
     Code, CommitTime, Committed, ConfState, EmbeddedSnapshot, Failure, Index, MembershipChange,
     Name, Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
@@ -329,18 +330,6 @@ pub struct SnapshotMeta {
     pub index: Index,
     pub term: Term,
     pub conf_state: ConfState,
-}
-
-/// Switches to a new generation. Every step can be repeated.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct InstallPlan {
-    pub id: SnapshotId,
-    /// The log is emptied and begins after this entry.
-    pub start: LogStart,
-    /// Written together with `start`.
-    pub hard_state: HardState,
-    /// The generation that becomes live.
-    pub generation: u64,
 }
 
 /// The role of a node in its cluster.

@@ -19,7 +19,6 @@ mod install;
 mod io;
 mod leadership;
 mod log_bounds;
-mod log_store;
 mod log_view;
 mod log_writes;
 mod membership;
@@ -35,11 +34,11 @@ mod wire;
 mod tests;
 
 pub use self::core::Core;
+pub use crate::log::{HardState, InstallPlan, LogEntry, LogError, LogStart, LogStore, LogWrite};
 pub use config::{Boot, Config, Halt};
 pub use io::{
-    Answer, AppliedReply, ClientRequest, Condition, Input, InstallPlan, Offer, Output, PeerReport,
-    RaftStatus, RequestId, SnapshotMeta,
+    Answer, AppliedReply, ClientRequest, Condition, Input, Offer, Output, PeerReport, RaftStatus,
+    RequestId, SnapshotMeta,
 };
 pub use log_bounds::LogBounds;
-pub use log_store::{HardState, LogEntry, LogError, LogStart, LogStore, LogWrite};
 pub use wire::logged_entry;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::codec::DecodeError;
-use crate::integrity::Health;
+use crate::health::Health;
 use crate::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
 use crate::raft::{Input, PeerReport};
 use crate::types::{Digest, Index, NodeId, SnapshotId};

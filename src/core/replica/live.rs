@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use super::ReplicaError;
-use crate::integrity::{Cause, Health};
+use crate::health::Health;
 use crate::kv::StoreFault;
+use crate::proto::internal::v1::damage::Cause;
 use crate::state::{State, StateError, scrub};
 use crate::storage::StateStorage;
 use crate::types::{Register, SnapshotId};

@@ -16,8 +16,8 @@
 
 use bytes::Bytes;
 
-use crate::files::PackId;
 use crate::kv::{Family, VERSION_BYTES};
+use crate::pack::PackId;
 use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope};
 
 use super::error::StateError;

@@ -279,7 +279,7 @@ pub fn backups() -> Table<String, stored::Encoded> {
     Table::new(Family::Meta, vec![key::BACKUP], fields!(Key::Backup(url) => url))
 }
 
-pub fn packs() -> Table<crate::files::PackId, stored::Encoded> {
+pub fn packs() -> Table<crate::pack::PackId, stored::Encoded> {
     Table::new(Family::Meta, vec![key::PACK], fields!(Key::Pack(id) => id))
 }
 

@@ -7,7 +7,7 @@
 
 use super::{LogStorage, StorageError};
 use crate::fault::{self, Point};
-use crate::integrity::Damage;
+use crate::proto::internal::v1::Damage;
 use crate::raft::InstallPlan;
 use crate::types::Index;
 

@@ -27,4 +27,4 @@ pub use pull::{
     PullRecord, PullRequest, PullResponse, RefusalReason, SnapshotOffer,
 };
 pub use snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
-pub use time::{CommitTime, Now};
+pub use time::{CommitTime, Now, RunningTime};

@@ -6,7 +6,7 @@
 use slog::Logger;
 
 use super::runner::Runner;
-use ratoon_core::integrity::Health;
+use ratoon_core::health::Health;
 use ratoon_core::kv::View;
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;

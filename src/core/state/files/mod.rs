@@ -14,13 +14,14 @@ use super::key::Key;
 use super::membership::node_not_found;
 use super::{catalog, rows};
 use crate::codec::stored::{Encoded, Record};
-use crate::files::{Chunk, ChunkRef, PackId, chunks_of, parse_index};
 use crate::limits::{CHUNK_NAMESPACES_MAX, FILE_STORES_MAX, REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
+use crate::pack::{PackId, parse_index};
 use crate::proto::internal::v1::{
     AddChunks, ChunkRow, HoldPacks, NewPack, PackRow, S3Key, SweepChunks,
 };
 use crate::types::validate_store_url;
 use crate::types::{Code, Dependants, Digest, Failure, FileCommand, Name, Node, NodeId, Reply};
+use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
 
 pub use read::*;
 

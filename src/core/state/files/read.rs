@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use super::{miscounted, references};
 use crate::codec::stored::Encoded;
-use crate::files::{Chunk, ChunkRef, PackId};
 use crate::kv::View;
+use crate::pack::PackId;
 use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, S3Key, SweepChunks};
 use crate::proto::v1::FileStorage;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::{read, rows};
 use crate::types::{ClusterId, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, Right};
+use ratoon_api::files::{Chunk, ChunkRef};
 
 /// A pack, and chunks that follow each other in it, with their offsets.
 pub type Location = (PackId, PackRow, Vec<(u64, ChunkRef)>);

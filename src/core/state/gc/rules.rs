@@ -14,10 +14,10 @@
 use bytes::Bytes;
 
 use crate::codec::stored::{Commit, Record, RunningTime};
-use crate::files::ChunkRef;
 use crate::kv::View;
 use crate::limits::REFERENCE_COST_BYTES;
 use crate::types::Index;
+use ratoon_api::files::ChunkRef;
 
 use crate::state::error::StateError;
 use crate::state::key::record_key;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::codec::stored::{CommitTime, Layer};
-use crate::files::{chunks_of, content_bytes};
 use crate::limits::{
     BATCH_READ_BYTES_MAX, CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, LINK_COLLECTIONS_MAX, LINK_VERIFY_MS,
     SCAN_BOUND_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX,
@@ -26,6 +25,7 @@ use crate::types::{
     CloneCollection, ClusterId, Code, CollectionId, CollectionName, Failure, LayerId, Moment, Name,
     Scope, SettingsChange,
 };
+use ratoon_api::files::{chunks_of, content_bytes};
 
 use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::source::catalog_hash;

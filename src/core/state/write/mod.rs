@@ -292,7 +292,7 @@ fn patched(
     work_bytes: &Cell<usize>,
 ) -> Result<Effect, Failure> {
     let document = live.and_then(|old| old.taken.document.as_ref());
-    if document.is_some_and(|(content_type, _)| content_type == crate::files::FILE_TYPE) {
+    if document.is_some_and(|(content_type, _)| content_type == ratoon_api::files::FILE_TYPE) {
         let message = format!("{} is a file, and only values can be patched", shown(write));
         return Err(Failure::new(Code::NotJson, message).hint("`ratoon put` writes a value"));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Fuse, MemoryLog, MemoryState};
-use crate::integrity::Damage;
+use crate::proto::internal::v1::Damage;
 use crate::raft::{HardState, InstallPlan, LogStart};
 use crate::storage::{Generations, Storage, StorageError};
 use crate::types::Index;

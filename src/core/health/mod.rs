@@ -1,5 +1,7 @@
 //! What a node knows about the integrity of its live state, and the views that it keeps for comparisons.
 
+mod chain;
+
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -7,17 +9,17 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 
-use super::chain::Chain;
-use super::{Cause, Damage, Trust};
+use self::chain::Chain;
 use crate::kv::View;
 use crate::limits::NODES_MAX;
-use crate::proto::internal::v1::ChainMark;
+use crate::proto::internal::v1::damage::Cause;
+use crate::proto::internal::v1::{ChainMark, Damage, Trust};
 use crate::proto::v1;
 use crate::raft::Condition;
 use crate::types::{Code, Failure, Index, NodeId};
 
 /// A view keeps old versions of rows, so it is dropped when it was not used for this time.
-pub(super) const VIEW_IDLE_MS: u64 = 120_000;
+pub(crate) const VIEW_IDLE_MS: u64 = 120_000;
 /// Each node runs at most one repair and one content digest.
 const VIEWS_MAX: usize = 2 * NODES_MAX;
 
@@ -28,7 +30,7 @@ pub struct Health {
 }
 
 #[derive(Default)]
-pub(super) struct Findings {
+pub(crate) struct Findings {
     pub damage: Option<Damage>,
     /// The state cannot apply further entries.
     pub is_frozen: bool,
@@ -102,12 +104,12 @@ impl Findings {
 }
 
 impl Health {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Findings> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
         self.findings.lock().expect("no code panics while it holds this lock")
     }
 
     /// Wakes the monitor if the change concerns it.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Findings)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Findings)) {
         let mut findings = self.lock();
         let before = (findings.condition(), findings.chain.mismatch.is_some());
         change(&mut findings);
@@ -117,7 +119,7 @@ impl Health {
     }
 
     /// Only for the task of the monitor.
-    pub(super) async fn until(&self, holds: impl Fn(&Findings) -> bool) {
+    pub(crate) async fn until(&self, holds: impl Fn(&Findings) -> bool) {
         poll_fn(move |context| {
             self.monitor.register(context.waker());
             if holds(&self.lock()) { Poll::Ready(()) } else { Poll::Pending }
@@ -134,7 +136,7 @@ impl Health {
         });
     }
 
-    pub(super) fn note_trust(&self, own: NodeId, Trust { node, client }: Trust) {
+    pub(crate) fn note_trust(&self, own: NodeId, Trust { node, client }: Trust) {
         if node != own.0 {
             self.note_damage(Cause::Overruled, format!("the client {client} trusts node {node}"));
         }

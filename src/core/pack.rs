@@ -5,7 +5,8 @@ use std::fmt;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Chunk, ChunkRef};
+use ratoon_api::files::{Chunk, ChunkRef};
+
 use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX};
 use crate::types::Digest;
 
@@ -95,7 +96,7 @@ impl Pack {
     }
 }
 
-pub(super) fn index_bytes(chunks: u32) -> u64 {
+pub(crate) fn index_bytes(chunks: u32) -> u64 {
     HEAD_BYTES as u64 + u64::from(chunks) * ENTRY_BYTES as u64
 }
 

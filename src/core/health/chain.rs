@@ -9,7 +9,7 @@ use crate::types::{Index, NodeId};
 const VALUES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
-pub(super) struct Chain {
+pub(crate) struct Chain {
     /// The newest first.
     values: VecDeque<u64>,
     pub last: Index,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::kv::StoreFault;
-use crate::types::{Index, Term};
+use crate::types::{Index, SnapshotId, Term};
 
 /// A raft entry as stored. Only the module `raft` knows its encoding.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,4 +66,16 @@ pub trait LogStore: Send {
     /// Entries `from .. to` (exclusive), in order. Stops after `max_bytes`, but returns at least
     /// one entry if `from < to`. The range lies within `start().index + 1 ..= last_index() + 1`.
     fn entries(&self, from: Index, to: Index, max_bytes: u64) -> Result<Vec<LogEntry>, LogError>;
+}
+
+/// Switches to a new generation. Every step can be repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InstallPlan {
+    pub id: SnapshotId,
+    /// The log is emptied and begins after this entry.
+    pub start: LogStart,
+    /// Written together with `start`.
+    pub hard_state: HardState,
+    /// The generation that becomes live.
+    pub generation: u64,
 }
