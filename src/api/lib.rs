@@ -1,6 +1,7 @@
 //! What the clients and the nodes of ratoon share: messages, names, failures, limits, and the chunks of
 //! files. It performs no I/O, and depends on neither raft nor a database.
 
+pub mod backoff;
 pub mod fault;
 pub mod files;
 pub mod limits;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use ratoon_api::limits::API_LONG_REQUEST_MS_MAX;
 use ratoon_api::types::{Code, Consistency, Failure, NodeId};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -124,7 +125,7 @@ impl Context {
             if first_wait.get_or_init(Instant::now).elapsed() < patience {
                 return;
             }
-            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = last.lock();
             if *last != reason {
                 output.note(&format!("waiting: {reason}"));
                 *last = reason.to_owned();

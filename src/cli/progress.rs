@@ -1,8 +1,7 @@
 //! Progress bars on stderr, if it is a terminal.
 
-use std::sync::{Mutex, PoisonError};
-
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, WeakProgressBar};
+use parking_lot::Mutex;
 
 use super::output::Output;
 
@@ -11,7 +10,7 @@ static NEWEST: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
 
 /// Prints to the terminal while no bar is shown.
 pub fn suspended(print: impl FnOnce()) {
-    let bar = NEWEST.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let bar = NEWEST.lock().clone();
     match bar.and_then(|bar| bar.upgrade()) {
         Some(bar) => bar.suspend(print),
         None => print(),
@@ -40,7 +39,7 @@ impl Progress {
         let style = ProgressStyle::with_template(template).expect("the templates are constants");
         bar.set_style(style);
         bar.set_message(what);
-        *NEWEST.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.downgrade());
+        *NEWEST.lock() = Some(bar.downgrade());
         Progress(bar)
     }
 

@@ -4,10 +4,11 @@
 //! certificate must be issued by the profile's CA and contain the server name of the cluster. The
 //! host of the endpoint does not matter.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Profile;
@@ -119,7 +120,7 @@ impl Endpoints {
 }
 
 fn lock(choice: &Mutex<Choice>) -> MutexGuard<'_, Choice> {
-    choice.lock().unwrap_or_else(PoisonError::into_inner)
+    choice.lock()
 }
 
 fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {

@@ -1,9 +1,10 @@
 //! Renews the client's certificate, which expires after 90 days or when the cluster rotates its
 //! certificate authority. The key stays the same.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use ratoon_api::types::Failure;
 use ratoon_api::v1;
 use tonic::Status;
@@ -30,14 +31,14 @@ impl Credentials {
     }
 
     pub(super) fn profile(&self) -> Arc<Profile> {
-        self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.profile.lock().clone()
     }
 
     /// Uses new certificates from now on. Fails only if the profile's file cannot be updated.
     async fn replace(&self, certificates: &v1::Certificates) -> Result<(), Failure> {
         let previous = self.profile();
         let renewed = Arc::new(Profile::clone(&previous).with_certificates(certificates));
-        *self.profile.lock().unwrap_or_else(PoisonError::into_inner) = renewed.clone();
+        *self.profile.lock() = renewed.clone();
         let saved = tokio::task::spawn_blocking(move || renewed.save_certificates(&previous)).await;
         // The task is lost only if the runtime is shutting down.
         saved.unwrap_or(Ok(()))

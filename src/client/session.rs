@@ -5,9 +5,9 @@
 //! its sequence number for another write.
 
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use ratoon_api::proto::{WriteRequest, v1};
 use ratoon_api::types::{Code, Failure, SessionSequence};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -43,7 +43,7 @@ impl Sessions {
     /// Waits for a permit, then reuses an idle session if there is one.
     pub(super) async fn lease(&self) -> SessionLease<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        let session = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let session = self.idle.lock().pop();
         SessionLease { sessions: self, session, _permit: permit }
     }
 }
@@ -70,7 +70,7 @@ impl SessionLease<'_> {
 impl Drop for SessionLease<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
-            self.sessions.idle.lock().unwrap_or_else(PoisonError::into_inner).push(session);
+            self.sessions.idle.lock().push(session);
         }
     }
 }

@@ -25,4 +25,4 @@ pub mod storage;
 pub mod transfer;
 pub mod types;
 
-pub use ratoon_api::{fault, limits, objects};
+pub use ratoon_api::{backoff, fault, limits, objects};

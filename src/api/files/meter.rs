@@ -1,6 +1,8 @@
 //! Counts the bytes that a transfer has moved, for progress reports.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::v1::Awaited;
 
@@ -65,7 +67,7 @@ impl Meter {
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.0.lock()
     }
 }
 

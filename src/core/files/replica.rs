@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Chunk, ChunkRef, ChunkSource, Pipeline, first_chunks};
 use crate::fault::{self, Point};
@@ -121,7 +122,7 @@ type Run = [(u64, ChunkRef)];
 
 impl Packs {
     pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<PackId>> {
-        self.suspects.lock().expect("no code panics while it holds this lock")
+        self.suspects.lock()
     }
 
     /// See `ChunkSink::missing`.

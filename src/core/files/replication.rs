@@ -3,11 +3,11 @@
 //! packs directly, and uses a pipeline only while that keeps up with them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use futures::StreamExt;
 use futures::future::{Either, select, try_join};
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Pack, Packs, Place};
 use crate::limits::PACK_ADD_MS_MIN;
@@ -69,7 +69,7 @@ enum Route {
 
 impl Pipeline {
     fn trial(&self) -> MutexGuard<'_, Trial> {
-        self.trial.lock().expect("no code panics while it holds this lock")
+        self.trial.lock()
     }
 
     fn route(&self, others: &[NodeId], bytes: u64, now_ms: u64) -> Route {

@@ -4,10 +4,11 @@ mod chain;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::chain::Chain;
 use crate::kv::View;
@@ -105,7 +106,7 @@ impl Findings {
 
 impl Health {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().expect("no code panics while it holds this lock")
+        self.findings.lock()
     }
 
     /// Wakes the monitor if the change concerns it.

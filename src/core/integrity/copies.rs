@@ -1,9 +1,10 @@
 //! The states of all nodes at one index, and the vote among them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
@@ -125,7 +126,7 @@ impl<'a, H: Host> Copies<'a, H> {
     }
 
     pub fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().expect("no code panics while it holds this lock")
+        self.tally.lock()
     }
 
     pub fn own_view(&self) -> Result<Arc<dyn View>, Failure> {

@@ -6,7 +6,8 @@
 //! is only a hint where to connect: the certificate proves which node answers there.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::KNOWN_NODES_MAX;
 use crate::types::{Addresses, Code, Failure, Node, NodeId};
@@ -36,7 +37,7 @@ impl AddressBook {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no code panics while it holds this lock")
+        self.known.lock()
     }
 
     /// This node's addresses, with the version under which others know them.

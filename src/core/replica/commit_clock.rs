@@ -1,6 +1,6 @@
 //! Estimates the cluster's current commit time.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::raft::Input;
 use crate::types::{CommitTime, Now};
@@ -21,7 +21,7 @@ impl CommitClock {
     /// Updates the time from a report of the applier.
     pub fn note(&self, report: &Input, now: Now) {
         let (Input::Applied { time, .. } | Input::Installed { time, .. }) = report else { return };
-        let mut newest = self.newest.lock().expect("no code panics while it holds this lock");
+        let mut newest = self.newest.lock();
         if time.monotonic_ms >= newest.0.monotonic_ms {
             *newest = (*time, now.monotonic_ms);
         }
@@ -30,8 +30,7 @@ impl CommitClock {
     /// Estimates the commit time of an entry proposed now. The estimate is too early by the time
     /// that the last entry took, and after a restart by the time since the last entry.
     pub fn now(&self, now: Now) -> CommitTime {
-        let (newest, since_ms) =
-            *self.newest.lock().expect("no code panics while it holds this lock");
+        let (newest, since_ms) = *self.newest.lock();
         newest.after(now.monotonic_ms.saturating_sub(since_ms))
     }
 }

@@ -1,6 +1,8 @@
 //! The live state, which serves reads, and the prepared state, which an install makes live.
 
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::ReplicaError;
 use crate::health::Health;
@@ -35,19 +37,18 @@ impl<S: StateStorage> Live<S> {
 
     /// The keys that this node accepts. They are never older than the rows of the live state.
     pub fn register(&self) -> Arc<Register> {
-        self.register.read().expect("no code panics while it holds this lock").clone()
+        self.register.read().clone()
     }
 
     pub(super) fn set_register(&self, register: &Arc<Register>) {
         if !Arc::ptr_eq(&self.register(), register) {
-            *self.register.write().expect("no code panics while it holds this lock") =
-                register.clone();
+            *self.register.write() = register.clone();
         }
     }
 
     /// The number and the state of the live generation.
     pub fn current(&self) -> Option<(u64, S)> {
-        self.current.read().expect("no code panics while it holds this lock").clone()
+        self.current.read().clone()
     }
 
     /// Why the state may be wrong. A snapshot of it could then give it the majority, and a pack that it
@@ -62,7 +63,7 @@ impl<S: StateStorage> Live<S> {
 
     /// Notes the damage that any reader of the live state has met.
     pub fn note_failed_reads(&self) {
-        let current = self.current.read().expect("no code panics while it holds this lock");
+        let current = self.current.read();
         if let Some(error) = current.as_ref().and_then(|(_, db)| db.damage()) {
             self.health.note_damage(Cause::Unreadable, error);
         }
@@ -86,7 +87,7 @@ impl<S: StateStorage> Live<S> {
 
     /// Replaces the live state, and returns the old one.
     pub fn switch(&self, generation: u64, db: S) -> Option<S> {
-        let mut current = self.current.write().expect("no code panics while it holds this lock");
+        let mut current = self.current.write();
         self.health.reset();
         current.replace((generation, db)).map(|(_, old)| old)
     }
@@ -94,6 +95,6 @@ impl<S: StateStorage> Live<S> {
     /// The prepared generation. Only the owner of this lock may create, fill, remove or activate
     /// the next generation.
     pub fn lock_prepared(&self) -> MutexGuard<'_, Option<Prepared<S>>> {
-        self.prepared.lock().expect("no code panics while it holds this lock")
+        self.prepared.lock()
     }
 }

@@ -2,9 +2,9 @@
 //! same collections and sessions. Reuses one cursor for all lookups of records.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kv::{Batch, Cursor, Family, KvError, View};
 
@@ -21,7 +21,7 @@ pub struct MetaCache {
 
 impl MetaCache {
     fn lock(&self) -> MutexGuard<'_, Rows> {
-        self.rows.lock().expect("no code panics while it holds this lock")
+        self.rows.lock()
     }
 
     /// A view that reads through the cache. `view` must contain all batches that were passed to
@@ -56,7 +56,7 @@ pub struct CachedView<'a, V> {
 
 impl<'a, V> CachedView<'a, V> {
     fn idle(&self) -> MutexGuard<'_, Option<Box<dyn Cursor + 'a>>> {
-        self.idle.lock().expect("no code panics while it holds this lock")
+        self.idle.lock()
     }
 }
 
@@ -133,9 +133,7 @@ impl Cursor for LookupCursor<'_, '_> {
 
 impl Drop for LookupCursor<'_, '_> {
     fn drop(&mut self) {
-        if let Ok(mut idle) = self.idle.lock() {
-            *idle = self.cursor.take();
-        }
+        *self.idle.lock() = self.cursor.take();
     }
 }
 

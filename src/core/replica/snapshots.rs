@@ -2,9 +2,10 @@
 //! generation of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use slog::{Logger, debug, info};
 
 use super::{Live, Prepared};
@@ -101,7 +102,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
                 wanted.insert(pin.receiver, id);
             }
         }
-        let mut pinned = self.pinned.lock().expect("no code panics while it holds this lock");
+        let mut pinned = self.pinned.lock();
         for receiver in std::mem::take(&mut *pinned) {
             if !wanted.contains_key(&receiver) {
                 self.store.unpin(receiver);

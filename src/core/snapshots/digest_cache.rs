@@ -5,9 +5,9 @@
 //! name, length, inode and modification time. Losing the cache only costs time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Sums;
 use crate::codec::digest_cache::{CachedSums, decode_digest_cache, encode_digest_cache};
@@ -81,12 +81,12 @@ impl DigestCache {
     /// A file is damaged: checkpoints that contain it must not become snapshots, because new
     /// checksums would hide the damage.
     pub fn note_damaged(&self, file: FileIdentity) {
-        let mut damaged = self.damaged.lock().expect("no code panics while it holds this lock");
+        let mut damaged = self.damaged.lock();
         damaged.insert(FileIdentity { generation: 0, ..file });
     }
 
     pub fn is_damaged(&self, file: FileIdentity) -> bool {
-        let damaged = self.damaged.lock().expect("no code panics while it holds this lock");
+        let damaged = self.damaged.lock();
         damaged.contains(&FileIdentity { generation: 0, ..file })
     }
 
@@ -98,6 +98,6 @@ impl DigestCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, CachedSums>> {
-        self.entries.lock().expect("no code panics while it holds this lock")
+        self.entries.lock()
     }
 }

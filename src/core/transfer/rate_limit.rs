@@ -4,7 +4,9 @@
 //! and for the earlier pieces of all users. So the users take turns, and none can starve another.
 //! All users of a limit must read the same clock.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::{BULK_PIECE_BYTES_MAX, BULK_PIECE_BYTES_MIN};
 
@@ -60,7 +62,7 @@ impl RateLimit {
     }
 
     fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.0.lock()
     }
 }
 

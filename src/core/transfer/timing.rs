@@ -1,4 +1,4 @@
-//! Rate measurement, and backoff with jitter.
+//! Rate measurement, and jitter.
 //!
 //! Nothing here reads a clock: times are arguments, in monotonic milliseconds.
 
@@ -29,30 +29,9 @@ impl Random {
     }
 }
 
-/// Doubles the pause up to a maximum; each pause is chosen randomly from the upper half.
-#[derive(Clone, Debug)]
-pub(super) struct Backoff {
-    shortest_ms: u64,
-    longest_ms: u64,
-    next_ms: u64,
-}
-
-impl Backoff {
-    pub(super) fn new(shortest_ms: u64, longest_ms: u64) -> Self {
-        assert!(shortest_ms >= 1 && shortest_ms <= longest_ms);
-        Backoff { shortest_ms, longest_ms, next_ms: shortest_ms }
-    }
-
-    pub(super) fn pause_ms(&mut self, random: &mut Random) -> u64 {
-        let full = self.next_ms;
-        self.next_ms = (full * 2).min(self.longest_ms);
-        full / 2 + random.below(full.div_ceil(2) + 1)
-    }
-
-    /// Starts with the shortest pause again, after a success.
-    pub(super) fn reset(&mut self) {
-        self.next_ms = self.shortest_ms;
-    }
+/// A random pause from the upper half of this one, so that receivers do not retry together.
+pub(super) fn jittered_ms(pause_ms: u64, random: &mut Random) -> u64 {
+    pause_ms / 2 + random.below(pause_ms.div_ceil(2) + 1)
 }
 
 /// Average bytes per second over the last few seconds.
@@ -89,16 +68,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_with_jitter_and_start_over_after_success() {
+    fn jitter_takes_up_to_half_of_a_pause() {
         let mut random = Random::new(1);
-        let mut backoff = Backoff::new(100, 5_000);
-        let pauses: Vec<u64> = (0..10).map(|_| backoff.pause_ms(&mut random)).collect();
-        for (position, pause) in pauses.iter().enumerate() {
-            let full = (100 << position).min(5_000);
-            assert!((full / 2..=full + 1).contains(pause), "{pauses:?}");
-        }
-        backoff.reset();
-        assert!(backoff.pause_ms(&mut random) <= 101);
+        let pauses: Vec<u64> = (0..100).map(|_| jittered_ms(100, &mut random)).collect();
+        assert!(pauses.iter().all(|pause| (50..=101).contains(pause)), "{pauses:?}");
+        assert!(pauses.iter().any(|pause| *pause != pauses[0]));
     }
 
     #[test]

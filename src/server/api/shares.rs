@@ -3,8 +3,9 @@
 //! One client can take at most half of each, so that it cannot exclude the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex};
 use tokio::sync::Semaphore;
 
 use ratoon_core::limits;
@@ -51,7 +52,7 @@ impl Shares {
     }
 
     pub fn of(&self, client: &Name) -> Arc<Share> {
-        let mut shares = self.by_client.lock().expect("no code panics while it holds this lock");
+        let mut shares = self.by_client.lock();
         shares.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
             shares.retain(|_, share| share.strong_count() > 0);
             let own = TOTALS.map(|total| Semaphore::new(total / 2));
@@ -131,6 +132,6 @@ mod tests {
         assert!(greedy.resize(half - 1) && take("third", 1).is_some());
         drop((greedy, other));
         assert!(take("third", half).is_some());
-        assert_eq!(shares.by_client.lock().unwrap().len(), 1, "idle clients are forgotten");
+        assert_eq!(shares.by_client.lock().len(), 1, "idle clients are forgotten");
     }
 }

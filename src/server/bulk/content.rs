@@ -1,14 +1,14 @@
 //! What reads and writes of content have in common: pieces under the rate limit, and the time limit.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::pool::Patience;
-use super::{Transport, TransportError, lock};
+use super::{Transport, TransportError};
 use crate::net::{NetError, RecvStream, SendStream};
 use ratoon_core::codec::bulk::{
     BulkRequest, ContentResponse, decode_content_response, encode_bulk_request,
@@ -41,11 +41,11 @@ impl Default for Peer {
 
 impl Peer {
     pub fn note_progress(&self) {
-        *lock(&self.advanced) = Instant::now();
+        *self.advanced.lock() = Instant::now();
     }
 
     pub fn advanced(&self) -> Instant {
-        *lock(&self.advanced)
+        *self.advanced.lock()
     }
 
     /// Runs `work` for as long as any content advances.

@@ -19,9 +19,10 @@ mod tests;
 mod write;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
+use parking_lot::Mutex;
 use ratoon_core::files::Partials;
 use ratoon_core::replica::{AddressBook, ChannelSample};
 use ratoon_core::types::NodeId;
@@ -79,9 +80,10 @@ impl Transport {
     pub fn maintain(&self) {
         let others = self.others();
         self.pool.keep(&others);
-        lock(&self.peers)
+        self.peers
+            .lock()
             .retain(|node, peer| others.contains_key(node) || Arc::strong_count(peer) > 1);
-        lock(&self.partials).expire(self.clock.now().monotonic_ms);
+        self.partials.lock().expire(self.clock.now().monotonic_ms);
     }
 
     /// The condition of the channel to a node at its bulk address.
@@ -117,15 +119,11 @@ impl Transport {
     }
 
     fn peer(&self, node: NodeId) -> Arc<Peer> {
-        lock(&self.peers).entry(node).or_default().clone()
+        self.peers.lock().entry(node).or_default().clone()
     }
 
     /// The oldest large content goes first. Otherwise all would end together, and then the link is idle.
     fn next_priority(&self) -> i32 {
         -(self.streams.fetch_add(1, Ordering::Relaxed) & (u32::MAX >> 1)).cast_signed()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

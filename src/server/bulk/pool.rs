@@ -2,16 +2,18 @@
 //! that a channel that does not work is known before it is needed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{TransportError, lock};
+use super::TransportError;
 use crate::net::{Connection, Endpoint};
+use ratoon_core::backoff::Backoff;
 use ratoon_core::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
 use ratoon_core::replica::Dialled;
 use ratoon_core::types::NodeId;
@@ -62,7 +64,7 @@ impl Pool {
 
     /// Keeps connections to these addresses, and to those for which a caller waits.
     pub fn keep(&self, addresses: &BTreeMap<NodeId, String>) {
-        lock(&self.routes).retain(|(node, address), dialler| {
+        self.routes.lock().retain(|(node, address), dialler| {
             addresses.get(node) == Some(address) || dialler.route.link.receiver_count() > 0
         });
         for (node, address) in addresses {
@@ -105,13 +107,13 @@ impl Pool {
 
     /// A node that has connected to this one can probably be reached again, for example after its restart.
     pub fn note_accepted(&self, node: NodeId) {
-        for (_, dialler) in lock(&self.routes).iter().filter(|((to, _), _)| *to == node) {
+        for (_, dialler) in self.routes.lock().iter().filter(|((to, _), _)| *to == node) {
             dialler.route.is_back.notify_waiters();
         }
     }
 
     fn subscribe(&self, node: NodeId, address: &str) -> watch::Receiver<Link> {
-        let mut routes = lock(&self.routes);
+        let mut routes = self.routes.lock();
         let dialler = routes.entry((node, address.to_owned())).or_insert_with(|| {
             let link = watch::Sender::new(Link::Down { since: Instant::now(), reason: None });
             let route = Arc::new(Route { link, is_back: Notify::new() });
@@ -124,6 +126,7 @@ impl Pool {
 }
 
 async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc<Route>) {
+    let mut backoff = Backoff::new(RECONNECT_MS_MIN, RECONNECT_MS_MAX);
     let mut pause_ms = 0;
     let mut since = Instant::now();
     loop {
@@ -147,7 +150,7 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
             result = attempt => result,
             result = prompted => result,
         };
-        pause_ms = (2 * pause_ms).clamp(RECONNECT_MS_MIN, RECONNECT_MS_MAX);
+        pause_ms = backoff.next_ms();
         let error = match result {
             Ok(connection) => {
                 let connected = Instant::now();
@@ -156,6 +159,7 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
                 since = Instant::now();
                 // A node that closes every connection at once is not dialled in a busy loop.
                 if since - connected > Duration::from_millis(RECONNECT_MS_MIN) {
+                    backoff.reset();
                     pause_ms = 0;
                 }
                 error

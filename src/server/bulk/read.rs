@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::content::{Peer, read_response};
-use super::{Transport, TransportError, lock};
+use super::{Transport, TransportError};
 use ratoon_core::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, encode_bulk_request,
 };
@@ -111,8 +111,8 @@ impl<'a> Resumable<'a> {
     fn new(transport: &'a Transport, whole: &ReadRequest) -> Self {
         let key = Digest::of(&encode_bulk_request(&BulkRequest::Read(whole.clone())));
         let size = (whole.range.end - whole.range.start) as usize;
-        let writers: Vec<NodeId> = lock(&transport.peers).keys().copied().collect();
-        let mut partials = lock(&transport.partials);
+        let writers: Vec<NodeId> = transport.peers.lock().keys().copied().collect();
+        let mut partials = transport.partials.lock();
         let mut bytes = BytesMut::from(Bytes::from(partials.take(&transport.node, &key)));
         // A writer does not wait for a slow voter, which then fetches the rest of the pack.
         if let (BulkFile::Pack(id), true) = (&whole.file, bytes.is_empty()) {

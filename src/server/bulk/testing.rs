@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::snapshot::BulkSender;
-use super::{Holder, Transport, lock};
+use super::{Holder, Transport};
 use crate::net::testing::{endpoint, identity, logger};
 use crate::net::{Channel, Identity};
 use crate::snapshot_store::{DiskOptions, DiskSnapshotStore};
@@ -69,12 +70,12 @@ impl MemoryPacks {
     pub fn add(&self, content: impl Into<Bytes>) -> PackId {
         let content = content.into();
         let id = pack_id(&content);
-        lock(&self.0).insert(id, content);
+        self.0.lock().insert(id, content);
         id
     }
 
     pub fn get(&self, id: PackId) -> Option<Bytes> {
-        lock(&self.0).get(&id).cloned()
+        self.0.lock().get(&id).cloned()
     }
 }
 
@@ -85,7 +86,7 @@ impl Holder for MemoryPacks {
     }
 
     async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure> {
-        lock(&self.0).insert(id, content);
+        self.0.lock().insert(id, content);
         Ok(())
     }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use ratoon_harness::proxy::{Direction, Proxy, ProxyOptions};
 use tempfile::TempDir;
 
+use super::Holder;
 use super::pool::Patience;
 use super::testing::{TestNode, content, pack_id, until};
-use super::{Holder, lock};
 use crate::net::testing::founder;
 use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::files::PackId;
@@ -60,7 +60,7 @@ async fn begin_to_read(by: &TestNode, from: &TestNode, id: PackId, arrived: &Ato
 }
 
 fn kept_bytes(at: &TestNode, writer: &TestNode, id: PackId) -> usize {
-    lock(&at.transport.partials).offset(&writer.id(), &id.digest)
+    at.transport.partials.lock().offset(&writer.id(), &id.digest)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::content::{Peer, read_response};
-use super::{Holder, Transport, TransportError, lock};
+use super::{Holder, Transport, TransportError};
 use crate::net::{NetError, RecvStream, SendStream};
 use ratoon_core::codec::bulk::{
     BulkRequest, ContentResponse, WriteRequest, encode_content_response,
@@ -144,7 +144,7 @@ impl Transport {
         (send, stream): (&mut SendStream, &mut RecvStream),
     ) -> Result<ContentResponse, TransportError> {
         let WriteRequest { pack, size, offset, .. } = request;
-        let kept = lock(&self.partials).offset(&writer, &pack.digest);
+        let kept = self.partials.lock().offset(&writer, &pack.digest);
         // The pack may be stored already, and only the answer was lost.
         let stored = match offset == size {
             true => holder.read_pack(pack, 0..size as u64).await.ok().flatten(),
@@ -157,7 +157,7 @@ impl Transport {
             }
             None => {
                 let relay = self.relay(&request, || {
-                    let partials = lock(&self.partials);
+                    let partials = self.partials.lock();
                     let beginning = partials.beginning(&writer, &pack.digest);
                     // If it has just been displaced, the first piece ends this write and the relay.
                     Bytes::copy_from_slice(&beginning[..offset.min(beginning.len())])
@@ -203,7 +203,7 @@ impl Transport {
             let result = self.receive_piece(peer, stream, &mut bytes, size - offset).await;
             let bytes = bytes.freeze();
             let piece = Piece { digest: pack.digest, size, offset, bytes: bytes.clone() };
-            let added = lock(&self.partials).add(&writer, piece, self.clock.now().monotonic_ms);
+            let added = self.partials.lock().add(&writer, piece, self.clock.now().monotonic_ms);
             let Ok(complete) = added else { return Ok(None) };
             offset += bytes.len();
             if let Some(relay) = relay {

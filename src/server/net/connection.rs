@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
@@ -66,7 +67,7 @@ impl Connections {
     }
 
     fn open(&self) -> MutexGuard<'_, Vec<Weak<Inner>>> {
-        let mut open = self.open.lock().expect("no code panics while it holds this lock");
+        let mut open = self.open.lock();
         open.retain(|connection| connection.strong_count() > 0);
         open
     }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::Mutex as SyncMutex;
+use std::sync::{Arc};
+use parking_lot::Mutex as SyncMutex;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -197,7 +197,7 @@ impl Endpoint {
     /// does not disconnect the cluster. This is safe because the peer must authenticate itself.
     pub async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, NetError> {
         let names =
-            || self.shared.resolved.lock().expect("no code panics while it holds this lock");
+            || self.shared.resolved.lock();
         match self.look_up(address).await {
             Ok(found) => {
                 // Only addresses of nodes are resolved.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The half of an IPv6 address that a host can choose freely.
 const HOST_MASK: u128 = u64::MAX as u128;
@@ -54,7 +56,7 @@ impl<K: Ord + Copy> ConnectionLimiter<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Permits<K>> {
-        self.permits.lock().expect("no code panics while it holds this lock")
+        self.permits.lock()
     }
 }
 

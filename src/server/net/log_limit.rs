@@ -2,9 +2,10 @@
 //! and the others are counted.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, warn};
 
 const PERIOD: Duration = Duration::from_secs(60);
@@ -46,7 +47,7 @@ impl LogLimit {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.counts.lock().expect("no code panics while it holds this lock")
+        self.counts.lock()
     }
 }
 

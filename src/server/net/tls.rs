@@ -5,8 +5,9 @@
 //! a number and a text.
 
 use std::fmt;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::{Mutex};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::ResolvesServerCert;
@@ -39,13 +40,13 @@ pub(super) struct Refusal(Arc<Mutex<Option<NetError>>>);
 
 impl Refusal {
     pub fn take(&self) -> Option<NetError> {
-        self.0.lock().expect("no code panics while it holds this lock").take()
+        self.0.lock().take()
     }
 
     /// Keeps the error and converts it for TLS, which sends its text to the peer.
     fn set(&self, error: NetError) -> rustls::Error {
         let text = RefusalText(error.to_string());
-        *self.0.lock().expect("no code panics while it holds this lock") = Some(error);
+        *self.0.lock() = Some(error);
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(text))))
     }
 }

@@ -2,12 +2,12 @@
 //! `ratoon_core::replica::PeerChannels` decides what the samples mean.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 
-use super::links::lock;
 use super::shared::Shared;
 use ratoon_core::proto::v1::PeerChannel;
 use ratoon_core::proto::v1::peer_channel::{Kind, State};
@@ -21,7 +21,7 @@ pub(super) struct Channels(Mutex<BTreeMap<NodeId, PeerChannels>>);
 
 impl Channels {
     pub fn status(&self) -> Vec<PeerChannel> {
-        lock(&self.0).values().flat_map(PeerChannels::status).collect()
+        self.0.lock().values().flat_map(PeerChannels::status).collect()
     }
 
     /// The raft core cannot tell a voter that is down from one behind a blocked channel.
@@ -49,7 +49,7 @@ fn sample(shared: &Shared) {
     let now_ms = shared.clock.now().monotonic_ms;
     let mut others = shared.addresses.all();
     others.retain(|(node, _)| *node != shared.id());
-    let mut peers = lock(&shared.channels.0);
+    let mut peers = shared.channels.0.lock();
     peers.retain(|known, _| others.iter().any(|(node, _)| node == known));
     for (node, addresses) in others {
         let channels = peers.entry(node).or_insert_with(|| PeerChannels::new(node, now_ms));

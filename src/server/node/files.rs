@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt, stream};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::links::lock;
 use super::packs::NodePacks;
 use super::shared::Shared;
 use super::{Handle, Options};
@@ -127,7 +127,7 @@ impl Host for Handle {
                     return Err(failure
                         .hint("mount the directory on all nodes; `ratoon file store` creates it"));
                 }
-                let mut stores = lock(&files.stores);
+                let mut stores = files.stores.lock();
                 if !stores.contains_key(url) {
                     stores.insert(url.clone(), Store::open(url)?.into());
                 }
@@ -206,7 +206,7 @@ impl LocalChunks {
         attributes.validate()?;
         let (files, bytes) = (&self.handle.shared.files, bytes_max.min(CUT_UPLOAD_BYTES) as u32);
         let client = self.user.client.as_ref().map(|it| it.name.clone());
-        let share = lock(&files.shares)
+        let share = files.shares.lock()
             .entry(client)
             .or_insert_with(|| Semaphore::new(CUT_UPLOADS_BYTES_MAX / 2).into())
             .clone();
@@ -272,7 +272,7 @@ async fn step_upkeep(shared: &Shared, upkeep: &mut Upkeep, log: &LogLimit) {
         if let Some(logger) = log.admit(failure.code.as_str()) {
             slog::warn!(logger, "packs cannot be fetched or deleted"; "error" => %failure);
         }
-        lock(&shared.files.join).handle_failure(failure.message);
+        shared.files.join.lock().handle_failure(failure.message);
     }
     note_join(shared);
     if shared.files.repaired.swap(upkeep.repaired, Ordering::Relaxed) < upkeep.repaired {
@@ -287,12 +287,12 @@ pub(super) fn note_join(shared: &Shared) {
     let update = || {
         let (view, node) = (db.view(), shared.id());
         let is_joining = read::nodes(&*view)?.iter().any(|own| own.id == node && own.lacks_packs);
-        if is_joining && !lock(&shared.files.join).has_begun() {
+        if is_joining && !shared.files.join.lock().has_begun() {
             let held = files::packs(&*view, |_, row| row.holders.contains(&node.0))?;
-            lock(&shared.files.join).begin(held.iter().map(|(_, row)| row.bytes).sum());
+            shared.files.join.lock().begin(held.iter().map(|(_, row)| row.bytes).sum());
         }
         let total_bytes = files::storage(&*view)?.bytes;
-        lock(&shared.files.join).handle_state(shared.clock.now(), total_bytes, is_joining);
+        shared.files.join.lock().handle_state(shared.clock.now(), total_bytes, is_joining);
         Ok::<_, Failure>(())
     };
     // The upkeep reports a state that cannot be read.

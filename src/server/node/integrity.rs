@@ -1,13 +1,13 @@
 //! Runs `ratoon_core::integrity` with the disk and the peers of this node.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use futures::future::join_all;
 use slog::Logger;
 
-use super::links::lock;
 use super::{Handle, NodeError, background, calls};
 use crate::objects::ended;
 use crate::storage::{self, StateDb};
@@ -38,14 +38,14 @@ pub(super) struct Salvage {
 impl Salvage {
     /// Open files keep their disk space, even after a snapshot has replaced their state.
     pub fn close(&self) {
-        *lock(&self.remains) = None;
-        *lock(&self.partial) = Default::default();
+        *self.remains.lock() = None;
+        *self.partial.lock() = Default::default();
     }
 }
 
 impl Handle {
     fn damaged_state(&self) -> Option<StateDb> {
-        let (shared, mut remains) = (&self.shared, lock(&self.shared.salvage.remains));
+        let (shared, mut remains) = (&self.shared, self.shared.salvage.remains.lock());
         if let Some((_, db)) = shared.live.current() {
             return Some(db);
         }
@@ -260,7 +260,7 @@ impl Host for Handle {
 
     fn salvage(&self) -> Option<Arc<dyn View>> {
         let (shared, db) = (&self.shared, self.damaged_state()?);
-        let (omitted, partial) = &mut *lock(&shared.salvage.partial);
+        let (omitted, partial) = &mut *shared.salvage.partial.lock();
         // One damaged file may have hidden another.
         let damaged =
             &db.damaged_files() | &partial.iter().flat_map(StateDb::damaged_files).collect();
@@ -287,7 +287,7 @@ impl Host for Handle {
             // Only flushed rows can be salvaged. The damage may prevent this.
             let _flushed = db.flush();
         }
-        *lock(&shared.salvage.partial) = Default::default();
+        *shared.salvage.partial.lock() = Default::default();
         // Memtables that cannot be flushed must not use up the budget of the new state.
         let databases = storage::Shared::new(options, shared.logger.clone());
         databases.stop_waiting();

@@ -2,7 +2,7 @@
 //!
 //! Every node can issue certificates without a leader, because it can decrypt the authority's key.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc};
 use std::time::Duration;
 
 use super::Handle;
@@ -82,7 +82,7 @@ impl Handle {
     /// keeps it only in memory.
     pub fn api_certificate(&self) -> Result<ApiCertificate, Failure> {
         let mut current =
-            self.shared.api_certificate.lock().unwrap_or_else(PoisonError::into_inner);
+            self.shared.api_certificate.lock();
         let (register, now_unix_ms) = (self.shared.live.register(), self.latest_unix_ms());
         match &*current {
             Some(it) if it.validity(&register.keyring, now_unix_ms) == Validity::Valid => {

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use bytes::Bytes;
 use futures::FutureExt;
 use prost::Message;
@@ -45,10 +46,6 @@ pub(super) struct Links {
     /// Pages that this node has proposed.
     pages: AtomicU64,
     load: Mutex<LoadMeter>,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 pub(super) fn elapsed_ms(since: Instant) -> u64 {
@@ -208,7 +205,7 @@ impl Handle {
         // The requests of this node include its reads; the index includes the writes of all nodes.
         let all = published.borrow().applied_index + pending.count();
         let others = all.saturating_sub(2 * links.pages.load(Ordering::Relaxed));
-        let mut load = lock(&links.load);
+        let mut load = links.load.lock();
         load.note_load(clock.now().monotonic_ms, others);
         load.page_bytes()
     }

@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 
-use super::links::lock;
 use super::{Handle, files};
 use crate::bulk::Holder;
 use ratoon_core::codec::bulk::BulkFile;
@@ -63,7 +62,7 @@ impl Objects for NodePacks {
         }
         let range = range.unwrap_or(0..BULK_CONTENT_BYTES_MAX as u64);
         let on_progress = |bytes: usize| {
-            lock(&shared.files.join).handle_received(shared.clock.now(), bytes as u64);
+            shared.files.join.lock().handle_received(shared.clock.now(), bytes as u64);
         };
         shared.bulk.read(self.node, BulkFile::Pack(pack_id(name)), range, on_progress).await
     }

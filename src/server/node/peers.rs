@@ -12,9 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use slog::{Logger, debug, info, o, warn};
@@ -28,6 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::net::{Connection, Endpoint, FrameAssembler, NetError, RecvStream, SendStream};
 use appends::AppendSender;
+use ratoon_core::backoff::Backoff;
 use ratoon_core::limits::{
     CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
     PEER_QUEUE_FRAMES_MAX, RAFT_FRAME_BYTES_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN,
@@ -213,7 +215,7 @@ impl Peers {
     /// Sets the address of `node`, `host:port`. A link to its previous address is replaced.
     pub fn set_address(&self, node: NodeId, address: &str) {
         let context = &self.context;
-        let mut peers = context.peers.write().expect("no code panics while it holds this lock");
+        let mut peers = context.peers.write();
         if let Some(peer) = peers.get(&node) {
             peer.address.send_if_modified(|known| {
                 let moved = known != address;
@@ -259,7 +261,7 @@ impl Peers {
         let address = address.to_string();
         if *peer.address.borrow() != address {
             let mut heard_at =
-                peer.heard_at.lock().expect("no code panics while it holds this lock");
+                peer.heard_at.lock();
             *heard_at = Some(address);
         }
     }
@@ -268,7 +270,7 @@ impl Peers {
     pub fn forget(&self, node: NodeId) {
         self.context.append_readers().remove(&node);
         let mut peers =
-            self.context.peers.write().expect("no code panics while it holds this lock");
+            self.context.peers.write();
         if let Some(peer) = peers.remove(&node) {
             peer.stop.cancel();
             // Wake callers that wait for the link; otherwise they would wait until they time out.
@@ -374,7 +376,7 @@ impl Peers {
 impl Peer {
     /// Takes the address the peer was last heard from, if it has not been tried yet.
     fn take_heard_at(&self) -> Option<String> {
-        self.heard_at.lock().expect("no code panics while it holds this lock").take()
+        self.heard_at.lock().take()
     }
 
     fn not_reached(&self, reason: &str) -> CallError {
@@ -420,12 +422,12 @@ async fn send_request(connection: &Connection, request: Bytes) -> Result<RecvStr
 
 impl Context {
     fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        let peers = self.peers.read().expect("no code panics while it holds this lock");
+        let peers = self.peers.read();
         peers.get(&node).cloned()
     }
 
     fn append_readers(&self) -> MutexGuard<'_, BTreeMap<NodeId, AppendReader>> {
-        self.append_readers.lock().expect("no code panics while it holds this lock")
+        self.append_readers.lock()
     }
 
     /// Ends the reader of the previous connection, which may not have noticed its end yet.
@@ -460,7 +462,7 @@ impl Context {
 
     /// Records that frames to `node` were lost. Never blocks.
     fn report(&self, node: NodeId) {
-        self.reports.lock().expect("no code panics while it holds this lock").insert(node);
+        self.reports.lock().insert(node);
         self.reports_changed.notify_one();
     }
 }
@@ -472,7 +474,7 @@ async fn report_all(context: Arc<Context>) {
         loop {
             let next = {
                 let mut reports =
-                    context.reports.lock().expect("no code panics while it holds this lock");
+                    context.reports.lock();
                 reports.pop_first()
             };
             let Some(node) = next else { break };
@@ -502,7 +504,7 @@ impl Frames {
 async fn keep_link(context: Arc<Context>, peer: Arc<Peer>, mut frames: Frames) {
     let logger = context.logger.new(o!("peer" => peer.node.0));
     let mut address = peer.address.subscribe();
-    let mut pause_ms = RECONNECT_MS_MIN;
+    let mut backoff = Backoff::new(RECONNECT_MS_MIN, RECONNECT_MS_MAX);
     let mut last_reason = String::new();
     loop {
         peer.link.send_replace(Link::Connecting);
@@ -522,12 +524,12 @@ async fn keep_link(context: Arc<Context>, peer: Arc<Peer>, mut frames: Frames) {
         frames.clear();
         context.report(peer.node);
         if begun.elapsed() > Duration::from_millis(2 * RECONNECT_MS_MAX) {
-            pause_ms = RECONNECT_MS_MIN;
+            backoff.reset();
         }
         // At least half of the pause, plus a random part, so that nodes that lost each other at the
         // same time do not dial in step.
+        let pause_ms = backoff.next_ms();
         let jittered_ms = rand::random_range(pause_ms / 2..=pause_ms);
-        pause_ms = (2 * pause_ms).min(RECONNECT_MS_MAX);
         tokio::time::sleep(Duration::from_millis(jittered_ms)).await;
     }
 }

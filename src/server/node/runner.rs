@@ -4,13 +4,13 @@
 //! is dropped when its last caller has left.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex};
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
-const UNPOISONED: &str = "no code panics while it holds this lock";
 
 type Waiting<K, T> = BTreeMap<K, WeakShared<BoxFuture<'static, T>>>;
 
@@ -35,14 +35,14 @@ impl<K: Ord + Copy + Send + 'static, T: Clone + Send + Sync + 'static> Runner<K,
         key: K,
         job: impl FnOnce(Turn) -> F + Send + 'static,
     ) -> futures::future::Shared<BoxFuture<'static, T>> {
-        let mut waiting = self.waiting.lock().expect(UNPOISONED);
+        let mut waiting = self.waiting.lock();
         if let Some(joined) = waiting.get(&key).and_then(WeakShared::upgrade) {
             return joined;
         }
         let (turn, list) = (self.turn.clone(), self.waiting.clone());
         let job = async move {
             let turn = Turn { _guard: turn.lock_owned().await };
-            list.lock().expect(UNPOISONED).remove(&key);
+            list.lock().remove(&key);
             job(turn).await
         };
         let job = job.boxed().shared();

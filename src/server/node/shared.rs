@@ -1,7 +1,8 @@
 //! State shared by all parts of a running node.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
 

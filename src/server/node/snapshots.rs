@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use slog::Logger;
 use tokio::sync::mpsc;
 
@@ -149,7 +150,7 @@ impl Snapshots {
     }
 
     fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().expect("no code panics while it holds this lock")
+        self.memory.lock()
     }
 
     /// Sends a frame that offers a snapshot, with the snapshot embedded if it is small.
@@ -337,7 +338,7 @@ impl Snapshots {
 /// Forwards the receiver's events to the core until the receiver stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let snapshots = &shared.snapshots;
-    let events = snapshots.events.lock().expect("no code panics while it holds this lock").take();
+    let events = snapshots.events.lock().take();
     let Some(mut events) = events else { return };
     let mut quarantined = snapshots.sender.quarantined();
     loop {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::links::lock;
 use super::shared::{Published, Shared};
 use super::{calls, process};
 use ratoon_core::proto::v1;
@@ -55,7 +54,7 @@ pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
         clock_ahead_ms: clock_ahead_ms(shared),
         ca_rotations: shared.keyring.borrow().rotations,
         integrity: Some(v1::Integrity {
-            suspect_packs: lock(&shared.files.suspects).len() as u64,
+            suspect_packs: shared.files.suspects.lock().len() as u64,
             ..shared.live.health.status()
         }),
         channels: shared.channels.status(),
@@ -67,7 +66,7 @@ fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
     super::files::note_join(shared);
     let mut transfers = shared.snapshots.transfers();
     for transfer in &mut transfers {
-        lock(&shared.files.join).add_to(shared.clock.now(), transfer);
+        shared.files.join.lock().add_to(shared.clock.now(), transfer);
     }
     transfers
 }

@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, info, warn};
 
 use super::files::{
@@ -257,7 +258,7 @@ impl DiskSnapshotStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no code panics while it holds this lock")
+        self.inner.lock()
     }
 }
 

@@ -11,8 +11,9 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use rustix::fs::OFlags;
 use slog::{Logger, warn};
@@ -409,10 +410,10 @@ impl StagedPull {
     }
 
     fn lock_files(&self) -> MutexGuard<'_, OpenFiles> {
-        self.files.lock().expect("no code panics while it holds this lock")
+        self.files.lock()
     }
 
     fn lock_removed(&self) -> MutexGuard<'_, bool> {
-        self.removed.lock().expect("no code panics while it holds this lock")
+        self.removed.lock()
     }
 }

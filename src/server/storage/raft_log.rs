@@ -11,8 +11,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rocksdb::{DB, DBRawIterator, Range, ReadOptions, WriteBatch, WriteOptions, properties};
 use slog::warn;
 
@@ -339,15 +340,12 @@ impl LogStore for RaftLog {
 impl Inner {
     fn bounds(&self) -> LogBounds {
         // The bounds are set by one assignment, so a panic cannot leave them inconsistent.
-        *self.bounds.read().unwrap_or_else(PoisonError::into_inner)
+        *self.bounds.read()
     }
 
     /// Locks the writer; fails if an earlier write failed.
     fn lock_writer(&self) -> Result<MutexGuard<'_, Writer>, StorageError> {
-        let writer = self.writer.lock().map_err(|_| StorageError::Failed {
-            attempted: "using the raft log".to_owned(),
-            cause: "an earlier write panicked".to_owned(),
-        })?;
+        let writer = self.writer.lock();
         match &writer.failed {
             None => Ok(writer),
             Some(cause) => Err(StorageError::Failed {
@@ -380,7 +378,7 @@ impl Inner {
             writer.failed = Some(error.to_string());
             return Err(error);
         }
-        *self.bounds.write().unwrap_or_else(PoisonError::into_inner) = after;
+        *self.bounds.write() = after;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -11,8 +11,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -111,7 +112,7 @@ impl Inner {
     }
 
     fn damaged_files(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.damaged_files.lock().expect("no code panics while it holds this lock")
+        self.damaged_files.lock()
     }
 
     /// Executes a write, and waits while the disk is full.

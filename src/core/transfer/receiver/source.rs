@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::transfer::timing::Backoff;
+use crate::backoff::Backoff;
+use crate::transfer::timing::jittered_ms;
 use crate::types::{NodeId, Now, SnapshotSource, TransferState};
 
 use super::machine::Context;
@@ -186,7 +187,8 @@ impl Pull {
         source.last_error = reason;
         source.gone_since_ms.get_or_insert(now.monotonic_ms);
         source.select_next();
-        let until_ms = now.monotonic_ms + source.backoff.pause_ms(&mut context.random);
+        let until_ms =
+            now.monotonic_ms + jittered_ms(source.backoff.next_ms(), &mut context.random);
         source.connection = Connection::Waiting { until_ms };
     }
 

@@ -1,9 +1,10 @@
 //! Content that clients send or fetch in pieces, and what this node keeps of it for an interrupted call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -91,7 +92,7 @@ impl NodePartials {
     }
 
     fn lock(&self) -> MutexGuard<'_, Partials<Name>> {
-        self.partials.lock().expect("no code panics while it holds this lock")
+        self.partials.lock()
     }
 }
 

@@ -11,28 +11,27 @@ use tonic::{Request, Response, Status};
 use super::{client_of, refuse};
 use crate::api::middleware::Caller;
 use crate::node::{Handle, StateView};
+use ratoon_core::backoff::Backoff;
 use ratoon_core::proto::{consistency_from, v1};
 use ratoon_core::types::{Code, Consistency, Failure, Index, RegisteredClient};
 
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(2);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
+const POLL_PAUSES: Backoff = Backoff::new(2, 100);
 
 /// Waits for new entries until a heartbeat is due. The pauses grow, so that an idle watch costs little
 /// while other collections are written.
 pub(super) struct Poll {
     due: Instant,
-    pause: Duration,
+    pauses: Backoff,
 }
 
 impl Poll {
     pub(super) fn new(heartbeat: Duration) -> Poll {
-        Poll { due: Instant::now() + heartbeat, pause: POLL_PAUSE_MIN }
+        Poll { due: Instant::now() + heartbeat, pauses: POLL_PAUSES }
     }
 
     /// Waits for an entry after `index`. False: the heartbeat is due.
     pub(super) async fn wait(&mut self, reads: &Reads, index: Index) -> bool {
-        sleep(self.pause).await;
-        self.pause = POLL_PAUSE_MAX.min(self.pause * 2);
+        sleep(Duration::from_millis(self.pauses.next_ms())).await;
         let applied = reads.handle.wait_for(Consistency::Stale { min_index: index + 1 });
         matches!(timeout_at(self.due, applied).await, Ok(Ok(()))) && Instant::now() < self.due
     }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc as thread_mpsc;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::{io, thread};
 
+use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, warn};
 use tokio::sync::mpsc;
 
@@ -190,6 +191,6 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SnapshotId, Arc<OpenPull>>> {
-        self.open.lock().expect("no code panics while it holds this lock")
+        self.open.lock()
     }
 }

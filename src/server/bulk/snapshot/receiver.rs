@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use slog::{Logger, debug, error, info, warn};
 use tokio::select;
 use tokio::sync::mpsc;
@@ -129,7 +130,7 @@ impl BulkReceiver {
 
     /// The current pull, or the last one; survives restarts.
     pub fn status(&self) -> Option<TransferStatus> {
-        self.status.lock().expect("no code panics while it holds this lock").clone()
+        self.status.lock().clone()
     }
 
     fn send(&self, input: Input) -> bool {
@@ -271,7 +272,7 @@ impl Driver {
         if !self.is_status_old {
             self.status_due_ms = now.monotonic_ms + STATUS_MS;
             let status = self.receiver.status(now);
-            *self.status.lock().expect("no code panics while it holds this lock") = status;
+            *self.status.lock() = status;
         }
     }
 

@@ -2,9 +2,10 @@
 //! the blocking pool reads parts ahead of the network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, info, warn};
 use tokio::select;
 use tokio::sync::{mpsc, watch};
@@ -444,6 +445,6 @@ impl StoredParts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>> {
-        self.readers.lock().expect("no code panics while it holds this lock")
+        self.readers.lock()
     }
 }
