@@ -10,6 +10,7 @@ use super::failure::CliError;
 use super::{parse, text};
 use ratoon_api::types::{Name, NodeId};
 use ratoon_api::v1;
+use ratoon_client::Client;
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -58,6 +59,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let mut endpoints: BTreeMap<u64, String> =
                 client.list_nodes().await?.into_iter().map(api).collect();
             let clients = client.list_clients().await?;
+            let removed = endpoints.remove(&node.0);
+            let endpoints: Vec<String> = endpoints.into_values().collect();
+            let client = with_fallback(context, &client, &endpoints)?;
             let index = if force {
                 client.remove_node_by_force(node).await?
             } else {
@@ -73,8 +77,6 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 output
                     .note("if others may read the disk of that node, also run `ratoon ca rotate`");
             }
-            let removed = endpoints.remove(&node.0);
-            let endpoints: Vec<String> = endpoints.into_values().collect();
             context.learn_endpoints(&endpoints, removed.as_deref());
             let document = json!({"node": node.0, "index": index});
             output.result(document, &format!("node {node} has left the cluster"))
@@ -84,6 +86,20 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))
         }
     }
+}
+
+/// A client that tries the `remaining` nodes after the endpoints of `client`. Those may all lead to the
+/// node that is removed, which may stop before it answers.
+fn with_fallback(
+    context: &Context,
+    client: &Client,
+    remaining: &[String],
+) -> Result<Client, CliError> {
+    let known = client.endpoints();
+    let others = remaining.iter().filter(|endpoint| !known.contains(endpoint));
+    let mut context = context.clone();
+    context.global.endpoints = known.iter().chain(others).cloned().collect();
+    context.default_client()
 }
 
 fn nodes_text(nodes: &[v1::Node]) -> String {

@@ -92,7 +92,6 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
     let ttl_ms = parse::milliseconds(arguments.ttl);
     let created =
         context.default_client()?.create_token(ttl_ms, arguments.learner, &arguments.host).await?;
-    context.learn_endpoints(&created.endpoints, None);
     let command = JOIN_COMMAND;
     let document = json!({
         "token": created.token,

@@ -133,16 +133,20 @@ impl Client {
         Ok(self.call(Kind::Once, request, method!(cluster.promote_node)).await?.index)
     }
 
-    /// Removes a node from the cluster permanently. Returns the log index.
+    /// Removes a node from the cluster permanently. Returns the log index, also if the node was removed
+    /// before. A node that removes itself may stop before it answers; then another endpoint answers.
     pub async fn remove_node(&self, node: NodeId) -> Result<Index, Failure> {
-        let request = v1::RemoveNodeRequest { id: node.0, force: false };
-        Ok(self.call(Kind::Once, request, method!(cluster.remove_node)).await?.index)
+        self.remove(v1::RemoveNodeRequest { id: node.0, force: false }).await
     }
 
     /// Like [`remove_node`](Client::remove_node), even if content of files is lost with the node.
     pub async fn remove_node_by_force(&self, node: NodeId) -> Result<Index, Failure> {
-        let request = v1::RemoveNodeRequest { id: node.0, force: true };
-        Ok(self.call(Kind::Once, request, method!(cluster.remove_node)).await?.index)
+        self.remove(v1::RemoveNodeRequest { id: node.0, force: true }).await
+    }
+
+    async fn remove(&self, request: v1::RemoveNodeRequest) -> Result<Index, Failure> {
+        // Repeating the request has no further effect, because ids are never used again.
+        Ok(self.call(Kind::Session, request, method!(cluster.remove_node)).await?.index)
     }
 
     /// Transfers leadership to a voter. Returns the leader.

@@ -144,7 +144,7 @@ impl Troubles {
     /// unreachable, or nothing listens anywhere.
     fn is_outage(&self, endpoints: usize) -> bool {
         let mut answers = self.answers().peekable();
-        self.0.len() == endpoints
+        self.0.len() >= endpoints
             && match answers.peek() {
                 Some(_) => answers.all(|answer| answer.failure.code == Code::NoMajority),
                 None => self.are_refused(),
@@ -283,13 +283,13 @@ impl Client {
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
         let began = Instant::now();
-        let endpoints = self.endpoints.count();
         let (mut attempts, mut timeouts) = (0u32, 0);
         // Consecutive endpoints that belong to another cluster.
         let mut foreign = 0;
         let mut may_have_run = false;
         let mut troubles = Troubles::default();
         loop {
+            let endpoints = self.endpoints.count();
             let choice = self
                 .endpoints
                 .choose()
@@ -308,10 +308,7 @@ impl Client {
             };
             let attempt = match answer {
                 Ok(Ok(response)) => {
-                    self.note_data_age(response.metadata());
-                    if response.metadata().contains_key(RENEW_HEADER) {
-                        Box::pin(self.renew_advised(&choice)).await;
-                    }
+                    self.take_headers(&choice, response.metadata()).await;
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => match classify(kind, &choice, &status) {
@@ -384,6 +381,15 @@ impl Client {
 }
 
 impl Client {
+    /// Acts on what a node says in every response.
+    async fn take_headers(&self, choice: &Choice, headers: &MetadataMap) {
+        self.note_data_age(headers);
+        self.follow_cluster(choice, headers).await;
+        if headers.contains_key(RENEW_HEADER) {
+            Box::pin(self.renew_advised(choice)).await;
+        }
+    }
+
     fn note_data_age(&self, metadata: &MetadataMap) {
         let age_ms =
             metadata.get(DATA_AGE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());

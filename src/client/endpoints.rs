@@ -5,13 +5,13 @@
 //! host of the endpoint does not matter.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Profile;
+use super::discovery::Advertised;
 use super::renewal::Credentials;
 use super::tcp::Connector;
 use super::verifier::Verifier;
@@ -29,10 +29,17 @@ const STREAM_WINDOW_BYTES: u32 = limits::CLIENT_STREAM_WINDOW_BYTES as u32;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 
 pub(super) struct Endpoints {
-    all: Vec<Mutex<Choice>>,
-    /// Position of the endpoint to use next.
-    preferred: AtomicUsize,
+    list: Mutex<List>,
     pub(super) credentials: Arc<Credentials>,
+}
+
+struct List {
+    /// Never empty.
+    all: Vec<Choice>,
+    /// Position of the endpoint to use next.
+    preferred: usize,
+    /// The advertised addresses that were merged last.
+    followed: String,
 }
 
 /// The endpoint of an attempt.
@@ -67,60 +74,95 @@ impl Endpoints {
         }
         let all = (0..)
             .zip(addresses)
-            .map(|(position, address)| {
-                Choice::new(position, address, credentials.profile()).map(Mutex::new)
-            })
+            .map(|(position, address)| Choice::new(position, address, credentials.profile()))
             .collect::<Result<Vec<_>, Failure>>()?;
-        Ok(Endpoints { all, preferred: AtomicUsize::new(0), credentials })
+        Ok(Endpoints::of(all, credentials))
+    }
+
+    fn of(all: Vec<Choice>, credentials: Arc<Credentials>) -> Endpoints {
+        let list = Mutex::new(List { all, preferred: 0, followed: String::new() });
+        Endpoints { list, credentials }
     }
 
     /// A copy with only the endpoint `address`, which keeps its connection if there is one.
     pub(super) fn only(&self, address: &str) -> Result<Endpoints, Failure> {
-        let credentials = self.credentials.clone();
-        let Some(known) = self.all.iter().map(lock).find(|known| *known.address == *address) else {
-            return Endpoints::new(credentials, &[address.to_owned()]);
-        };
-        let all = vec![Mutex::new(Choice { position: 0, ..known.clone() })];
-        Ok(Endpoints { all, preferred: AtomicUsize::new(0), credentials })
+        let choice = self.list.lock().choice_at(0, address, &self.credentials)?;
+        Ok(Endpoints::of(vec![choice], self.credentials.clone()))
     }
 
     /// After a renewal, this opens a new connection. Calls in progress end on the old one.
     pub(super) fn choose(&self) -> Result<Choice, Failure> {
-        let position = self.preferred();
-        let (mut choice, profile) = (lock(&self.all[position]), self.credentials.profile());
+        let List { all, preferred, .. } = &mut *self.list.lock();
+        let (choice, profile) = (&mut all[*preferred], self.credentials.profile());
         if !Arc::ptr_eq(&choice.profile, &profile) {
-            *choice = Choice::new(position, &choice.address, profile)?;
+            *choice = Choice::new(*preferred, &choice.address, profile)?;
         }
         Ok(choice.clone())
     }
 
     /// Switches to the next endpoint, unless another call has already left the one at `position`.
     pub(super) fn failed(&self, position: usize) {
-        let next = (position + 1) % self.all.len();
-        // A failed exchange means that another call has already switched.
-        let _moved =
-            self.preferred.compare_exchange(position, next, Ordering::Relaxed, Ordering::Relaxed);
+        let mut list = self.list.lock();
+        if list.preferred == position {
+            list.preferred = (position + 1) % list.all.len();
+        }
+    }
+
+    /// Merges the addresses in a response. Returns whether the endpoints have changed. Connections stay
+    /// open, and the next call goes to the same node as before.
+    pub(super) fn follow(&self, advertised: Advertised) -> bool {
+        let mut list = self.list.lock();
+        if list.followed == advertised.list {
+            return false;
+        }
+        advertised.list.clone_into(&mut list.followed);
+        let Some(merged) = advertised.merge_into(&list.addresses()) else { return false };
+        let choices = merged.iter().enumerate();
+        let choices = choices.map(|(at, address)| list.choice_at(at, address, &self.credentials));
+        // If the transport refuses an address, the known endpoints remain.
+        let Ok(all) = choices.collect::<Result<Vec<Choice>, Failure>>() else { return false };
+        let preferred = &list.all[list.preferred].address;
+        list.preferred = all.iter().position(|choice| choice.address == *preferred).unwrap_or(0);
+        list.all = all;
+        true
     }
 
     pub(super) fn preferred(&self) -> usize {
-        self.preferred.load(Ordering::Relaxed) % self.all.len()
+        self.list.lock().preferred
     }
 
+    /// `position` may be that of a longer list.
     pub(super) fn prefer(&self, position: usize) {
-        self.preferred.store(position, Ordering::Relaxed);
+        let mut list = self.list.lock();
+        list.preferred = position % list.all.len();
     }
 
     pub(super) fn count(&self) -> usize {
-        self.all.len()
+        self.list.lock().all.len()
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.all.iter().map(|choice| lock(choice).address.to_string()).collect()
+        self.list.lock().addresses()
     }
 }
 
-fn lock(choice: &Mutex<Choice>) -> MutexGuard<'_, Choice> {
-    choice.lock()
+impl List {
+    fn addresses(&self) -> Vec<String> {
+        self.all.iter().map(|choice| choice.address.to_string()).collect()
+    }
+
+    /// The endpoint `address` for a position of another list, with its connection if there is one.
+    fn choice_at(
+        &self,
+        position: usize,
+        address: &str,
+        credentials: &Credentials,
+    ) -> Result<Choice, Failure> {
+        match self.all.iter().find(|known| *known.address == *address) {
+            Some(known) => Ok(Choice { position, ..known.clone() }),
+            None => Choice::new(position, address, credentials.profile()),
+        }
+    }
 }
 
 fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {

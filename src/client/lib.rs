@@ -27,7 +27,8 @@
 //! sessions: create one for the whole application.
 //!
 //! The client renews its certificate when the cluster asks for that, also after it has expired. It saves the
-//! new one in the file of the profile, if it may write there.
+//! new one in the file of the profile, if it may write there. In the same way it follows the cluster when nodes
+//! are added, removed or moved: see [`ClientOptions::follows_cluster`].
 //!
 //! # Records
 //!
@@ -174,6 +175,7 @@ mod call;
 mod changes;
 mod chunks;
 mod collections;
+mod discovery;
 mod endpoints;
 mod files;
 mod links;
@@ -229,7 +231,7 @@ pub use ratoon_api::types::{
 };
 pub use ratoon_api::v1::{self, BatchResponse as Written};
 
-/// Time limits of a [`Client`], and its number of concurrent writes.
+/// Time limits of a [`Client`], its number of concurrent writes, and its choice of endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientOptions {
     /// Total time for one call with all its retries. For the content of files, the time in which no bytes
@@ -245,6 +247,10 @@ pub struct ClientOptions {
     /// Concurrent writes; further ones wait. Each write in progress uses a session in the cluster.
     /// Default: 64.
     pub writes_max: usize,
+    /// Adds the addresses that the nodes advertise to the endpoints, and saves them in [`Profile::file`].
+    /// A client whose endpoints no node advertises, such as a tunnel or a load balancer, keeps them as they
+    /// are. Default: true.
+    pub follows_cluster: bool,
 }
 
 impl Default for ClientOptions {
@@ -254,6 +260,7 @@ impl Default for ClientOptions {
             attempt_timeout: Duration::from_secs(10),
             outage_timeout: Duration::from_secs(30),
             writes_max: 64,
+            follows_cluster: true,
         }
     }
 }
@@ -344,7 +351,8 @@ impl Client {
     /// [`Code::InvalidArgument`] if the endpoint is malformed.
     pub fn pinned(&self, endpoint: &str) -> Result<Client, Failure> {
         let endpoints = Arc::new(self.endpoints.only(endpoint)?);
-        Ok(Client { endpoints, ..self.clone() })
+        let options = ClientOptions { follows_cluster: false, ..self.options.clone() };
+        Ok(Client { endpoints, options, ..self.clone() })
     }
 
     /// How old the data in the last answer may be: the time since the node that sent it was up to date. Only
@@ -354,7 +362,7 @@ impl Client {
         (age_ms != u64::MAX).then(|| Duration::from_millis(age_ms))
     }
 
-    /// The endpoints of this client, `host:port` each.
+    /// The present endpoints of this client, `host:port` each.
     pub fn endpoints(&self) -> Vec<String> {
         self.endpoints.addresses()
     }

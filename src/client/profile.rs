@@ -36,7 +36,7 @@ pub struct Profile {
     /// Private key of the client certificate, PEM. Empty like the certificate.
     #[serde(default)]
     pub key_pem: String,
-    /// The file that the profile was read from. A client saves renewed certificates there.
+    /// The file that the profile was read from. A client saves renewed certificates and new endpoints there.
     #[serde(skip)]
     pub file: Option<PathBuf>,
 }

@@ -13,6 +13,9 @@ use ratoon_api::types::{Code, Failure};
 /// In the header of each response: the time since the node's state contained everything that was committed,
 /// in milliseconds.
 pub const DATA_AGE_HEADER: &str = "ratoon-data-age-ms";
+/// In the header of each response to a registered client: the API addresses that the nodes advertise,
+/// separated by commas.
+pub const ENDPOINTS_HEADER: &str = "ratoon-endpoints";
 /// A response has this header if the caller should renew its certificate.
 pub const RENEW_HEADER: &str = "ratoon-renew";
 

@@ -253,6 +253,7 @@ fn options() -> ClientOptions {
         attempt_timeout: Duration::from_millis(500),
         outage_timeout: Duration::from_secs(10),
         writes_max: 8,
+        follows_cluster: true,
     }
 }
 
@@ -344,6 +345,19 @@ async fn the_failure_that_a_node_sent_is_returned_instead_of_a_later_timeout() {
     let client = client.with_timeout(Duration::from_millis(600));
     let failure = client.get(&users(), "no leader").await.unwrap_err();
     assert_eq!((failure.code, failure.message.as_str()), (Code::Unavailable, "scripted"));
+}
+
+#[tokio::test]
+async fn a_client_stays_at_its_node_when_the_endpoints_change() {
+    let known = ["127.0.0.1:1", "127.0.0.1:2"].map(|address| address.parse().unwrap());
+    let client = Client::connect(&Trust::new().profile(&known)).unwrap();
+    client.endpoints.prefer(1);
+    let advertised =
+        crate::discovery::Advertised { list: "127.0.0.1:3,127.0.0.1:2", sender: "127.0.0.1:2" };
+    assert!(client.endpoints.follow(advertised));
+    assert!(!client.endpoints.follow(advertised));
+    assert_eq!(client.profile().endpoints, ["127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:1"]);
+    assert_eq!(&*client.endpoints.choose().unwrap().address, "127.0.0.1:2");
 }
 
 #[tokio::test]

@@ -166,6 +166,7 @@ pub fn long_timeout() -> ratoon_client::ClientOptions {
         attempt_timeout: ATTEMPT,
         outage_timeout: TIMEOUT,
         writes_max: 1,
+        follows_cluster: true,
     }
 }
 

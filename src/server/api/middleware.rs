@@ -13,6 +13,7 @@ use axum::body::Body;
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::HeaderName;
 use slog::{Logger, info, warn};
 use tonic::Status;
 use tonic::codegen::Service;
@@ -20,11 +21,14 @@ use tonic::service::Routes;
 
 use super::authorization::Authorization;
 use super::budget::{Budget, Metered};
+use super::endpoints::EndpointsHeader;
 use super::listener::ConnectionInfo;
 use super::methods::{Effect, Method, methods};
 use super::shares::Shares;
 use crate::net::{LogLimit, Validity, shortened};
-use ratoon_client::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status, failure_to_status};
+use ratoon_client::status::{
+    DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_in_status, failure_to_status,
+};
 use ratoon_core::files::User;
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
@@ -36,12 +40,16 @@ pub(super) struct Middleware {
     pub anonymous_log: LogLimit,
     methods: BTreeMap<String, Method>,
     router: Router,
-    data_age_ms: DataAge,
+    headers: NodeHeaders,
     logger: Logger,
 }
 
-/// See `Handle::data_age_ms`. Every response contains it, for callers with stale reads.
-pub(super) type DataAge = Box<dyn Fn() -> Option<u64> + Send + Sync>;
+/// What every response says about the node.
+pub(super) struct NodeHeaders {
+    /// See `Handle::data_age_ms`. It is for callers with stale reads.
+    pub data_age_ms: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    pub endpoints: EndpointsHeader,
+}
 
 /// The authorized client of a request, for its service.
 #[derive(Clone)]
@@ -68,7 +76,7 @@ impl Middleware {
     pub fn new(
         routes: Routes,
         authorization: Authorization,
-        data_age_ms: DataAge,
+        headers: NodeHeaders,
         logger: Logger,
     ) -> Self {
         Middleware {
@@ -78,7 +86,7 @@ impl Middleware {
             anonymous_log: LogLimit::new(logger.clone(), 1),
             methods: methods(),
             router: routes.prepare().into_axum_router(),
-            data_age_ms,
+            headers,
             logger,
         }
     }
@@ -101,8 +109,8 @@ impl Middleware {
         };
         let failure = if method.is_standard { None } else { add_details(&mut response) };
         self.log(&connection, path, method.effect, failure.as_ref());
-        if let Some(age_ms) = (self.data_age_ms)() {
-            let name = const { hyper::header::HeaderName::from_static(DATA_AGE_HEADER) };
+        if let Some(age_ms) = (self.headers.data_age_ms)() {
+            let name = const { HeaderName::from_static(DATA_AGE_HEADER) };
             response.headers_mut().insert(name, age_ms.into());
         }
         response.map(|body| Metered { body, budget })
@@ -146,6 +154,13 @@ impl Middleware {
                 .is_some_and(|status| status.code() == tonic::Code::PermissionDenied)
         {
             (self.authorization.confirm_denial)(client).await?;
+        }
+        // Anonymous callers do not learn where the other nodes are.
+        if client.is_some()
+            && let Some(endpoints) = self.headers.endpoints.value()
+        {
+            let name = const { HeaderName::from_static(ENDPOINTS_HEADER) };
+            response.headers_mut().insert(name, endpoints);
         }
         if validity == Some(Validity::RenewalDue) {
             response.headers_mut().insert(RENEW_HEADER, 1.into());

@@ -6,6 +6,7 @@
 mod authorization;
 mod budget;
 mod codec;
+mod endpoints;
 mod health;
 mod listener;
 mod methods;
@@ -67,7 +68,10 @@ pub async fn serve(
     let cluster = handle.cluster();
     let routes = services::routes(&handle, &logger, shutdown.clone())?;
     let aged = handle.clone();
-    let data_age = Box::new(move || aged.data_age_ms());
+    let headers = middleware::NodeHeaders {
+        data_age_ms: Box::new(move || aged.data_age_ms()),
+        endpoints: endpoints::EndpointsHeader::new(handle.watch_nodes()),
+    };
     let probed = handle.clone();
     let probe = move || probed.health();
     let confirming = handle.clone();
@@ -80,5 +84,5 @@ pub async fn serve(
         Box::pin(async move { handle.client(certificate).await })
     });
     let authorization = authorization::Authorization { cluster, find_client, confirm_denial };
-    server::serve_routes(options, routes, authorization, data_age, probe, logger, shutdown).await
+    server::serve_routes(options, routes, authorization, headers, probe, logger, shutdown).await
 }

@@ -11,7 +11,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 use super::authorization::Authorization;
-use super::middleware::{DataAge, Middleware};
+use super::middleware::{Middleware, NodeHeaders};
 use super::{ApiError, ApiOptions, grpc, health, listener};
 use crate::node::Health;
 use ratoon_core::limits;
@@ -29,7 +29,7 @@ pub(super) async fn serve_routes(
     options: ApiOptions,
     routes: Routes,
     authorization: Authorization,
-    data_age: DataAge,
+    headers: NodeHeaders,
     probe: impl Fn() -> Health + Send + 'static,
     logger: Logger,
     shutdown: CancellationToken,
@@ -43,7 +43,7 @@ pub(super) async fn serve_routes(
     let tcp = TcpListener::bind(listen).await.map_err(refused)?;
     let address = tcp.local_addr().map_err(refused)?;
     info!(logger, "the API listens"; "address" => address.to_string());
-    let middleware = Middleware::new(routes, authorization, data_age, logger);
+    let middleware = Middleware::new(routes, authorization, headers, logger);
     let serving = listener::serve(tcp, options.tls.into(), middleware, shutdown.clone());
     let task = tokio::spawn(async move {
         tokio::join!(serving, health::report(reporter, probe, shutdown));

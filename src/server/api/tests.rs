@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Response, Status};
@@ -182,7 +183,10 @@ impl Bench {
                 find_client: find_client(authority.keyring().clone()),
                 confirm_denial: Box::new(|_| Box::pin(async { Ok(()) })),
             },
-            Box::new(|| None),
+            middleware::NodeHeaders {
+                data_age_ms: Box::new(|| None),
+                endpoints: endpoints::EndpointsHeader::new(watch::channel(Vec::new()).1),
+            },
             probe,
             logger,
             shutdown.clone(),

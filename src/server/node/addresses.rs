@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::sync::watch;
 
-use super::Options;
 use super::calls::{self, Response};
 use super::shared::Shared;
+use super::{Handle, Options};
 use crate::net::{Endpoint, NetError, advertised, is_own_address};
 use ratoon_core::codec::peer::encode_call;
 use ratoon_core::proto::internal::v1::{KnownAddresses, PeerRequest, peer_request, peer_response};
@@ -26,6 +27,13 @@ use ratoon_core::types::{Addresses, Code, Failure, Node, NodeId};
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Pause between two attempts to find a node at the addresses given with `--peer`.
 const SEEK_PAUSE: Duration = Duration::from_millis(1000);
+
+impl Handle {
+    /// The replicated list of nodes, with their addresses.
+    pub fn watch_nodes(&self) -> watch::Receiver<Vec<Node>> {
+        self.shared.nodes.subscribe()
+    }
+}
 
 /// The present addresses of this node. `known`: all nodes that it knows, perhaps at old addresses.
 pub(super) async fn own(
