@@ -1,8 +1,11 @@
-//! Nodes whose addresses nobody chose, and nodes that move.
+//! Nodes that find their own addresses, move or are copied, and the clients that follow them.
 
 use std::path::Path;
 use std::process::Command;
 
+use ratoon_client::Profile;
+
+use crate::bad_input::callers::{profile, runtime};
 use crate::cluster::{Cluster, link_program};
 
 /// Stops all nodes, and starts them at new addresses. Each also looks for the others where `known` is now.
@@ -76,6 +79,130 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
     }
     wait_until_listed(&mut cluster);
     cluster.wait_until_equal();
+}
+
+#[test]
+fn a_copy_of_a_running_node_is_refused_and_takes_over_once_the_original_is_gone() {
+    let mut cluster = Cluster::of_three(&[]);
+    let leader = cluster.leader();
+    let (original, copy) = (leader % 3 + 1, cluster.add());
+    cluster.stop(original);
+    let directories = [original, copy].map(|number| cluster.node(number).data.clone());
+    assert!(Command::new("cp").arg("-a").args(&directories).status().unwrap().success());
+    cluster.start(original);
+    cluster.wait_until_equal();
+
+    cluster.launch(copy);
+    let exit = cluster.wait_for_exit(copy);
+    let [kept, refused] = [original, copy].map(|number| cluster.node(number).addresses.raft);
+    let id = cluster.node(original).id;
+    let error = format!("another process already runs as node {id}, at UDP {kept}");
+    assert!(exit.code == Some(3) && exit.log.contains(&error), "{exit}");
+    let named = format!("kept: {kept}, refused: {refused}");
+    cluster.wait_for("a peer to name both processes", |cluster| {
+        cluster.nodes.iter().any(|node| node.log_since_start().contains(&named)).then_some(())
+    });
+    cluster.ok(&["collection", "create", "default/t"]);
+    cluster.wait_until_equal();
+    assert_eq!(cluster.status_of(original)["addresses"]["raft"], kept.to_string());
+
+    // After SIGKILL, the peers still have open connections with the original.
+    cluster.kill(original);
+    std::fs::remove_dir_all(&directories[1]).unwrap();
+    std::fs::rename(&directories[0], &directories[1]).unwrap();
+    cluster.start(copy);
+    cluster.put("default/t", "key", "value");
+    cluster.wait_until_equal();
+}
+
+fn api(cluster: &Cluster, number: usize) -> String {
+    cluster.node(number).addresses.api.to_string()
+}
+
+/// Joins a node, and waits until it leads.
+fn join_as_leader(cluster: &mut Cluster) -> usize {
+    let number = cluster.join(&[]);
+    let id = cluster.node(number).id.to_string();
+    cluster.wait_for("the new node to lead", |cluster| {
+        cluster.try_ok(&["node", "transfer-leader", &id])
+    });
+    number
+}
+
+#[test]
+fn a_mirror_follows_its_source_to_new_nodes_and_remembers_them() {
+    let (mut far, mut near) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    far.ok(&["collection", "create", "default/t"]);
+    let file = far.directory().join("near.toml").display().to_string();
+    far.ok(&["client", "create", "near", "--grant", "default=read", "--output", &file]);
+    near.ok(&["remote", "add", "far", &file]);
+    near.ok(&["mirror", "create", "far:default", "copy"]);
+
+    let second = join_as_leader(&mut far);
+    let address = api(&far, second);
+    near.wait_for("the remote to have the new node", |near| {
+        near.ok(&["remote", "list"]).to_string().contains(&address).then_some(())
+    });
+    near.kill(1);
+    far.ok(&["node", "remove", "1"]);
+    far.wait_for_exit(1);
+    far.put("default/t", "later", "value");
+    near.start(1);
+    near.wait_for("the later record", |near| near.try_ok(&["get", "copy/t", "later"]));
+}
+
+#[test]
+fn a_profile_follows_the_cluster_unless_its_client_must_stay_at_its_endpoint() {
+    let mut cluster = Cluster::of_one(&[]);
+    let second = cluster.join(&[]);
+    let (first, second) = (api(&cluster, 1), api(&cluster, second));
+    let tunnel = format!("localhost:{}", cluster.node(1).addresses.api.port());
+    for (name, endpoint, flags, expected) in [
+        ("direct", &first, vec![], vec![&first, &second]),
+        ("tunnel", &tunnel, vec![], vec![&tunnel]),
+        ("flag", &first, vec!["--endpoint", first.as_str()], vec![&first]),
+    ] {
+        let saved = Profile { endpoints: vec![endpoint.clone()], ..profile(&cluster) };
+        let path = saved.save_to(&cluster.directory().join("profiles"), name).unwrap();
+        cluster.ok(&[vec!["node", "list", "--profile", name], flags].concat());
+        assert_eq!(Vec::from_iter(&Profile::read(&path).unwrap().endpoints), expected, "{name}");
+    }
+    runtime().block_on(async {
+        let pinned = cluster.client(1);
+        pinned.list_nodes().await.unwrap();
+        assert_eq!(pinned.endpoints(), [first]);
+    });
+}
+
+#[test]
+fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
+    let mut cluster = Cluster::of_three(&[]);
+    join_as_leader(&mut cluster);
+    // The profile leads to node 1 first. With --endpoint, the command knows no other node.
+    for (number, is_only_endpoint) in [(1, false), (2, true), (3, true)] {
+        let (id, address) = (cluster.node(number).id.to_string(), api(&cluster, number));
+        let flags = if is_only_endpoint { vec!["--endpoint", &address] } else { vec![] };
+        cluster.ok(&[vec!["node", "remove", &id], flags].concat());
+        let endpoints = profile(&cluster).endpoints;
+        assert!(!endpoints.contains(&address), "{address} is in {endpoints:?}");
+        cluster.wait_for_exit(number);
+    }
+    cluster.ok(&["collection", "create", "default/t"]);
+}
+
+#[test]
+fn a_client_that_ends_its_own_access_gets_the_answer() {
+    let cluster = Cluster::of_three(&[]);
+    for (name, command) in [
+        ("a", "client disable a"),
+        ("b", "client drop b"),
+        ("c", "client renew c"),
+        ("d", "client set d --grant default=read"),
+        ("e", "ca rotate"),
+    ] {
+        cluster.ok(&["client", "create", name, "--grant", "admin"]);
+        cluster.ok(&command.split(' ').chain(["--profile", name]).collect::<Vec<_>>());
+    }
 }
 
 /// Runs a script of `tests/lan`, which needs root or user namespaces.

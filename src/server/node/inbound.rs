@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::calls;
 use super::peers::Inbound;
 use super::shared::Shared;
+use super::{NodeError, calls};
 use ratoon_core::codec::DecodeError;
 use ratoon_core::codec::peer::decode_envelope;
 use ratoon_core::proto::internal::v1::envelope;
 use ratoon_core::raft::Input;
-use ratoon_core::replica::frames;
+use ratoon_core::replica::{duplicate_refused, frames};
 use ratoon_core::types::NodeId;
 
 /// Concurrent calls from peers.
@@ -63,6 +63,12 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                 // A node that was removed itself cannot remove others.
                 if shared.refuse_removed(by).is_ok() {
                     shared.end_removed();
+                }
+            }
+            Inbound::Duplicate { by, address } => {
+                if shared.refuse_removed(by).is_ok() {
+                    let failure = duplicate_refused(shared.id(), &address);
+                    shared.fail(NodeError::AddressRefused(failure));
                 }
             }
             Inbound::Unreachable(node) => {

@@ -7,6 +7,7 @@
 //! This module does not interpret payloads.
 
 mod appends;
+mod claims;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -29,6 +30,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::net::{Connection, Endpoint, FrameAssembler, NetError, RecvStream, SendStream};
 use appends::AppendSender;
+use claims::Claims;
 use ratoon_core::backoff::Backoff;
 use ratoon_core::limits::{
     CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
@@ -85,6 +87,8 @@ pub enum Inbound {
     Unreachable(NodeId),
     /// This peer has closed a connection because the cluster has removed this node.
     Removed { by: NodeId },
+    /// This peer has refused this process, because another one at `address` runs as this node.
+    Duplicate { by: NodeId, address: String },
 }
 
 /// Why a call failed.
@@ -123,6 +127,7 @@ struct Context {
     /// Budget in bytes for requests held in memory.
     calls_served: Arc<Semaphore>,
     append_readers: Mutex<BTreeMap<NodeId, AppendReader>>,
+    claims: Claims,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -204,6 +209,7 @@ impl Peers {
             reports_changed: Notify::new(),
             calls_served: Arc::new(Semaphore::new(CALLS_SERVED_BYTES_MAX)),
             append_readers: Mutex::default(),
+            claims: Claims::new(),
             stop: stop.clone(),
             tasks: TaskTracker::new(),
         });
@@ -550,7 +556,10 @@ async fn link_once(
     peer.link.send_replace(Link::Up(connection.clone()));
     // Addresses heard before this connection are outdated.
     peer.take_heard_at();
-    let error = send_all(&connection, frames).await;
+    let error = select! {
+        error = send_all(&connection, frames) => error,
+        Err(error) = claims::answer_all(context, &connection) => error,
+    };
     context.note_end(peer.node, connection.close_reason().unwrap_or(error)).await
 }
 
@@ -610,6 +619,10 @@ async fn accept_all(context: Arc<Context>) {
 /// Starts a task for each stream of an accepted connection, until the connection closes. The
 /// transport limits the streams per peer.
 async fn serve(context: Arc<Context>, connection: Connection) {
+    let mut registration = context.claims.register(&connection);
+    if !registration.admit(&context.logger).await {
+        return;
+    }
     let error = loop {
         select! {
             stream = connection.accept_uni() => match stream {

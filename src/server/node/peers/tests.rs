@@ -300,6 +300,37 @@ async fn a_peer_at_a_new_address_is_dialled_at_the_source_address_of_its_calls()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_process_of_a_node_is_heard_only_after_the_first_has_ended() {
+    let sponsor = founder(1);
+    let mut judge = node(&sponsor, 1);
+    let copied = identity(&sponsor, 2);
+    let original = node_of(&copied, "127.0.0.1:0".parse().unwrap(), 64);
+    original.knows(1, &judge);
+    original.peers.send(NodeId(1), Class::Urgent, Bytes::from_static(b"original"));
+    assert_eq!(judge.next_frame().await.1, &b"original"[..]);
+
+    // The age of a process is counted in milliseconds.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    let mut copy = node_of(&copied, "127.0.0.1:0".parse().unwrap(), 64);
+    copy.knows(1, &judge);
+    copy.peers.send(NodeId(1), Class::Urgent, Bytes::from_static(b"copy"));
+    let refusal = loop {
+        if let Inbound::Duplicate { by, address } = copy.next().await {
+            break (by, address);
+        }
+    };
+    assert_eq!(refusal, (NodeId(1), original.address.to_string()));
+    copy.peers.shutdown().await;
+    assert!(original.peers.is_connected(NodeId(1)));
+
+    original.peers.shutdown().await;
+    let moved = node_of(&copied, "127.0.0.1:0".parse().unwrap(), 64);
+    moved.knows(1, &judge);
+    moved.peers.send(NodeId(1), Class::Urgent, Bytes::from_static(b"moved"));
+    assert_eq!(judge.next_frame().await.1, &b"moved"[..]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_up_to_the_size_limit_are_answered() {
     let sponsor = founder(1);
     let caller = node(&sponsor, 1);

@@ -1,0 +1,116 @@
+//! Decides which process stays when two claim the id of one node, as after a copy of a data directory.
+//!
+//! Both have the node's key, so only a peer that hears both can tell them apart. It asks each process to
+//! identify itself when a node connects from a second address. A process that has moved leaves a
+//! connection that no longer answers.
+
+use crate::types::{Code, Failure, NodeId};
+
+/// Peers may see connections that arrive within this time in different orders.
+const RACE_MS: u64 = 2_000;
+
+/// Identifies one run of a node. The older process is the smaller one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ProcessId {
+    pub started_unix_ms: u64,
+    pub random: u64,
+}
+
+/// A connection in the name of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    /// None: it did not answer.
+    pub process: Option<ProcessId>,
+    /// By the monotonic clock of the peer that decides.
+    pub arrived_ms: u64,
+}
+
+/// What a peer does about two connections of one node from different addresses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClaimVerdict {
+    /// The node has moved, or one process has two addresses.
+    NoConflict,
+    /// The later connection may belong to a second process. Close it; its process will dial again.
+    LaterUnidentified,
+    /// The process of the earlier connection must stop.
+    EarlierIsDuplicate,
+    /// The process of the later connection must stop.
+    LaterIsDuplicate,
+}
+
+impl ProcessId {
+    pub fn encode(self) -> [u8; 16] {
+        (u128::from(self.started_unix_ms) << 64 | u128::from(self.random)).to_be_bytes()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<ProcessId> {
+        let number = u128::from_be_bytes(bytes.try_into().ok()?);
+        Some(ProcessId { started_unix_ms: (number >> 64) as u64, random: number as u64 })
+    }
+}
+
+/// The process that was connected first stays, because it may have acknowledged entries that the other
+/// one lacks. In a race the older process stays, so that all peers refuse the same one.
+pub fn judge_claims(earlier: Claim, later: Claim) -> ClaimVerdict {
+    let is_race = later.arrived_ms.saturating_sub(earlier.arrived_ms) < RACE_MS;
+    match (earlier.process, later.process) {
+        (None, _) => ClaimVerdict::NoConflict,
+        (Some(_), None) => ClaimVerdict::LaterUnidentified,
+        (Some(first), Some(second)) if first == second => ClaimVerdict::NoConflict,
+        (Some(first), Some(second)) if is_race && second < first => {
+            ClaimVerdict::EarlierIsDuplicate
+        }
+        (Some(_), Some(_)) => ClaimVerdict::LaterIsDuplicate,
+    }
+}
+
+/// The error with which a duplicate of `node` stops. `address`: that of the process that stays.
+pub fn duplicate_refused(node: NodeId, address: &str) -> Failure {
+    let message = format!("another process already runs as node {node}, at UDP {address}");
+    Failure::new(Code::MembershipRefused, message).hint(
+        "one of the two data directories is a copy. To add a node, join with an empty directory and \
+         a new token; to move this one, stop the other process first",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: ProcessId = ProcessId { started_unix_ms: 1_000, random: 9 };
+    const YOUNG: ProcessId = ProcessId { started_unix_ms: 1_001, random: 2 };
+
+    fn judge(earlier: Option<ProcessId>, later: Option<ProcessId>, gap_ms: u64) -> ClaimVerdict {
+        judge_claims(
+            Claim { process: earlier, arrived_ms: 500 },
+            Claim { process: later, arrived_ms: 500 + gap_ms },
+        )
+    }
+
+    #[test]
+    fn a_node_that_has_moved_or_has_two_addresses_is_no_duplicate() {
+        for (earlier, later) in [(None, Some(YOUNG)), (None, None), (Some(OLD), Some(OLD))] {
+            assert_eq!(judge(earlier, later, RACE_MS), ClaimVerdict::NoConflict);
+        }
+    }
+
+    #[test]
+    fn an_established_process_stays_even_if_the_newcomer_is_older() {
+        for (earlier, later) in [(OLD, YOUNG), (YOUNG, OLD)] {
+            assert_eq!(judge(Some(earlier), Some(later), RACE_MS), ClaimVerdict::LaterIsDuplicate);
+        }
+        assert_eq!(judge(Some(OLD), None, RACE_MS), ClaimVerdict::LaterUnidentified);
+    }
+
+    #[test]
+    fn peers_that_see_a_race_in_different_orders_refuse_the_same_process() {
+        assert_eq!(judge(Some(OLD), Some(YOUNG), RACE_MS - 1), ClaimVerdict::LaterIsDuplicate);
+        assert_eq!(judge(Some(YOUNG), Some(OLD), RACE_MS - 1), ClaimVerdict::EarlierIsDuplicate);
+    }
+
+    #[test]
+    fn a_process_id_is_decoded_only_from_its_sixteen_bytes() {
+        assert_eq!(ProcessId::decode(&OLD.encode()), Some(OLD));
+        assert_eq!(ProcessId::decode(&OLD.encode()[1..]), None);
+    }
+}
