@@ -1,4 +1,9 @@
-//! Memory usage of this process, as the kernel reports it.
+//! Figures of the whole process: its memory, as the kernel reports it, and its lost log lines.
+
+use std::sync::atomic::AtomicU64;
+
+/// Lines that the logger could not write. A process has one stderr, and so one count.
+pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Resident memory, bytes.
 pub(super) struct Memory {
