@@ -119,6 +119,25 @@ pub fn bare_moment(text: &str) -> Result<Moment, String> {
     moment(text.strip_prefix('@').unwrap_or(text))
 }
 
+/// `[@]MOMENT` of a backup, which has no tags.
+pub fn restore_point(text: &str) -> Result<Moment, String> {
+    const FORMS: &str = "write a log index, a time like 2026-01-31T12:00:00Z, or -10m";
+    match bare_moment(text)? {
+        Moment::Tag(tag) => Err(meant_moment(tag.as_str()).unwrap_or_else(|| FORMS.to_owned())),
+        moment => Ok(moment),
+    }
+}
+
+/// What to write instead of a tag that looks like another kind of moment. Such names stay valid, because
+/// tags are often named after a day.
+pub fn meant_moment(tag: &str) -> Option<String> {
+    let midnight = format!("{tag}T00:00:00Z");
+    if time(&midnight).is_ok() {
+        return Some(format!("for the start of that day in UTC, write @{midnight}"));
+    }
+    parse::duration(tag).ok().map(|_| format!("for the moment {tag} ago, write @-{tag}"))
+}
+
 fn refuse_moment(text: &str, moment: &Moment) -> Result<(), String> {
     match (moment, text.split_once('@')) {
         (Moment::Now, _) | (_, None) => Ok(()),
@@ -282,6 +301,16 @@ mod tests {
         assert!(error.contains("write prod/users, or clone prod/users@-10m"), "{error}");
         assert_eq!(collection("prod/users"), collection_with_moment("prod/users"));
         assert!(location("prod/@7").is_err());
+    }
+
+    #[test]
+    fn a_day_or_a_duration_in_place_of_a_restore_point_is_refused_with_its_right_form() {
+        for (text, right) in [("2026-12-26", "@2026-12-26T00:00:00Z"), ("10m", "@-10m")] {
+            assert!(restore_point(text).unwrap_err().ends_with(right), "{text}");
+            assert!(restore_point(right).is_ok(), "{right}");
+        }
+        assert_eq!(meant_moment("v1"), None);
+        assert!(restore_point("v1").unwrap_err().contains("log index"));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use tempfile::NamedTempFile;
 use tokio_util::io::ReaderStream;
 
 use super::failure::CliError;
+use super::waiting::Waiting;
 use ratoon_api::limits::FILE_CHUNK_BYTES;
 use ratoon_api::types::{Code, Failure, causes};
 use ratoon_stores::Store;
@@ -21,6 +22,8 @@ use ratoon_stores::Store;
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Attempts in a row without progress.
 const ATTEMPTS: u32 = 5;
+/// Messages do not repeat a URL, because it may contain a signature.
+const SERVER: &str = "the server of the download";
 
 pub type Content = BoxStream<'static, Result<Bytes, CliError>>;
 /// An answer, and what identifies the version of its content.
@@ -50,9 +53,13 @@ pub fn as_url(source: &Path) -> Option<&str> {
     })
 }
 
-pub fn open(source: &Path, expected: Option<ExpectedDigest>) -> Result<Content, CliError> {
+pub fn open(
+    source: &Path,
+    expected: Option<ExpectedDigest>,
+    waiting: Waiting,
+) -> Result<Content, CliError> {
     let content = match as_url(source) {
-        Some(url) => download(url.to_owned()),
+        Some(url) => download(url.to_owned(), waiting),
         None if source == Path::new("-") => read(
             "stdin".to_owned(),
             std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(Into::into),
@@ -69,12 +76,12 @@ pub fn open(source: &Path, expected: Option<ExpectedDigest>) -> Result<Content, 
 pub async fn spool(
     source: &Path,
     expected: Option<ExpectedDigest>,
+    waiting: Waiting,
 ) -> Result<NamedTempFile, CliError> {
-    let failed = || CliError::file("could not write a temporary file");
-    let (mut content, mut file) =
-        (open(source, expected)?, NamedTempFile::new().map_err(failed())?);
+    let mut content = open(source, expected, waiting)?;
+    let mut file = NamedTempFile::new().map_err(CliError::temporary)?;
     while let Some(data) = content.try_next().await? {
-        file.write_all(&data).map_err(failed())?;
+        file.write_all(&data).map_err(CliError::temporary)?;
     }
     Ok(file)
 }
@@ -184,6 +191,7 @@ struct Download {
     offset: u64,
     version: Option<String>,
     body: Option<BoxStream<'static, Result<Bytes, Failure>>>,
+    waiting: Waiting,
 }
 
 impl Download {
@@ -191,7 +199,8 @@ impl Download {
         let mut body = match self.body.take() {
             Some(body) => body,
             None => {
-                let (version, body) = request(&self.url, self.offset).await?;
+                let answer = request(&self.url, self.offset);
+                let (version, body) = self.waiting.for_answer(SERVER, answer).await?;
                 if self.offset > 0 && (version.is_none() || version != self.version) {
                     let failure = Failure::new(
                         Code::Unavailable,
@@ -203,7 +212,7 @@ impl Download {
                 body
             }
         };
-        let data = body.try_next().await?;
+        let data = self.waiting.for_answer(SERVER, body.try_next()).await?;
         (self.offset, self.body) =
             (self.offset + data.as_ref().map_or(0, Bytes::len) as u64, Some(body));
         Ok(data)
@@ -213,6 +222,7 @@ impl Download {
         for attempt in 1..ATTEMPTS {
             match self.attempt().await {
                 Err(failure) if failure.code != Code::InvalidArgument => {
+                    self.waiting.report(&failure.message);
                     tokio::time::sleep(Duration::from_millis(100 << attempt)).await
                 }
                 data => return Ok(data?.map(|data| (data, self))),
@@ -222,7 +232,7 @@ impl Download {
     }
 }
 
-fn download(url: String) -> Content {
-    stream::try_unfold(Download { url, offset: 0, version: None, body: None }, Download::next)
-        .boxed()
+fn download(url: String, waiting: Waiting) -> Content {
+    let download = Download { url, offset: 0, version: None, body: None, waiting };
+    stream::try_unfold(download, Download::next).boxed()
 }

@@ -124,7 +124,7 @@ async fn with_copy(
     };
     let result = tokio::select! {
         result = work => result,
-        error = interrupted("") => Err(error),
+        error = interrupted("run the same command again") => Err(error),
     };
     // The link and the clone may not exist. If they remain, the namespace cannot be dropped.
     let _unlinked = client.change_link(&(&target).into(), LinkAction::Drop).await;

@@ -1,15 +1,27 @@
 //! Ends the process, also by signals.
 //!
+//! The first SIGINT or SIGTERM ends every command, by default at once. A command that has something to tidy
+//! up listens for the signal, and gets some time for that. A second signal ends that time.
+//!
 //! RocksDB has static objects. A normal exit destroys them while background threads still use them,
 //! which aborts the process and changes its exit code. Skipping the handlers is safe, because
 //! everything acknowledged was already synced.
 
 #![allow(unsafe_code)]
 
+use std::io;
+use std::time::Duration;
+
+use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::failure::{CliError, EXIT_SIGNAL};
+
+/// Tidying up may need a cluster or a reader that does not answer.
+const TIDYING_MAX: Duration = Duration::from_secs(3);
+
+static LISTENERS: Listeners = Listeners::new();
 
 /// Ends the process with `code`, without flushing buffers. A code above `EXIT_SIGNAL` ends it by
 /// that signal: only then does a shell end the loop that runs the command.
@@ -27,12 +39,17 @@ pub fn end(code: u8) -> ! {
     unsafe { libc::_exit(i32::from(code)) }
 }
 
-/// Handles SIGINT and SIGTERM from now on. The receiver gets the exit code of the first one. Any
-/// further signal ends the process at once, and so does the first if the receiver was dropped.
-pub fn first_signal() -> Result<oneshot::Receiver<u8>, CliError> {
-    let failed = || CliError::file("could not wait for signals");
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed())?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed())?;
+/// Handles SIGINT and SIGTERM until the process ends. The first process of a container ignores signals that
+/// it does not handle.
+///
+/// The handler has its own thread, so that it also works while a command is blocked by a pipe or a disk, and
+/// after the command's runtime has ended.
+pub(crate) fn handle_signals() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (mut interrupt, mut terminate) = {
+        let _entered = runtime.enter();
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
+    };
     let mut next = async move || {
         let kind = tokio::select! {
             _ = interrupt.recv() => SignalKind::interrupt(),
@@ -40,24 +57,72 @@ pub fn first_signal() -> Result<oneshot::Receiver<u8>, CliError> {
         };
         EXIT_SIGNAL + kind.as_raw_value() as u8
     };
-    let (sender, first) = oneshot::channel();
-    tokio::spawn(async move {
+    let handler = async move {
         let code = next().await;
-        if sender.send(code).is_ok() {
-            next().await;
+        let grace = LISTENERS.notify(code);
+        tokio::select! {
+            () = tokio::time::sleep(grace) => code,
+            _ = next() => code,
         }
-        end(code)
-    });
-    Ok(first)
+    };
+    let thread = std::thread::Builder::new().name("signals".to_owned());
+    thread.spawn(move || end(runtime.block_on(handler))).map(drop)
 }
 
-/// Waits for a signal. Returns the error that ends the command once it has tidied up.
+/// Waits for a signal. Returns the error that ends the command once it has tidied up, for which it has
+/// `TIDYING_MAX`.
 pub async fn interrupted(hint: &str) -> CliError {
-    match first_signal() {
-        Ok(first) => match first.await {
-            Ok(code) => CliError::interrupted(code, hint),
-            Err(ended) => CliError::defect(ended),
-        },
-        Err(error) => error,
+    match LISTENERS.add(TIDYING_MAX).await {
+        Ok(code) => CliError::interrupted(code, hint),
+        Err(ended) => CliError::defect(ended),
+    }
+}
+
+/// For a node, whose orderly shutdown may take any time. The receiver gets the exit code of the signal.
+pub fn first_signal() -> oneshot::Receiver<u8> {
+    LISTENERS.add(Duration::MAX)
+}
+
+/// The parts of a command that tidy up after a signal.
+struct Listeners(Mutex<Vec<Listener>>);
+
+struct Listener {
+    exit_code: oneshot::Sender<u8>,
+    grace: Duration,
+}
+
+impl Listeners {
+    const fn new() -> Self {
+        Listeners(Mutex::new(Vec::new()))
+    }
+
+    fn add(&self, grace: Duration) -> oneshot::Receiver<u8> {
+        let (exit_code, receiver) = oneshot::channel();
+        self.0.lock().push(Listener { exit_code, grace });
+        receiver
+    }
+
+    /// Returns how long the process may still run.
+    fn notify(&self, code: u8) -> Duration {
+        let listeners = std::mem::take(&mut *self.0.lock());
+        let graces = listeners
+            .into_iter()
+            .filter_map(|listener| listener.exit_code.send(code).ok().map(|()| listener.grace));
+        graces.max().unwrap_or(Duration::ZERO)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_waits_only_for_listeners_that_still_exist() {
+        let listeners = Listeners::new();
+        assert_eq!(listeners.notify(130), Duration::ZERO);
+        drop(listeners.add(Duration::MAX));
+        let mut tidying = listeners.add(TIDYING_MAX);
+        assert_eq!(listeners.notify(143), TIDYING_MAX);
+        assert_eq!(tidying.try_recv(), Ok(143));
     }
 }

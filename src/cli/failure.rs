@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use ratoon_api::types::{Code, CollectionName, Failure, Retry};
 
-use super::text;
+use super::{address, text};
 
 pub const EXIT_DONE: u8 = 0;
 /// A negative result: not found, different, condition not met, name taken.
@@ -100,10 +100,34 @@ impl CliError {
                     "give your user access to it, or run the command as its owner".to_owned()
                 }
                 (io::ErrorKind::StorageFull, _) => "free disk space, then try again".to_owned(),
+                (io::ErrorKind::AlreadyExists, _) => "name another file".to_owned(),
+                (io::ErrorKind::IsADirectory, _) => "name a file, not a directory".to_owned(),
+                (io::ErrorKind::ReadOnlyFilesystem, _) => {
+                    "name a path on a file system that is writable".to_owned()
+                }
                 _ => "correct the problem with this file, then try again".to_owned(),
             };
             Self::new(EXIT_REFUSED, "file", format!("{attempted}: {cause}"), hint)
         }
+    }
+
+    /// For `map_err` of everything in the directory for temporary files, which no argument names.
+    pub fn temporary(cause: io::Error) -> Self {
+        let directory = std::env::temp_dir();
+        Self::refused(
+            "file",
+            format!("could not use a temporary file in {}: {cause}", directory.display()),
+            "set TMPDIR to a directory that exists, is writable, and has enough space",
+        )
+    }
+
+    pub(crate) fn no_threads(cause: &io::Error) -> Self {
+        Failure::new(
+            Code::LocalFault,
+            format!("could not start the threads of the command: {cause}"),
+        )
+        .hint("check the limits on processes, memory and open files: `ulimit -a`")
+        .into()
     }
 
     /// Some files could not be read or written. The message lists them.
@@ -142,11 +166,21 @@ impl From<Failure> for CliError {
             Retry::Later => "later",
             Retry::Unknown => "unknown",
         };
-        let hint = match failure.hint.is_empty() {
-            true => failure.code.usual_hint().to_owned(),
-            false => failure.hint,
-        };
+        let hint = hint(&failure);
         CliError { exit, code: failure.code.as_str(), hint, message: failure.message, retry }
+    }
+}
+
+fn hint(failure: &Failure) -> String {
+    // The message ends with the name of the tag.
+    if failure.code == Code::TagNotFound
+        && let Some(advice) = failure.message.rsplit(' ').next().and_then(address::meant_moment)
+    {
+        return advice;
+    }
+    match failure.hint.is_empty() {
+        true => failure.code.usual_hint().to_owned(),
+        false => failure.hint.clone(),
     }
 }
 

@@ -28,6 +28,10 @@ Example:
   ratoon client create shop-7 --grant prod=read --output shop-7.toml  there
   ratoon remote add central shop-7.toml                               here";
 
+const RESUME_HELP: &str = "\
+`ratoon init --from` suspends all remotes, because the new cluster would call them in the name of the
+original. Resume them only if the original is gone, and never in a drill. Mirrors then follow again.";
+
 pub const FETCH_EXAMPLES: &str = "\
 The copy becomes visible at once, when it is complete and verified. Then it is writable. Another fetch
 sends only what has changed; during it, the copy is read-only and shows its old content.
@@ -68,6 +72,13 @@ pub enum RemoteVerb {
     },
     /// List the remotes.
     List,
+    /// Let a restored cluster call a remote again.
+    #[command(after_help = RESUME_HELP)]
+    Resume {
+        /// The name of the remote.
+        #[arg(value_parser = parse::name)]
+        name: Name,
+    },
     /// Remove a remote.
     Drop {
         /// The name of the remote.
@@ -122,19 +133,29 @@ pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliEr
             (name.clone(), client.set_remote(&name, &profile, replace).await?, "added")
         }
         RemoteVerb::Drop { name } => (name.clone(), client.drop_remote(&name).await?, "dropped"),
-        RemoteVerb::List => {
-            let remotes = client.list_remotes().await?;
-            let documents = remotes.iter().map(|it| {
-                json!({"remote": it.name, "server_name": it.server_name, "endpoints": Profile::from(it).endpoints})
-            });
-            let rows =
-                remotes.iter().map(|it| vec![it.name.clone(), it.endpoints.clone()]).collect();
-            let table = text::table(&["REMOTE", "ENDPOINTS"], &[], rows);
-            return output.result(json!({"remotes": documents.collect::<Vec<_>>()}), &table);
+        RemoteVerb::Resume { name } => {
+            (name.clone(), client.resume_remote(&name).await?, "resumed")
         }
+        RemoteVerb::List => return list_remotes(context, &client).await,
     };
     output
         .result(json!({"remote": name.as_str(), "index": index}), &format!("{done} remote {name}"))
+}
+
+async fn list_remotes(context: &Context, client: &Client) -> Result<(), CliError> {
+    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    for remote in client.list_remotes().await? {
+        documents.push(json!({
+            "remote": remote.name,
+            "server_name": remote.server_name,
+            "endpoints": Profile::from(&remote).endpoints,
+            "suspended": remote.is_suspended,
+        }));
+        let state = if remote.is_suspended { "suspended" } else { "active" };
+        rows.push(vec![remote.name, remote.endpoints, state.to_owned()]);
+    }
+    let table = text::table(&["REMOTE", "ENDPOINTS", "STATE"], &[], rows);
+    context.output.result(json!({"remotes": documents}), &table)
 }
 
 /// Whether the prefix of one address names a remote of the cluster of the other address, and not a

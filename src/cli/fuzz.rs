@@ -143,7 +143,7 @@ fn keys_of_documents() {
         if let Ok(key) = &found
             && let Ok(document) = serde_json::from_slice::<serde_json::Value>(input)
         {
-            let value = &document["a"]["b"];
+            let value = document["a"].get("b").unwrap_or(&document["a.b"]);
             let expected = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             assert_eq!(key, expected.as_bytes());
         }

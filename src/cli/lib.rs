@@ -38,6 +38,7 @@ mod get;
 mod global_flags;
 mod history;
 mod import;
+mod jobs;
 mod lease;
 mod materialize;
 mod mirror;
@@ -64,6 +65,7 @@ mod tag;
 pub mod text;
 mod token;
 mod transfer;
+pub mod waiting;
 mod watch;
 
 use std::ffi::{OsStr, OsString};
@@ -75,7 +77,7 @@ use clap::{Command, CommandFactory, FromArgMatches};
 
 use self::arguments::{CommandLine, Verb};
 use self::context::Context;
-use self::end::{end, first_signal};
+use self::end::{end, handle_signals};
 use self::failure::CliError;
 use self::node_commands::{NodeCommand, Runner};
 use self::output::Output;
@@ -105,10 +107,22 @@ pub fn main(runner: Runner) -> ! {
         );
         end(EXIT_DEFECT);
     }));
-    let code = run(std::env::args_os(), runner);
+    let code = match handle_signals() {
+        Ok(()) => run(std::env::args_os(), runner),
+        Err(cause) => {
+            let error = CliError::no_threads(&cause);
+            Output::new(false).error(&error);
+            error.exit
+        }
+    };
     // If stdout is closed, nobody reads the rest; the exit code remains.
     let _ignored = std::io::stdout().flush();
     end(code)
+}
+
+/// All commands, with their flags and help texts.
+pub fn grammar() -> Command {
+    with_paragraphs(CommandLine::command())
 }
 
 /// Runs a command line, starting with the program's name, and returns the exit code.
@@ -140,7 +154,7 @@ fn run(arguments: impl IntoIterator<Item = OsString>, runner: Runner) -> u8 {
 }
 
 fn parse_line(arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
-    let grammar = with_paragraphs(CommandLine::command());
+    let grammar = grammar();
     // Scripts and containers set variables without a value to pass on nothing.
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let matches = without_variables(grammar.clone(), is_empty).try_get_matches_from(arguments);
@@ -238,7 +252,7 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(CliError::file("could not start the threads of the command"))?;
+        .map_err(|cause| CliError::no_threads(&cause))?;
     let ended = runtime.block_on(run_async(context, verb));
     context.note_data_age();
     // A thread blocked by a disk or a terminal must not delay the exit.
@@ -247,17 +261,6 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
-    if !matches!(
-        verb,
-        Verb::Start(_)
-            | Verb::Import(_)
-            | Verb::Export(_)
-            | Verb::Diff(_)
-            | Verb::Backup(backup::Verb::Verify(_) | backup::Verb::Restore(_))
-    ) {
-        // The first process of a container ignores signals that it does not handle.
-        drop(first_signal()?);
-    }
     match verb {
         Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).await,
         Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).await,

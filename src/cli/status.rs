@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::context::Context;
 use super::failure::CliError;
 use super::transfer::transfers_text;
-use super::{channels, parse, text};
+use super::{channels, jobs, parse, text};
 use ratoon_api::v1;
 
 const EXAMPLES: &str = "\
@@ -18,6 +18,7 @@ Examples:
   ratoon status
   ratoon status --watch             every second, until Ctrl-C
   ratoon status --check             exit code 1 if something is wrong
+  ratoon status --jobs              the background jobs of all nodes
   ratoon status --watch=5s --json   one document per line
   ratoon status --local --endpoint node2:7402";
 
@@ -40,24 +41,28 @@ pub struct Arguments {
     /// Show only the node that the command connects to.
     #[arg(long)]
     local: bool,
-    /// For monitoring: exit with 1 if there is no leader, or if a node, a channel, a scrub or a backup has a problem.
+    /// Show the background jobs of the nodes instead. --json always contains them.
+    #[arg(long)]
+    jobs: bool,
+    /// For monitoring: exit with 1 if there is no leader, or if a node, a channel, a job, a scrub or a backup has a problem.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let client = context.default_client()?;
+    let shown = if arguments.jobs { jobs::table } else { status_text };
     let Some(every) = arguments.watch else {
         let status = client.status(arguments.local).await?;
-        context.output.result(status_document(&status), &status_text(&status))?;
+        context.output.result(status_document(&status), &shown(&status))?;
         return if arguments.check { check(&status) } else { Ok(()) };
     };
     loop {
         match client.status(arguments.local).await {
             Ok(status) => {
                 let text = match context.output.is_terminal() {
-                    true => format!("{CLEAR}{}", status_text(&status)),
-                    false => status_text(&status),
+                    true => format!("{CLEAR}{}", shown(&status)),
+                    false => shown(&status),
                 };
                 context.output.result(status_document(&status), &text)?;
             }
@@ -78,13 +83,16 @@ fn check(status: &v1::StatusResponse) -> Result<(), CliError> {
         .into_iter()
         .chain(nodes)
         .chain(channels::problems(status))
+        .chain(jobs::problems(status))
         .chain(super::scrub::problems(status))
         .chain(status.files.iter().filter_map(super::file::damage))
         .chain(super::backup::warnings(&status.backups))
         .collect();
     match problems.is_empty() {
         true => Ok(()),
-        false => Err(CliError::negative("degraded", problems.join("; "), "")),
+        false => {
+            Err(CliError::negative("degraded", problems.join("; "), "`ratoon status` shows more"))
+        }
     }
 }
 
@@ -121,6 +129,7 @@ fn status_text(status: &v1::StatusResponse) -> String {
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
     lines.extend([String::new(), nodes_table(status)]);
     lines.extend(status.nodes.iter().filter_map(problem_text));
+    lines.extend(jobs::problems(status));
     lines.extend(super::scrub::problems(status));
     lines.extend(files.into_iter().flat_map(super::file::missing_packs));
     lines.extend(super::backup::warnings(&status.backups));
@@ -319,6 +328,29 @@ mod tests {
     }
 
     #[test]
+    fn a_job_is_a_problem_once_it_has_failed_for_30_seconds() {
+        let mut status = status();
+        status.nodes.truncate(1);
+        let failure = Some(v1::Failure { message: "no space".into(), ..Default::default() });
+        let job = |state: v1::job::State, state_ms| v1::Job {
+            name: "backup".into(),
+            subject: "s3://b".into(),
+            state: state.into(),
+            state_ms,
+            failures: 4,
+            failure: failure.clone(),
+        };
+        status.nodes[0].jobs =
+            vec![job(v1::job::State::Failing, 29_999), job(v1::job::State::Waiting, 60_000)];
+        assert_eq!(check(&status), Ok(()));
+        assert!(!status_text(&status).contains("job"));
+        status.nodes[0].jobs[0].state_ms = 30_000;
+        let line = "node 1: the job backup s3://b has been failing for 30s: no space";
+        assert_eq!(check(&status).unwrap_err().message, line);
+        assert!(status_text(&status).contains(line));
+    }
+
+    #[test]
     fn an_unconfirmed_step_of_the_clock_is_shown_with_what_to_do() {
         let mut status = status();
         assert!(!status_text(&status).contains("clock"));
@@ -359,6 +391,7 @@ mod tests {
         let mut status = status();
         status.nodes[0].addresses = Some(v1::Addresses::default());
         status.nodes[0].channels.push(v1::PeerChannel::default());
+        status.nodes[0].jobs.push(v1::Job::default());
         let printed = fields("", &status_document(&status));
         let differing: Vec<_> = printed.symmetric_difference(&described).collect();
         assert!(differing.is_empty(), "only printed or only described: {differing:?}");

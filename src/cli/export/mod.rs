@@ -125,8 +125,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     };
     let is_stdout = sink::is_stdout(&arguments.path);
     let is_tree = arguments.format == Format::Tree;
+    let interruption = interruption(sink::has_temporary_files(&arguments.path));
     let open = move || Sink::open(&arguments.path, arguments.format);
-    let counts = copy(&source, open, progress).await?;
+    let counts = copy(&source, open, progress, interruption).await?;
     let seconds = started.elapsed().as_secs_f64();
     if is_tree && counts.expiring > 0 {
         context.output.note(&format!(
@@ -188,11 +189,23 @@ fn strip<'a>(key: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], CliError> {
         .ok_or_else(|| CliError::defect("a scan returned a key outside its prefix"))
 }
 
+/// Without temporary files, nothing listens, and a signal ends the process at once: the writer may be
+/// blocked by a full pipe.
+async fn interruption(has_temporary_files: bool) -> CliError {
+    const HINT: &str = "run the same command again; a directory needs --force, and equal files are \
+                        not written again";
+    match has_temporary_files {
+        true => interrupted(HINT).await,
+        false => std::future::pending().await,
+    }
+}
+
 /// Reads pages in this task and writes them on another thread.
 async fn copy(
     source: &Source,
     open: impl FnOnce() -> Result<Sink, CliError> + Send + 'static,
     progress: Progress,
+    interruption: impl Future<Output = CliError>,
 ) -> Result<Counts, CliError> {
     let (sender, mut receiver) = mpsc::channel(EXPORT_PAGES_AHEAD);
     let (Source { client, collection, prefix, moment }, stop) =
@@ -211,6 +224,9 @@ async fn copy(
             };
             counts.index = page.index;
             for mut record in page.records {
+                if stopped.is_cancelled() {
+                    return Ok(counts);
+                }
                 let bytes = record.key.len() as u64 + record.content_bytes();
                 let file = record
                     .file()
@@ -232,10 +248,8 @@ async fn copy(
         }
         Ok(counts)
     });
-    let hint = "run the same command again; a directory needs --force, and equal files are not \
-                written again";
     // It lives until the writer has ended: otherwise, a signal would leave the temporary file.
-    let mut interrupted = pin!(interrupted(hint));
+    let mut interrupted = pin!(interruption);
     let (read, written) = tokio::select! {
         biased;
         error = &mut interrupted => {

@@ -65,6 +65,11 @@ pub fn is_stdout(path: &Path) -> bool {
     path == Path::new("-")
 }
 
+/// Whether an export to this path writes temporary files, which it must remove after a signal.
+pub fn has_temporary_files(path: &Path) -> bool {
+    !is_stdout(path) && !is_stream(path)
+}
+
 /// Rejects an existing target unless `force` is set. Changes nothing.
 pub fn check(path: &Path, format: Format, force: bool) -> Result<(), CliError> {
     match format {

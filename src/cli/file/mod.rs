@@ -155,7 +155,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             context.output.result(json!(storage), &lines.join("\n"))
         }
         Verb::Store { namespace, url, .. } => {
-            let client = context.default_client()?.with_timeout(std::time::Duration::from_secs(60));
+            let timeout = context.global.timeout.unwrap_or(std::time::Duration::from_secs(60));
+            let client = context.default_client()?.with_timeout(timeout);
             let index =
                 client.set_file_store(&namespace, url.as_deref().unwrap_or_default()).await?;
             let shown =

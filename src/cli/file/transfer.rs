@@ -100,7 +100,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 pub async fn put(context: &Context, arguments: PutArguments) -> Result<(), CliError> {
     let (target, source) = (&arguments.target, &arguments.source);
     let (client, key) = (context.client(target)?, parse::key(&arguments.key, false)?);
-    let content = content::open(source, arguments.digest)?;
+    let content = content::open(source, arguments.digest, context.waiting())?;
     let condition = if arguments.if_absent {
         Condition::Absent
     } else {

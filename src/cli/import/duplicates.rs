@@ -3,10 +3,12 @@
 //! Hashes of the keys are written to a temporary file and compared one partition at a time. With
 //! 128 bits of BLAKE3, false positives do not occur in practice.
 
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use ratoon_api::limits::IMPORT_HASHES_IN_MEMORY_MAX;
+use tempfile::SpooledTempFile;
+
+use super::source::SMALL_BYTES_MAX;
 
 /// 16 bytes of hash, 4 of file number, 8 of line number, 8 of document number.
 const ENTRY_BYTES: usize = 36;
@@ -23,22 +25,19 @@ pub struct LineNumber {
 
 /// Collects keys, then finds those that occur more than once.
 pub struct DuplicateFinder {
-    spill: BufWriter<File>,
+    spill: BufWriter<SpooledTempFile>,
     count: u64,
     in_memory_max: usize,
 }
 
 impl DuplicateFinder {
-    pub fn new() -> io::Result<Self> {
+    pub fn new() -> Self {
         Self::with_memory(IMPORT_HASHES_IN_MEMORY_MAX)
     }
 
-    fn with_memory(in_memory_max: usize) -> io::Result<Self> {
-        Ok(DuplicateFinder {
-            spill: BufWriter::new(tempfile::tempfile()?),
-            count: 0,
-            in_memory_max,
-        })
+    fn with_memory(in_memory_max: usize) -> Self {
+        let spill = BufWriter::new(SpooledTempFile::new(SMALL_BYTES_MAX));
+        DuplicateFinder { spill, count: 0, in_memory_max }
     }
 
     /// Adds the key of the record at line `at`.
@@ -60,7 +59,7 @@ impl DuplicateFinder {
         for part in 0..parts {
             file.rewind()?;
             let mut entries = Vec::new();
-            let mut reader = BufReader::new(&file);
+            let mut reader = BufReader::new(&mut file);
             for _ in 0..self.count {
                 let mut entry = [0; ENTRY_BYTES];
                 reader.read_exact(&mut entry)?;
@@ -107,7 +106,7 @@ mod tests {
         fn exactly_the_later_occurrences_of_equal_keys_are_found(
             keys in proptest::collection::vec("[a-e]{1,2}", 0..60), memory in 1usize..40,
         ) {
-            let mut finder = DuplicateFinder::with_memory(memory).unwrap();
+            let mut finder = DuplicateFinder::with_memory(memory);
             let mut first = BTreeMap::new();
             let mut expected = Vec::new();
             for (at, key) in keys.iter().enumerate() {

@@ -306,9 +306,8 @@ fn plan_documents(
     skip: Skip,
     seen: &mut dyn FnMut(u64),
 ) -> Result<Plan, CliError> {
-    let spill_failed = || CliError::file("could not use a temporary file for keys");
     let mut plan = Plan::default();
-    let mut finder = DuplicateFinder::new().map_err(spill_failed())?;
+    let mut finder = DuplicateFinder::new();
     let shown = |at: LineNumber| format!("{}:{}", sources[at.file as usize], at.line);
     for (number, source) in sources.iter().enumerate() {
         plan.files.push(source.state());
@@ -320,7 +319,7 @@ fn plan_documents(
                 Ok(Document::Record(record)) => {
                     plan.records += 1;
                     plan.bytes += (record.key.len() + record.value.len()) as u64;
-                    finder.add(&record.key, at).map_err(spill_failed())?;
+                    finder.add(&record.key, at).map_err(CliError::temporary)?;
                     seen(plan.bytes);
                 }
                 Ok(Document::TooLarge(_, problem)) => {
@@ -339,7 +338,7 @@ fn plan_documents(
                 duplicates.insert(later);
             }
         })
-        .map_err(spill_failed())?;
+        .map_err(CliError::temporary)?;
     if plan.duplicates.len() > IMPORT_DUPLICATES_SKIPPED_MAX {
         return Err(CliError::refused(
             "bad_lines",

@@ -3,6 +3,7 @@
 //! Lines over the limit are not kept in memory, and the key is extracted without building the
 //! document.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead};
 use std::str::FromStr;
@@ -204,25 +205,32 @@ impl<'de> Visitor<'de> for Descend<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Found, A::Error> {
-        let Some((field, rest)) = self.path.split_first() else {
+        if self.path.is_empty() {
             while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
             return Ok(Found::Other("an object"));
-        };
-        let mut found = Found::Missing;
-        let mut seen = false;
+        }
+        // The names that match are prefixes of each other, so the most deeply nested reading comes first.
+        let mut by_name = BTreeMap::new();
         while let Some(name) = map.next_key::<String>()? {
-            if name != *field {
+            let Some(rest) = path_below(self.path, &name) else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
-            }
-            let inner = map.next_value_seed(Descend { path: rest })?;
-            found = match seen {
-                true => Found::Twice,
-                false => inner,
             };
-            seen = true;
+            let inner = map.next_value_seed(Descend { path: rest })?;
+            by_name.entry(name).and_modify(|found| *found = Found::Twice).or_insert(inner);
         }
-        Ok(found)
+        let found = by_name.into_values().find(|found| !matches!(found, Found::Missing));
+        Ok(found.unwrap_or(Found::Missing))
+    }
+}
+
+/// What remains of `path` below the field `name`; None if the path does not lead through it. A name with
+/// dots stands for several parts of the path.
+fn path_below<'p>(path: &'p [String], name: &str) -> Option<&'p [String]> {
+    let (part, rest) = path.split_first()?;
+    match name.strip_prefix(part.as_str())? {
+        "" => Some(rest),
+        more => path_below(rest, more.strip_prefix('.')?),
     }
 }
 
@@ -244,6 +252,16 @@ mod tests {
         assert_eq!(key("id", r#"{"id":18446744073709551615}"#).unwrap(), "18446744073709551615");
         assert_eq!(key("user.id", r#"{"id":1,"user":{"id":-7}}"#).unwrap(), "-7");
         assert_eq!(key("id", " {\"id\":\"\\u00e9\"}\r").unwrap(), "é");
+    }
+
+    #[test]
+    fn a_dot_selects_a_nested_field_or_else_is_part_of_a_name() {
+        assert_eq!(key("event.id", r#"{"event.id":1}"#).unwrap(), "1");
+        assert_eq!(key("event.id", r#"{"event":"click","event.id":1}"#).unwrap(), "1");
+        assert_eq!(key("event.id", r#"{"event.id":1,"event":{"id":2}}"#).unwrap(), "2");
+        assert_eq!(key("a.b.c", r#"{"a":{"b.c":3}}"#).unwrap(), "3");
+        assert_eq!(key("a.b.c", r#"{"a.b":{"c":4}}"#).unwrap(), "4");
+        assert!(key("a.b", r#"{"ab":1,"a.bc":2,"a.b.c":3}"#).unwrap_err().contains("no field"));
     }
 
     #[test]

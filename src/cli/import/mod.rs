@@ -88,7 +88,7 @@ pub struct Arguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     pub target: Address,
-    /// The field or column with the key; dots select nested fields.
+    /// The field or column with the key. A dot selects a nested field, or else is part of a name.
     #[arg(long, value_name = "FIELD")]
     key: Option<KeyPath>,
     /// Format of the input, if it does not follow from the paths and --key.
@@ -134,7 +134,7 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let prefix = parse::key_bound(&arguments.prefix, false)?;
-    let (input, _downloads) = open(&arguments, &prefix).await?;
+    let (input, _downloads) = open(context, &arguments, &prefix).await?;
     if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
         return Err(CliError::usage(
             "--replace cannot skip lines: it would remove their records",
@@ -198,6 +198,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 
 /// Also returns the temporary copies that the input reads.
 async fn open(
+    context: &Context,
     arguments: &Arguments,
     prefix: &[u8],
 ) -> Result<(Input, Vec<tempfile::NamedTempFile>), CliError> {
@@ -205,7 +206,7 @@ async fn open(
     for path in
         paths.iter_mut().filter(|it| content::as_url(it).is_some() || arguments.digest.is_some())
     {
-        let copy = content::spool(path, arguments.digest.clone()).await?;
+        let copy = content::spool(path, arguments.digest.clone(), context.waiting()).await?;
         *path = copy.path().to_owned();
         copies.push(copy);
     }

@@ -1,16 +1,19 @@
 //! One file of JSON or CSV: decompressed, and without a byte order mark.
 //!
-//! An import reads its input twice, so stdin and pipes are first copied to a temporary file.
+//! An import reads its input twice, so stdin and pipes are first copied: to memory, or if they are large,
+//! to a temporary file.
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::failure::CliError;
 
+/// Less than this stays in memory, so that a small import needs no directory for temporary files.
+pub const SMALL_BYTES_MAX: usize = 1 << 20;
 /// Bytes at the beginning of a file that show its form. Also the size of the read buffers.
 const HEAD_BYTES: usize = 1 << 16;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -21,7 +24,13 @@ pub type Input = Box<dyn BufRead + Send>;
 pub struct Source {
     path: PathBuf,
     /// A copy of stdin or of a pipe.
-    copy: Option<Arc<File>>,
+    copy: Option<Spool>,
+}
+
+#[derive(Clone, Debug)]
+enum Spool {
+    Memory(Arc<[u8]>),
+    File(Arc<File>),
 }
 
 /// Shows whether a file has changed.
@@ -49,22 +58,44 @@ pub fn is_stdin(path: &Path) -> bool {
 impl Source {
     pub fn new(path: &Path) -> Result<Source, CliError> {
         let mut source = Source { path: path.to_owned(), copy: None };
-        let failed = CliError::file(format!("could not read {source}"));
-        source.copy = source.copied().map_err(failed)?.map(Arc::new);
+        if let Some(stream) = source.stream().map_err(|cause| source.unreadable(cause))? {
+            source.copy = Some(source.spool(stream)?);
+        }
         Ok(source)
     }
 
-    fn copied(&self) -> io::Result<Option<File>> {
-        let mut input: Box<dyn Read> = match is_stdin(&self.path) {
-            true => Box::new(io::stdin().lock()),
+    /// None: the source is a file, which can be read twice.
+    fn stream(&self) -> io::Result<Option<Box<dyn Read>>> {
+        Ok(match is_stdin(&self.path) {
+            true => Some(Box::new(io::stdin().lock())),
             false if self.path.metadata()?.file_type().is_fifo() => {
-                Box::new(File::open(&self.path)?)
+                Some(Box::new(File::open(&self.path)?))
             }
-            false => return Ok(None),
+            false => None,
+        })
+    }
+
+    /// Reads and writes in separate steps, so that an error names the side that has failed.
+    fn spool(&self, mut stream: impl Read) -> Result<Spool, CliError> {
+        let mut next_piece = || -> Result<Vec<u8>, CliError> {
+            let mut piece = Vec::new();
+            let read = stream.by_ref().take(SMALL_BYTES_MAX as u64).read_to_end(&mut piece);
+            read.map(|_| piece).map_err(|cause| self.unreadable(cause))
         };
-        let mut copy = tempfile::tempfile()?;
-        io::copy(&mut input, &mut copy)?;
-        Ok(Some(copy))
+        let mut piece = next_piece()?;
+        if piece.len() < SMALL_BYTES_MAX {
+            return Ok(Spool::Memory(piece.into()));
+        }
+        let mut file = tempfile::tempfile().map_err(CliError::temporary)?;
+        while !piece.is_empty() {
+            file.write_all(&piece).map_err(CliError::temporary)?;
+            piece = next_piece()?;
+        }
+        Ok(Spool::File(Arc::new(file)))
+    }
+
+    fn unreadable(&self, cause: io::Error) -> CliError {
+        CliError::file(format!("could not read {self}"))(cause)
     }
 
     /// Differs after somebody has written to the file, or replaced it.
@@ -79,16 +110,16 @@ impl Source {
 
     /// Opens the source; returns its beginning, too. Only one reader may be open at a time.
     pub fn open(&self) -> io::Result<(Vec<u8>, Input)> {
-        let file = match &self.copy {
-            None => File::open(&self.path)?,
-            Some(copy) => {
+        let mut input = match &self.copy {
+            None => buffered(File::open(&self.path)?),
+            Some(Spool::Memory(bytes)) => buffered(Cursor::new(bytes.clone())),
+            Some(Spool::File(copy)) => {
                 // The position is shared with earlier readers, which have ended.
                 let mut copy = copy.try_clone()?;
                 copy.rewind()?;
-                copy
+                buffered(copy)
             }
         };
-        let mut input = buffered(file);
         let start = input.fill_buf()?;
         if start.starts_with(b"\x1f\x8b") {
             input = buffered(flate2::bufread::MultiGzDecoder::new(input));
@@ -143,8 +174,6 @@ pub fn foreign_format(head: &[u8]) -> Option<(&'static str, &'static str)> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     fn content(bytes: &[u8]) -> io::Result<String> {
@@ -199,6 +228,22 @@ mod tests {
         writer.join().unwrap();
         for _ in 0..2 {
             assert_eq!(source.open().unwrap().0, b"text");
+        }
+    }
+
+    #[test]
+    fn a_stream_is_copied_whole_to_memory_or_to_a_file() {
+        let stdin = Source { path: "-".into(), copy: None };
+        for size in [0, SMALL_BYTES_MAX - 1, SMALL_BYTES_MAX, 2 * SMALL_BYTES_MAX + 1] {
+            let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+            let spool = stdin.spool(&bytes[..]).unwrap();
+            assert_eq!(matches!(spool, Spool::Memory(_)), size < SMALL_BYTES_MAX);
+            let source = Source { copy: Some(spool), ..stdin.clone() };
+            for _ in 0..2 {
+                let mut read = Vec::new();
+                source.open().unwrap().1.read_to_end(&mut read).unwrap();
+                assert!(read == bytes, "{size} bytes");
+            }
         }
     }
 

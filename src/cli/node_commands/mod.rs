@@ -43,7 +43,8 @@ directory. A start script may repeat the command: a node that exists stays as it
 profile only if there is none. Fails if the profile belongs to another cluster.
 
 With --from, the new cluster has the content of a backup. Its clients need new profiles, and its backups
-another URL.
+another URL. The original may still run, so the new cluster leaves it alone: it writes to no object store
+without --keep-stores, and calls no remote until `ratoon remote resume`.
 
 Examples:
   ratoon init --data /var/lib/ratoon
@@ -56,11 +57,11 @@ pub struct InitArguments {
     #[command(flatten)]
     pub backup: BootstrapFlags,
     /// Restore the last point at or before this log index or time, like 4711 or -2h.
-    #[arg(long, value_name = "MOMENT", requires = "from", value_parser = address::bare_moment, allow_hyphen_values = true)]
+    #[arg(long, value_name = "MOMENT", requires = "from", value_parser = address::restore_point, allow_hyphen_values = true)]
     pub at: Option<Moment>,
-    /// Restore all files to the disk of this node, also those that were in object stores.
+    /// Write files that were in object stores there again, instead of to the disk of this node.
     #[arg(long, requires = "from")]
-    pub local_files: bool,
+    pub keep_stores: bool,
     #[command(flatten)]
     pub node: NodeFlags,
 }
@@ -102,7 +103,7 @@ joins and then runs the node.
 
 Examples:
   ratoon join --data /var/lib/ratoon --join-file token.txt
-  ssh admin ratoon token create --json | jq -r .token | ratoon join --data /var/lib/ratoon --join-file -";
+  ssh admin ratoon token create | ratoon join --data /var/lib/ratoon --join-file -";
 
 #[derive(Debug, Args)]
 #[command(after_help = JOIN_EXAMPLES)]
@@ -138,7 +139,7 @@ pub struct BackupSource {
     #[arg(long, value_name = "FILE")]
     pub key_file: PathBuf,
     /// Use the last restore point at or before this log index or time, like 4711 or -2h.
-    #[arg(long, value_name = "MOMENT", value_parser = address::bare_moment, allow_hyphen_values = true)]
+    #[arg(long, value_name = "MOMENT", value_parser = address::restore_point, allow_hyphen_values = true)]
     pub at: Option<Moment>,
 }
 

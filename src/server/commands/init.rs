@@ -9,6 +9,14 @@ use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::{InitArguments, NodeFlags};
 
+const AFTER_RESTORE: &str = "
+
+this is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, and \
+replace each old profile with `ratoon client renew`, which also ends the S3 credentials of that client
+
+all remotes are suspended, so mirrors do not follow: if the original cluster is gone, run \
+`ratoon remote resume NAME` for each";
+
 pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliError> {
     let config = settings::of(&arguments.node)?;
     let options = service::InitOptions {
@@ -20,7 +28,7 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         (&config, &options),
         &arguments.backup,
         arguments.at,
-        !arguments.local_files,
+        arguments.keep_stores,
     );
     let (made, point) = match restoring.await? {
         Some((made, point)) => (made, Some(point)),
@@ -48,9 +56,7 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
     };
     let mut steps = "";
     if let Some(point) = point {
-        steps = "\n\nthis is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, \
-                 and replace each old profile with `ratoon client renew`, which also ends the S3 credentials of that \
-                 client";
+        steps = AFTER_RESTORE;
         document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms});
         done += &format!(
             "\n  content  all writes up to {}",

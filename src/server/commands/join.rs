@@ -6,11 +6,12 @@ use serde_json::json;
 
 use super::init::quoted;
 use super::settings;
+use crate::config::Config;
 use crate::service;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::JoinArguments;
-use ratoon_core::types::{Failure, JoinToken};
+use ratoon_core::types::{Failure, JoinToken, NodeId};
 
 /// The token in an argument, a variable or a file. Errors do not repeat it.
 pub fn read_token(text: Option<&str>, file: Option<&Path>) -> Result<Option<JoinToken>, CliError> {
@@ -25,16 +26,29 @@ pub fn read_token(text: Option<&str>, file: Option<&Path>) -> Result<Option<Join
             Some(std::fs::read_to_string(path).map_err(CliError::file(attempted))?)
         }
     };
-    let text = from_file.as_deref().or(text);
+    let text = from_file.as_deref().or(text).map(token_in);
     let parse = |text: &str| {
         text.parse().map_err(|failure: Failure| CliError::usage(failure.message, failure.hint))
     };
     text.map(parse).transpose()
 }
 
-/// The token, with other endpoints of the cluster before its own.
-pub fn through(endpoints: &[String], token: JoinToken) -> JoinToken {
-    JoinToken { endpoints: [endpoints, &token.endpoints].concat(), ..token }
+/// The token in what `ratoon token create` has printed, as text or as JSON; otherwise all of `text`.
+fn token_in(text: &str) -> &str {
+    let mut words = text.split(|letter: char| letter.is_whitespace() || letter == '"');
+    words.find(|word| word.parse::<JoinToken>().is_ok()).unwrap_or(text)
+}
+
+/// Joins the cluster of the token. Endpoints of the command line are tried before those of the token.
+pub async fn enrol(
+    context: &Context,
+    config: &Config,
+    token: JoinToken,
+) -> Result<NodeId, Failure> {
+    let endpoints = [&context.global.endpoints[..], &token.endpoints].concat();
+    let peer = format!("the cluster at {}", endpoints.join(", "));
+    let token = JoinToken { endpoints, ..token };
+    context.waiting().for_answer(&peer, service::join(config, &token)).await
 }
 
 pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliError> {
@@ -43,23 +57,21 @@ pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliE
     let token = token.ok_or_else(|| {
         CliError::usage("no join token", "pass --join-file FILE; `ratoon token create` makes one")
     })?;
-    let token = through(&context.global.endpoints, token);
-    let node = service::join(&config, &token).await?;
+    let cluster = token.cluster;
+    let node = enrol(context, &config, token).await?;
     if let Some(news) = super::restore::bootstrap(context, &arguments.backup, &config).await {
         context.output.note(&news);
     }
     let data = config.data.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
     let document = json!({
-        "cluster_id": token.cluster.to_string(),
+        "cluster_id": cluster.to_string(),
         "node": node.0,
         "data": data,
         "next_command": next,
     });
-    let text = format!(
-        "enrolled as node {node} of cluster {}\n\nstart the node:\n\n  {next}",
-        token.cluster
-    );
+    let text =
+        format!("enrolled as node {node} of cluster {cluster}\n\nstart the node:\n\n  {next}");
     context.output.result(document, &text)
 }
 

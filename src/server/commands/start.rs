@@ -6,7 +6,7 @@ use slog::{Logger, info, warn};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::join::{read_token, through};
+use super::join::{enrol, read_token};
 use super::settings;
 use super::{logging, restore};
 use crate::config;
@@ -24,15 +24,16 @@ pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), Cli
     let (logger, guard) = logging::logger(&config.log);
     warn_of_unknown_environment(&logger);
     let shutdown = CancellationToken::new();
-    let stopping = stop_on_signal(first_signal()?, shutdown.clone(), logger.clone());
+    // The file of the token need not exist any more after the node has joined.
+    let file = arguments.join_file.filter(|_| !config.data.join("identity").exists());
+    // Reading may block, so it comes before a signal waits for an orderly shutdown.
+    let token = read_token(arguments.join.as_deref(), file.as_deref())?;
+    let stopping = stop_on_signal(first_signal(), shutdown.clone(), logger.clone());
     let stopping = tokio::spawn(stopping);
     let run = async {
-        // The file of the token need not exist any more after the node has joined.
-        let file = arguments.join_file.filter(|_| !config.data.join("identity").exists());
-        if let Some(token) = read_token(arguments.join.as_deref(), file.as_deref())? {
-            let token = through(&context.global.endpoints, token);
+        if let Some(token) = token {
             let joined = tokio::select! {
-                joined = service::join(&config, &token) => joined?,
+                joined = enrol(context, &config, token) => joined?,
                 () = shutdown.cancelled() => return Ok(Ended::Stopped),
             };
             info!(logger, "enrolled"; "node" => joined.0);

@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use ratoon_cli::parse;
 use ratoon_core::limits;
 use ratoon_core::proto::check_address;
 use toml::{Table, Value};
@@ -118,6 +119,13 @@ impl Config {
             value: shown.chars().take(200).collect(),
             problem: format!("{problem}. {key}: {}", setting.meaning.trim()),
         };
+        let value = match value.as_str().and_then(|text| setting.number_with_unit(text)) {
+            Some(number) => {
+                let number = i64::try_from(number.map_err(bad)?);
+                Value::Integer(number.map_err(|_| bad("it is too large".to_owned()))?)
+            }
+            None => value,
+        };
         if let (Some(range), Some(number)) = (&setting.range, value.as_integer())
             && !u64::try_from(number).is_ok_and(|number| range.contains(&number))
         {
@@ -174,6 +182,15 @@ impl Setting {
     pub fn text(&self, config: &Config) -> String {
         let value = self.value(&config.table()).clone();
         value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    }
+
+    /// Reads `16MiB` or `5s` as flags do. None: the name of the setting has no unit.
+    fn number_with_unit(&self, text: &str) -> Option<Result<u64, String>> {
+        self.key.split(['.', '_']).find_map(|word| match word {
+            "bytes" => Some(parse::byte_count(text)),
+            "ms" => Some(parse::duration_or_none(text).map(parse::milliseconds)),
+            _ => None,
+        })
     }
 
     fn path(&self) -> (&'static str, &'static str) {

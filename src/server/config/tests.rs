@@ -60,6 +60,30 @@ fn every_setting_can_be_set_by_environment_and_flag() {
 }
 
 #[test]
+fn every_size_and_duration_can_be_written_with_its_unit_in_every_source() {
+    let defaults = load("", &[], &[]).unwrap();
+    for setting in SETTINGS {
+        let unit = match setting.key {
+            key if key.contains("bytes") => "B",
+            key if key.contains("_ms") => "ms",
+            _ => continue,
+        };
+        let text = format!("{}{unit}", setting.text(&defaults));
+        for config in [
+            load(&format!("{} = {text:?}\n", setting.key), &[], &[]),
+            load("", &[(&setting.environment_name(), &text)], &[]),
+            load("", &[], &[(setting.key, &text)]),
+        ] {
+            assert_eq!(setting.text(&config.unwrap()), setting.text(&defaults), "{}", setting.key);
+        }
+    }
+    let environment = [("RATOON_STORAGE_MEMTABLE_BYTES", "16MiB"), ("RATOON_FILES_GRACE_MS", "2m")];
+    let config = load("", &environment, &[]).unwrap();
+    assert_eq!((config.storage.memtable_bytes, config.files.grace_ms), (16 << 20, 120_000));
+    assert!(load("", &[], &[("snapshot.chunk_bytes", "1GiB")]).is_err(), "ranges still apply");
+}
+
+#[test]
 fn unknown_keys_are_refused_with_a_suggestion() {
     let cases = [
         ("[raft]\ntick_msec = 1\n", "raft.tick_msec", Some("raft.tick_ms")),

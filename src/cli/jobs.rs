@@ -1,0 +1,67 @@
+//! The background jobs of the nodes, as `status` shows them.
+
+use ratoon_api::v1::{self, job::State};
+
+use super::text;
+
+/// Shorter failures are usual, for example during an election.
+const FAILING_MS_MIN: u64 = 30_000;
+
+/// All jobs of all nodes.
+pub fn table(status: &v1::StatusResponse) -> String {
+    let rows = all(status).map(|(node, job)| {
+        vec![
+            node.to_string(),
+            job.name.clone(),
+            job.subject.clone(),
+            job.state().name(),
+            text::seconds(job.state_ms),
+            last_failure(job).to_owned(),
+        ]
+    });
+    text::table(&["NODE", "JOB", "SUBJECT", "STATE", "FOR", "LAST FAILURE"], &[0], rows.collect())
+}
+
+/// One line for each job that keeps failing.
+pub fn problems(status: &v1::StatusResponse) -> impl Iterator<Item = String> {
+    let keeps_failing =
+        |job: &v1::Job| job.state() == State::Failing && job.state_ms >= FAILING_MS_MIN;
+    all(status).filter(move |(_, job)| keeps_failing(job)).map(|(node, job)| {
+        let name = format!("{} {}", job.name, job.subject);
+        let (name, time) = (name.trim_end(), text::seconds(job.state_ms));
+        format!("node {node}: the job {name} has been failing for {time}: {}", last_failure(job))
+    })
+}
+
+/// Each job with the id of its node.
+fn all(status: &v1::StatusResponse) -> impl Iterator<Item = (u64, &v1::Job)> {
+    status.nodes.iter().flat_map(|node| node.jobs.iter().map(|job| (node.id, job)))
+}
+
+fn last_failure(job: &v1::Job) -> &str {
+    job.failure.as_ref().map_or("", |failure| &failure.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_has_a_row_for_each_job_of_each_node() {
+        let idle = v1::Job { name: "packs".into(), state_ms: 5_000, ..Default::default() };
+        let failing = v1::Job {
+            name: "link".into(),
+            subject: "prod".into(),
+            state: State::Failing.into(),
+            state_ms: 2_000,
+            failures: 3,
+            failure: Some(v1::Failure { message: "refused".into(), ..Default::default() }),
+        };
+        let node = |id, jobs| v1::NodeStatus { id, jobs, ..Default::default() };
+        let nodes = vec![node(1, vec![idle.clone(), failing]), node(2, vec![idle])];
+        let table = table(&v1::StatusResponse { nodes, ..Default::default() });
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let rows: Vec<String> = table.lines().skip(1).map(words).collect();
+        assert_eq!(rows, ["1 packs idle 5s", "1 link prod failing 2s refused", "2 packs idle 5s"]);
+    }
+}
