@@ -80,6 +80,18 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
 }
 
 #[test]
+fn a_restore_writes_to_an_object_store_of_the_original_only_on_request() {
+    let cluster = Cluster::of_one(&[]);
+    run(&cluster, "ratoon file store default $PWD/far");
+    back_up(&cluster, "create");
+    let mib = |directory: &str| directory_bytes(&cluster.directory().join(directory)) >> 20;
+    run(&cluster, &format!("ratoon init --from {STORE} --data drill --profile drill"));
+    assert_eq!((mib("far"), mib("drill/packs")), (20, 20));
+    run(&cluster, &format!("ratoon init --from {STORE} --data heir --profile heir --keep-stores"));
+    assert_eq!((mib("far"), mib("heir/packs")), (40, 0));
+}
+
+#[test]
 fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
     let mut cluster = Cluster::of_one(&[]);
     back_up(&cluster, "schedule");

@@ -56,9 +56,6 @@ fn an_interrupted_command_tidies_up_and_ends_by_its_signal() {
         // The first byte proves that the command is at work.
         assert!(!output.fill_buf().unwrap().is_empty());
         send(signal, &export);
-        std::thread::sleep(Duration::from_millis(300));
-        // The first signal waits for the writer, which waits for this reader: send a second one.
-        send(signal, &export);
         assert_eq!(signal_of(&mut export), Some(signal.as_raw()));
     }
     // A reader that goes away ends the command, too.

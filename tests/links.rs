@@ -94,6 +94,36 @@ fn a_mirror_has_only_the_rights_of_its_remote_and_survives_a_rotation() {
 }
 
 #[test]
+fn the_mirror_of_a_restored_cluster_follows_only_after_its_remote_is_resumed() {
+    let (far, mut near) = far_and_near("default=read");
+    received(&near, "mirror create far:default copy");
+    script(&near, "ratoon backup key key; ratoon backup create $PWD/store --key-file key");
+    near.kill(1);
+    std::fs::remove_dir_all(&near.node(1).data).unwrap();
+    far.put("default/c", "new", "1");
+    let init = format!("init --from $PWD/store --key-file key {}", near.node(1).flags().join(" "));
+    let printed = script(&near, &format!("rm -r $RATOON_CONFIG_DIR; ratoon {init}"));
+    assert!(printed.contains("ratoon remote resume"), "{printed}");
+    near.start(1);
+    let is_suspended =
+        |near: &Cluster| near.ok(&["remote", "list"])["remotes"][0]["suspended"] == true;
+    assert!(is_suspended(&near));
+    near.wait_for("the mirror to say why it does not follow", |near| {
+        near.script("ratoon mirror list; ratoon status --jobs")
+            .stdout
+            .contains("is suspended")
+            .then_some(())
+    });
+    near.ok(&["get", "copy/c", "000001"]);
+    fails(&near, "get copy/c new", "record_not_found");
+
+    fails(&near, "remote resume other", "remote_not_found");
+    near.ok(&["remote", "resume", "far"]);
+    assert!(!is_suspended(&near));
+    near.wait_for("the mirror to follow", |near| near.try_ok(&["get", "copy/c", "new"]));
+}
+
+#[test]
 fn a_pushed_stream_creates_its_collection_only_if_it_is_complete() {
     let cluster = Cluster::of_one(&[]);
     script(&cluster, &format!("{FUNCTIONS} lines a 1 1 25000 >a; write c a"));
@@ -125,7 +155,7 @@ fn a_pushed_stream_creates_its_collection_only_if_it_is_complete() {
         refused("a part", Code::InvalidArgument, push(&chunks[..3]).await);
         fails(&cluster, "scan default/copy", "collection_not_found");
         assert_eq!(push(&chunks).await.unwrap().into_inner().received.unwrap().records, 25_000);
-        let mut pages = ratoon::node::pack(&[Default::default()]).unwrap().to_vec();
+        let mut pages = ratoon_core::links::pack(&[Default::default()]).unwrap().to_vec();
         *pages.last_mut().unwrap() ^= 1;
         let piece = pieces(digest_of(&pages), pages.into(), 0).next();
         let damaged = WritePagesRequest { scope: "default/c".into(), step: 1, piece };

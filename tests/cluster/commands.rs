@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     /// Runs a bash script in the cluster's directory. `ratoon` is the program under test. Stderr is redirected to
-    /// stdout.
+    /// stdout. Lines that say why a command waits are left out: they depend on the load of the machine.
     pub fn script(&self, script: &str) -> Outcome {
         let program = self.launcher.command();
         let mut bash = std::process::Command::new("bash");
@@ -36,11 +36,9 @@ impl Cluster {
             .stdin(Stdio::null())
             .output()
             .expect("bash starts");
-        Outcome {
-            code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::new(),
-        }
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let lines = printed.split_inclusive('\n').filter(|line| !line.starts_with("waiting: "));
+        Outcome { code: output.status.code(), stdout: lines.collect(), stderr: String::new() }
     }
 
     /// Runs a command that must succeed. Returns its JSON output.
