@@ -1,0 +1,129 @@
+//! Maps the keys and version ids of S3 to collections, records and log indexes.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use ratoon_core::types::{Action, CollectionName, Index, Name, Write};
+
+/// A collection that belongs to the endpoint. It does not appear as a directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reserved {
+    /// The objects whose keys do not begin with the name of a collection, under their whole keys.
+    Root,
+    /// The unfinished multipart uploads.
+    Uploads,
+}
+
+/// The record of an object, an upload or a part.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Location {
+    pub collection: CollectionName,
+    pub key: Bytes,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum VersionId {
+    /// `null`, as in a bucket without versioning: clients delete this id to empty a bucket.
+    Current,
+    /// The log index of the write.
+    At(Index),
+}
+
+impl Reserved {
+    pub fn of(collection: &CollectionName) -> Option<Reserved> {
+        let all = [Reserved::Root, Reserved::Uploads];
+        all.into_iter().find(|reserved| reserved.name() == collection.name.as_str())
+    }
+
+    pub fn collection(self, namespace: &Name) -> CollectionName {
+        CollectionName::parse(namespace.as_str(), self.name()).expect("the constants are names")
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Reserved::Root => "s3.root",
+            Reserved::Uploads => "s3.uploads",
+        }
+    }
+}
+
+impl Location {
+    /// The first directory of a key is its collection, if it can be one. The result does not depend
+    /// on which collections exist, so an object never moves.
+    pub fn of_object(namespace: &Name, key: &str) -> Location {
+        if let Some((directory, rest)) = key.split_once('/')
+            // The key of a record cannot be empty.
+            && !rest.is_empty()
+            && let Ok(collection) = CollectionName::parse(namespace.as_str(), directory)
+            && Reserved::of(&collection).is_none()
+        {
+            return Location { collection, key: rest.to_owned().into() };
+        }
+        Location { collection: Reserved::Root.collection(namespace), key: key.to_owned().into() }
+    }
+
+    pub fn write(self, action: Action) -> Write {
+        Write::new(&self.collection, self.key, action)
+    }
+}
+
+impl VersionId {
+    /// A request without an id means the current version. None: no version has this id.
+    pub fn parse(id: Option<&str>) -> Option<VersionId> {
+        match id {
+            None | Some("null") => Some(VersionId::Current),
+            Some(text) => text.parse().ok().map(VersionId::At).filter(|id| id.to_string() == text),
+        }
+    }
+}
+
+impl fmt::Display for VersionId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            VersionId::Current => formatter.write_str("null"),
+            VersionId::At(index) => write!(formatter, "{index}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_located(s3_key: &str, collection: &str, key: &'static str) {
+        let collection = CollectionName::parse("media", collection).unwrap();
+        let location = Location::of_object(&Name::parse("bucket", "media").unwrap(), s3_key);
+        assert_eq!(location, Location { collection, key: key.into() });
+    }
+
+    #[test]
+    fn the_first_directory_of_a_key_is_its_collection() {
+        assert_located("photos/2026/beach.jpg", "photos", "2026/beach.jpg");
+        assert_located("photos//", "photos", "/");
+    }
+
+    #[test]
+    fn a_key_without_the_name_of_a_collection_is_kept_whole_in_the_root() {
+        for key in ["readme", "photos/", "/photos/a", "My Photos/a"] {
+            assert_located(key, "s3.root", key);
+        }
+    }
+
+    #[test]
+    fn no_key_names_the_record_of_an_upload_or_of_another_object() {
+        for key in ["s3.uploads/parts/1/00001", "s3.root/readme"] {
+            assert_located(key, "s3.root", key);
+        }
+    }
+
+    #[test]
+    fn each_version_has_exactly_one_id() {
+        assert_eq!(VersionId::parse(None), Some(VersionId::Current));
+        assert_eq!(VersionId::parse(Some("null")), Some(VersionId::Current));
+        assert_eq!(VersionId::parse(Some("17")), Some(VersionId::At(17)));
+        for id in ["", "017", "+17", "-1", "latest"] {
+            assert_eq!(VersionId::parse(Some(id)), None, "{id}");
+        }
+    }
+}
