@@ -3,201 +3,208 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use s3s::S3Request;
 use s3s::dto::*;
-use s3s::{S3ErrorCode, S3Request};
 
-use super::bucket::{Bucket, ROOT, Stored, UPLOADS, or_absent};
-use super::content::etag;
-use super::{Outcome, owner, refusal, timestamp};
-use ratoon_core::files::Host;
+use super::bucket::{Bucket, Stored, or_empty};
+use super::error::{Outcome, refusal};
+use super::keys::{Location, Reserved, VersionId};
+use super::{etag, owner, timestamp};
+use ratoon_core::files::File;
 use ratoon_core::kv::View;
 use ratoon_core::state::read;
-use ratoon_core::types::{CollectionName, HistoryOptions, Index, Moment, Record, ScanOptions};
+use ratoon_core::types::{CollectionName, Index, Name, Record, ScanOptions};
 
-const PAGE_MAX: i32 = 1_000;
+const PAGE_ENTRIES_MAX: i32 = 1_000;
 
-/// The first record with a prefix, from a key on.
-pub(super) fn first(
-    view: &dyn View,
-    name: &CollectionName,
-    prefix: &[u8],
-    start: &[u8],
-) -> Outcome<Option<Record>> {
-    let (prefix, start) = (Bytes::copy_from_slice(prefix), Bytes::copy_from_slice(start));
-    let mut options = ScanOptions { prefix, start, limit: 1, ..ScanOptions::default() };
-    loop {
-        let mut page = or_absent(read::scan(view, name, &options))?;
-        if page.cursor.is_empty() || !page.records.is_empty() {
-            return Ok(page.records.pop());
-        }
-        options.cursor = page.cursor;
-    }
-}
-
-pub(super) fn page_size(wanted: Option<i32>) -> Outcome<usize> {
-    usize::try_from(wanted.unwrap_or(PAGE_MAX).min(PAGE_MAX))
-        .map_err(|_| refusal(S3ErrorCode::InvalidArgument, "the limit is negative"))
-}
-
-/// A key as the client wants it in a listing.
-pub(super) fn encoded(text: &str, encoding: &Option<EncodingType>) -> String {
-    let escaped = || url::form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-    if encoding.is_some() {
-        escaped().replace('+', "%20").replace("%2F", "/")
-    } else {
-        text.to_owned()
-    }
-}
-
-/// Collections whose S3 keys follow each other, each with the beginning of these keys.
-struct Cursor {
-    collections: VecDeque<(String, CollectionName)>,
-    next: Option<(Vec<u8>, Record)>,
-}
-
-impl Cursor {
-    fn seek(&mut self, view: &dyn View, prefix: &str, from: &[u8]) -> Outcome<()> {
-        self.next.take_if(|(key, _)| key[..] < *from);
-        while self.next.is_none()
-            && let Some((head, name)) = self.collections.front()
-        {
-            let start =
-                from.strip_prefix(head.as_bytes()).or((from < head.as_bytes()).then_some(&[]));
-            let own = prefix.strip_prefix(head).or(head.starts_with(prefix).then_some(""));
-            match start
-                .zip(own)
-                .map(|(start, own)| first(view, name, own.as_bytes(), start))
-                .transpose()?
-                .flatten()
-            {
-                Some(record) => self.next = Some(([head.as_bytes(), &record.key].concat(), record)),
-                None => drop(self.collections.pop_front()),
-            }
-        }
-        Ok(())
-    }
+/// The parameters that all listings of objects have.
+pub(super) struct Query<'a> {
+    pub prefix: &'a str,
+    pub delimiter: Option<&'a str>,
+    /// The last key or common prefix of the previous page.
+    pub after: Option<&'a str>,
+    pub count: usize,
 }
 
 #[derive(Default)]
-struct Page {
-    /// Keys with their objects, and common prefixes without.
-    entries: Vec<(String, Option<Stored>)>,
-    is_truncated: bool,
+pub(super) struct Page {
+    pub entries: Vec<Entry>,
+    pub is_truncated: bool,
+}
+
+pub(super) enum Entry {
+    Object(Box<ListedObject>),
+    /// Stands for all keys that begin with it.
+    CommonPrefix(String),
+}
+
+pub(super) struct ListedObject {
+    pub key: String,
+    pub version: Index,
+    pub id: VersionId,
+    /// Without content: a listing must not keep a thousand values in memory.
+    pub file: File,
+}
+
+/// How a response writes keys. XML cannot carry every character, so most clients ask for `Url`.
+#[derive(Clone, Copy)]
+pub(super) enum KeyEncoding {
+    Plain,
+    Url,
+}
+
+impl<'a> Query<'a> {
+    /// Clients send empty parameters for absent ones.
+    pub fn new(
+        prefix: Option<&'a str>,
+        delimiter: Option<&'a str>,
+        after: Option<&'a str>,
+        max_keys: Option<i32>,
+    ) -> Outcome<Query<'a>> {
+        Ok(Query {
+            prefix: prefix.unwrap_or_default(),
+            delimiter: delimiter.filter(|delimiter| !delimiter.is_empty()),
+            after: after.filter(|after| !after.is_empty()),
+            count: page_size(max_keys)?,
+        })
+    }
+
+    /// The key up to and including the first delimiter after the prefix.
+    fn common_prefix<'key>(&self, key: &'key str) -> Option<&'key str> {
+        let delimiter = self.delimiter?;
+        let position = key.strip_prefix(self.prefix)?.find(delimiter)?;
+        Some(&key[..self.prefix.len() + position + delimiter.len()])
+    }
 }
 
 impl Page {
-    fn next_marker(&self) -> Option<&str> {
-        self.entries.last().filter(|_| self.is_truncated).map(|(key, _)| key.as_str())
-    }
-
-    fn prefixes(&self, encoding: &Option<EncodingType>) -> Option<Vec<CommonPrefix>> {
-        let prefixes = self.entries.iter().filter(|(_, object)| object.is_none());
-        Some(
-            prefixes
-                .map(|(key, _)| CommonPrefix { prefix: Some(encoded(key, encoding)) })
-                .collect(),
-        )
-    }
-
-    fn objects(
-        &self,
-        encoding: &Option<EncodingType>,
-        owner: Option<Owner>,
-    ) -> Option<Vec<Object>> {
-        let objects = self.entries.iter().filter_map(|(key, object)| {
-            let file = &object.as_ref()?.file;
-            Some(Object {
-                key: Some(encoded(key, encoding)),
-                e_tag: etag(file),
-                size: Some(file.size.cast_signed()),
-                last_modified: Some(timestamp(file.modified_unix_ms)),
-                storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
-                owner: owner.clone(),
-                ..Default::default()
-            })
-        });
-        Some(objects.collect())
-    }
-}
-
-/// A listing must not keep a thousand values in memory.
-fn without_content(Stored { record, file }: Stored) -> Stored {
-    Stored {
-        record: Record { version: record.version, ..Record::default() },
-        file: file.without_content(),
-    }
-}
-
-impl Bucket {
-    /// Omits records that have no S3 key, because theirs is not UTF-8.
-    fn page(
-        &self,
-        prefix: &str,
-        delimiter: &Option<String>,
-        after: &str,
-        count: usize,
-    ) -> Outcome<Page> {
-        let (view, mut page) = (self.handle.state()?, Page::default());
-        let named = read::collection_names(&*view, &self.name)?
-            .into_iter()
-            .filter(|it| ![ROOT, UPLOADS].contains(&it.name.as_str()));
-        let mut named: Vec<_> = named.map(|it| (format!("{}/", it.name), it)).collect();
-        named.sort();
-        let mut cursors = [named, vec![(String::new(), self.special(ROOT))]]
-            .map(|it| Cursor { collections: it.into(), next: None });
-        let mut from =
-            if after.is_empty() { Vec::new() } else { [after.as_bytes(), &[0]].concat() };
-        while count > 0 && !page.is_truncated {
-            cursors.iter_mut().try_for_each(|cursor| cursor.seek(&*view, prefix, &from))?;
-            let found = cursors
-                .iter()
-                .filter_map(|it| Some((it.next.as_ref()?, &it.collections.front()?.1)));
-            let Some(((key, record), name)) = found.min_by_key(|((key, _), _)| key) else { break };
-            from = [key, &[0][..]].concat();
-            let Some(key) = std::str::from_utf8(key).ok().filter(|key| self.locate(key).0 == *name)
-            else {
-                continue;
-            };
-            let end = delimiter
-                .iter()
-                .filter(|it| !it.is_empty())
-                .find_map(|it| Some(key[prefix.len()..].find(it)? + it.len()));
-            let common = end.map(|end| &key[..prefix.len() + end]);
-            // No text contains the byte FF.
-            from = common.map_or(from, |common| [common.as_bytes(), &[0xff]].concat());
-            match common {
-                Some(common) if common <= after => {}
-                _ if page.entries.len() == count => page.is_truncated = true,
-                Some(common) => page.entries.push((common.to_owned(), None)),
-                None => page.entries.push((
-                    key.to_owned(),
-                    Some(without_content(Stored::new(&*view, name, record.clone())?)),
-                )),
+    /// The current objects. Omits records that no S3 key names.
+    pub fn read(view: &dyn View, namespace: &Name, query: &Query<'_>) -> Outcome<Page> {
+        let mut page = Page::default();
+        if query.count == 0 {
+            return Ok(page);
+        }
+        let mut cursors = Cursor::all(view, namespace)?;
+        let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
+        while let Some(found) = seek_all(&mut cursors, view, query.prefix, &start)? {
+            start = successor(&found.key);
+            let Some(key) = found.s3_key(namespace) else { continue };
+            let common_prefix = query.common_prefix(key);
+            if let Some(common_prefix) = common_prefix {
+                // This skips all keys with the prefix, because UTF-8 has no byte FF.
+                start = [common_prefix.as_bytes(), &[0xff]].concat();
+                if query.after.is_some_and(|after| common_prefix <= after) {
+                    continue;
+                }
             }
+            if page.entries.len() == query.count {
+                page.is_truncated = true;
+                break;
+            }
+            page.entries.push(match common_prefix {
+                Some(common_prefix) => Entry::CommonPrefix(common_prefix.to_owned()),
+                None => {
+                    let stored = Stored::new(view, &found.collection, &found.record)?;
+                    Entry::object(key, VersionId::Current, stored)
+                }
+            });
         }
         Ok(page)
     }
 
+    /// The entry after which the next page begins. None: this is the last page.
+    pub fn marker(&self) -> Option<&Entry> {
+        self.entries.last().filter(|_| self.is_truncated)
+    }
+
+    pub fn objects(&self) -> impl Iterator<Item = &ListedObject> {
+        self.entries.iter().filter_map(|entry| match entry {
+            Entry::Object(object) => Some(&**object),
+            Entry::CommonPrefix(_) => None,
+        })
+    }
+
+    pub fn common_prefixes(&self, encoding: KeyEncoding) -> Vec<CommonPrefix> {
+        let prefixes = self.entries.iter().filter_map(|entry| match entry {
+            Entry::Object(_) => None,
+            Entry::CommonPrefix(prefix) => Some(encoding.encode(prefix)),
+        });
+        prefixes.map(|prefix| CommonPrefix { prefix: Some(prefix) }).collect()
+    }
+
+    fn contents(&self, encoding: KeyEncoding, owner: Option<Owner>) -> Vec<Object> {
+        let describe = |object: &ListedObject| Object {
+            key: Some(encoding.encode(&object.key)),
+            e_tag: Some(etag(&object.file)),
+            size: Some(object.file.size.cast_signed()),
+            last_modified: Some(timestamp(object.file.modified_unix_ms)),
+            storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+            owner: owner.clone(),
+            ..Default::default()
+        };
+        self.objects().map(describe).collect()
+    }
+}
+
+impl Entry {
+    pub fn object(key: &str, id: VersionId, stored: Stored) -> Entry {
+        let file = stored.file.without_content();
+        let object = ListedObject { key: key.to_owned(), version: stored.version, id, file };
+        Entry::Object(Box::new(object))
+    }
+
+    pub fn key(&self) -> &str {
+        match self {
+            Entry::Object(object) => &object.key,
+            Entry::CommonPrefix(prefix) => prefix,
+        }
+    }
+}
+
+impl KeyEncoding {
+    pub fn of(requested: Option<&EncodingType>) -> KeyEncoding {
+        if requested.is_some() { KeyEncoding::Url } else { KeyEncoding::Plain }
+    }
+
+    pub fn encode(self, key: &str) -> String {
+        match self {
+            KeyEncoding::Plain => key.to_owned(),
+            KeyEncoding::Url => {
+                let form: String = url::form_urlencoded::byte_serialize(key.as_bytes()).collect();
+                // Not all clients decode `+` as a space, and S3 does not escape slashes.
+                form.replace('+', "%20").replace("%2F", "/")
+            }
+        }
+    }
+}
+
+impl Bucket {
     pub async fn list_objects(
         self,
         request: S3Request<ListObjectsInput>,
     ) -> Outcome<ListObjectsOutput> {
-        let ListObjectsInput { bucket, prefix, delimiter, marker, max_keys, encoding_type, .. } =
-            request.input;
-        let (prefix, marker, count) =
-            (prefix.unwrap_or_default(), marker.unwrap_or_default(), page_size(max_keys)?);
-        let page = tokio::task::block_in_place(|| self.page(&prefix, &delimiter, &marker, count))?;
+        let input = request.input;
+        let encoding = KeyEncoding::of(input.encoding_type.as_ref());
+        let query = Query::new(
+            input.prefix.as_deref(),
+            input.delimiter.as_deref(),
+            input.marker.as_deref(),
+            input.max_keys,
+        )?;
+        let page = self.page(&query)?;
         Ok(ListObjectsOutput {
-            name: Some(bucket),
-            prefix: Some(prefix),
-            marker: Some(encoded(&marker, &encoding_type)),
-            delimiter: delimiter.filter(|it| !it.is_empty()).map(|it| encoded(&it, &encoding_type)),
-            max_keys: Some(count as i32),
+            name: Some(input.bucket),
+            // In this version of the listing, boto3 does not decode the prefix.
+            prefix: Some(query.prefix.to_owned()),
+            marker: Some(encoding.encode(query.after.unwrap_or_default())),
+            delimiter: query.delimiter.map(|delimiter| encoding.encode(delimiter)),
+            max_keys: Some(query.count as i32),
             is_truncated: Some(page.is_truncated),
-            next_marker: page.next_marker().map(|it| encoded(it, &encoding_type)),
-            contents: page.objects(&encoding_type, Some(owner(&self.client))),
-            common_prefixes: page.prefixes(&encoding_type),
-            encoding_type,
+            next_marker: page.marker().map(|last| encoding.encode(last.key())),
+            contents: Some(page.contents(encoding, Some(owner(&self.client)))),
+            common_prefixes: Some(page.common_prefixes(encoding)),
+            encoding_type: input.encoding_type,
             ..Default::default()
         })
     }
@@ -206,160 +213,219 @@ impl Bucket {
         self,
         request: S3Request<ListObjectsV2Input>,
     ) -> Outcome<ListObjectsV2Output> {
-        let ListObjectsV2Input {
-            bucket,
-            prefix,
-            delimiter,
-            start_after,
-            continuation_token,
-            max_keys,
-            encoding_type,
-            fetch_owner,
-            ..
-        } = request.input;
-        let (prefix, count, tokens) =
-            (prefix.unwrap_or_default(), page_size(max_keys)?, &data_encoding::BASE64URL_NOPAD);
-        let after = match continuation_token.as_ref().filter(|it| !it.is_empty()) {
-            Some(token) => {
-                tokens.decode(token.as_bytes()).ok().and_then(|it| String::from_utf8(it).ok())
-            }
-            None => Some(start_after.clone().unwrap_or_default()),
+        let input = request.input;
+        let encoding = KeyEncoding::of(input.encoding_type.as_ref());
+        let after = match input.continuation_token.as_deref() {
+            None | Some("") => input.start_after.clone(),
+            Some(token) => Some(decode_token(token)?),
         };
-        let after = after.ok_or_else(|| {
-            refusal(S3ErrorCode::InvalidArgument, "the continuation token is malformed")
-        })?;
-        let page = tokio::task::block_in_place(|| self.page(&prefix, &delimiter, &after, count))?;
+        let query = Query::new(
+            input.prefix.as_deref(),
+            input.delimiter.as_deref(),
+            after.as_deref(),
+            input.max_keys,
+        )?;
+        let page = self.page(&query)?;
+        let owner = (input.fetch_owner == Some(true)).then(|| owner(&self.client));
         Ok(ListObjectsV2Output {
-            name: Some(bucket),
-            prefix: Some(encoded(&prefix, &encoding_type)),
-            start_after: start_after.map(|it| encoded(&it, &encoding_type)),
-            delimiter: delimiter.filter(|it| !it.is_empty()).map(|it| encoded(&it, &encoding_type)),
-            max_keys: Some(count as i32),
+            name: Some(input.bucket),
+            prefix: Some(encoding.encode(query.prefix)),
+            start_after: input.start_after.map(|key| encoding.encode(&key)),
+            delimiter: query.delimiter.map(|delimiter| encoding.encode(delimiter)),
+            max_keys: Some(query.count as i32),
             key_count: Some(page.entries.len() as i32),
             is_truncated: Some(page.is_truncated),
-            next_continuation_token: page.next_marker().map(|it| tokens.encode(it.as_bytes())),
-            contents: page
-                .objects(&encoding_type, (fetch_owner == Some(true)).then(|| owner(&self.client))),
-            common_prefixes: page.prefixes(&encoding_type),
-            continuation_token,
-            encoding_type,
+            next_continuation_token: page.marker().map(|last| encode_token(last.key())),
+            contents: Some(page.contents(encoding, owner)),
+            common_prefixes: Some(page.common_prefixes(encoding)),
+            continuation_token: input.continuation_token,
+            encoding_type: input.encoding_type,
             ..Default::default()
         })
     }
 
-    /// The newest versions of an object below an index. Only the first has its content.
-    pub fn versions(
-        &self,
-        view: &dyn View,
-        key: &str,
-        below: Index,
-        count: usize,
-    ) -> Outcome<Vec<Stored>> {
-        let ((name, key), mut versions) = (self.locate(key), Vec::new());
-        let mut options = HistoryOptions { key, ..HistoryOptions::default() };
-        loop {
-            let page = or_absent(read::history(view, &name, &options))?;
-            let records = page
-                .versions
-                .into_iter()
-                .filter_map(|it| it.record)
-                .filter(|it| it.version < below);
-            for record in records.take(count - versions.len()) {
-                let stored = Stored::new(view, &name, record)?;
-                versions.push(if versions.is_empty() { stored } else { without_content(stored) });
-            }
-            if page.cursor.is_empty() || versions.len() == count {
-                return Ok(versions);
-            }
-            options.cursor = page.cursor;
+    fn page(&self, query: &Query<'_>) -> Outcome<Page> {
+        let view = self.handle.state()?;
+        // A page can take many reads from the disk.
+        tokio::task::block_in_place(|| Page::read(&*view, &self.name, query))
+    }
+}
+
+pub(super) fn page_size(wanted: Option<i32>) -> Outcome<usize> {
+    usize::try_from(wanted.unwrap_or(PAGE_ENTRIES_MAX).min(PAGE_ENTRIES_MAX))
+        .map_err(|_| refusal!(InvalidArgument, "the limit is negative"))
+}
+
+/// A continuation token is the last key of a page, so any node can continue a listing.
+pub(super) fn encode_token(last_key: &str) -> String {
+    BASE64URL_NOPAD.encode(last_key.as_bytes())
+}
+
+pub(super) fn decode_token(token: &str) -> Outcome<String> {
+    let bytes = BASE64URL_NOPAD.decode(token.as_bytes()).ok();
+    bytes
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .ok_or_else(|| refusal!(InvalidArgument, "the continuation token is malformed"))
+}
+
+/// The smallest key that is greater than this one.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// The first record with a prefix whose key is not less than `start`.
+pub(super) fn first_record(
+    view: &dyn View,
+    collection: &CollectionName,
+    prefix: &[u8],
+    start: &[u8],
+) -> Outcome<Option<Record>> {
+    let mut options = ScanOptions {
+        prefix: Bytes::copy_from_slice(prefix),
+        start: Bytes::copy_from_slice(start),
+        limit: 1,
+        ..ScanOptions::default()
+    };
+    // A scan that meets many deleted records returns an empty page with a cursor.
+    loop {
+        let mut page = or_empty(read::scan(view, collection, &options))?;
+        if page.cursor.is_empty() || !page.records.is_empty() {
+            return Ok(page.records.pop());
         }
+        options.cursor = page.cursor;
+    }
+}
+
+/// A record at its place in the order of the bucket.
+struct Found {
+    /// The path of its directory, and then its own key.
+    key: Vec<u8>,
+    collection: CollectionName,
+    record: Record,
+}
+
+impl Found {
+    /// None if a GET cannot reach the record: its key is not UTF-8, or it was written to the root
+    /// collection under a key that names another one.
+    fn s3_key(&self, namespace: &Name) -> Option<&str> {
+        let key = std::str::from_utf8(&self.key).ok()?;
+        (Location::of_object(namespace, key).collection == self.collection).then_some(key)
+    }
+}
+
+/// A collection, and the text with which its S3 keys begin.
+struct Directory {
+    path: String,
+    collection: CollectionName,
+}
+
+impl Directory {
+    /// Like `first_record`, with S3 keys as `prefix` and `start`.
+    fn first(&self, view: &dyn View, prefix: &str, start: &[u8]) -> Outcome<Option<Found>> {
+        let path = self.path.as_bytes();
+        let prefix: &[u8] = match prefix.as_bytes().strip_prefix(path) {
+            Some(inside) => inside,
+            None if self.path.starts_with(prefix) => b"",
+            None => return Ok(None),
+        };
+        let start: &[u8] = match start.strip_prefix(path) {
+            Some(inside) => inside,
+            None if start < path => b"",
+            None => return Ok(None),
+        };
+        Ok(first_record(view, &self.collection, prefix, start)?.map(|record| Found {
+            key: [path, &record.key].concat(),
+            collection: self.collection.clone(),
+            record,
+        }))
+    }
+}
+
+/// Moves forward through directories that are sorted and do not overlap.
+struct Cursor {
+    directories: VecDeque<Directory>,
+    next: Option<Found>,
+}
+
+impl Cursor {
+    /// The root collection needs its own cursor, because its keys lie between those of the others.
+    fn all(view: &dyn View, namespace: &Name) -> Outcome<[Cursor; 2]> {
+        let mut named: Vec<_> = read::collection_names(view, namespace)?
+            .into_iter()
+            .filter(|collection| Reserved::of(collection).is_none())
+            .map(|collection| Directory { path: format!("{}/", collection.name), collection })
+            .collect();
+        // The slash changes the order: `a` is less than `a-b`, but `a/` is greater than `a-b/`.
+        named.sort_by(|left, right| left.path.cmp(&right.path));
+        let root =
+            Directory { path: String::new(), collection: Reserved::Root.collection(namespace) };
+        Ok([named, vec![root]].map(|sorted| Cursor { directories: sorted.into(), next: None }))
     }
 
-    /// A page with all versions of its keys, and their ids. A deleted key appears only if it is the prefix.
-    fn page_of_versions(&self, input: &ListObjectVersionsInput) -> Outcome<(Page, Vec<String>)> {
-        let (prefix, after) = (
-            input.prefix.clone().unwrap_or_default(),
-            input.key_marker.clone().unwrap_or_default(),
-        );
-        let (view, count) = (self.handle.state()?, page_size(input.max_keys)?);
-        let (mut keys, mut all) =
-            (self.page(&prefix, &input.delimiter, &after, count)?, Vec::new());
-        let earlier = |key: &str, below, count| -> Outcome<Vec<_>> {
-            let versions =
-                self.versions(&*view, key, below, count)?.into_iter().map(without_content);
-            Ok(versions
-                .map(|it| (it.record.version.to_string(), (key.to_owned(), Some(it))))
-                .collect())
-        };
-        let present = |key: &str| -> Outcome<_> {
-            Ok(self.find(&self.locate(key), &Moment::Now)?.map(|it| it.record.version))
-        };
-        match input.version_id_marker.as_deref().filter(|it| !it.is_empty() && !after.is_empty()) {
-            Some(id) => {
-                all = earlier(&after, id.parse().ok().or(present(&after)?).unwrap_or(0), count + 1)?
-            }
-            None if after < prefix && present(&prefix)?.is_none() => {
-                all = earlier(&prefix, Index::MAX, count + 1)?
-            }
-            None => {}
+    fn seek(&mut self, view: &dyn View, prefix: &str, start: &[u8]) -> Outcome<()> {
+        if self.next.as_ref().is_some_and(|next| next.key.as_slice() >= start) {
+            return Ok(());
         }
-        for (key, object) in keys.entries {
-            let version = object.as_ref().map(|it| it.record.version);
-            all.push(("null".to_owned(), (key.clone(), object)));
-            if let Some(version) = version.filter(|_| all.len() <= count) {
-                all.extend(earlier(&key, version, count + 1 - all.len())?);
+        self.next = None;
+        while let Some(directory) = self.directories.front() {
+            self.next = directory.first(view, prefix, start)?;
+            if self.next.is_some() {
+                break;
             }
+            self.directories.pop_front();
         }
-        keys.is_truncated |= count > 0 && all.len() > count;
-        let (ids, entries) = all.into_iter().take(count).unzip();
-        Ok((Page { entries, is_truncated: keys.is_truncated }, ids))
+        Ok(())
+    }
+}
+
+/// The first record of all cursors. Of two with the same key, that of the earlier cursor.
+fn seek_all<'a>(
+    cursors: &'a mut [Cursor],
+    view: &dyn View,
+    prefix: &str,
+    start: &[u8],
+) -> Outcome<Option<&'a Found>> {
+    for cursor in cursors.iter_mut() {
+        cursor.seek(view, prefix, start)?;
+    }
+    Ok(cursors.iter().filter_map(|cursor| cursor.next.as_ref()).min_by_key(|found| &found.key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::s3::tests::code;
+
+    #[test]
+    fn a_common_prefix_ends_with_the_first_delimiter_after_the_prefix() {
+        let common = |prefix, delimiter| {
+            let query = Query::new(Some(prefix), Some(delimiter), None, None).unwrap();
+            query.common_prefix("a/b/data/c")
+        };
+        assert_eq!(common("", "/"), Some("a/"));
+        assert_eq!(common("a/", "/"), Some("a/b/"));
+        assert_eq!(common("a", "/data/"), Some("a/b/data/"));
+        assert_eq!(common("a/b/data/", "/"), None);
+        assert_eq!(common("", ""), None);
     }
 
-    pub async fn list_object_versions(
-        self,
-        request: S3Request<ListObjectVersionsInput>,
-    ) -> Outcome<ListObjectVersionsOutput> {
-        let (page, ids) = tokio::task::block_in_place(|| self.page_of_versions(&request.input))?;
-        let ListObjectVersionsInput {
-            bucket,
-            prefix,
-            delimiter,
-            key_marker,
-            version_id_marker,
-            max_keys,
-            encoding_type,
-            ..
-        } = request.input;
-        let of_objects = ids.iter().zip(&page.entries).filter(|(_, (_, object))| object.is_some());
-        let objects = page.objects(&encoding_type, Some(owner(&self.client))).into_iter().flatten();
-        let versions = objects.zip(of_objects).map(
-            |(Object { key, e_tag, size, last_modified, owner, .. }, (id, _))| ObjectVersion {
-                key,
-                e_tag,
-                size,
-                last_modified,
-                owner,
-                is_latest: Some(id == "null"),
-                version_id: Some(id.clone()),
-                ..Default::default()
-            },
-        );
-        let [prefix, delimiter, key_marker] =
-            [prefix, delimiter, key_marker].map(|it| it.map(|it| encoded(&it, &encoding_type)));
-        Ok(ListObjectVersionsOutput {
-            name: Some(bucket),
-            versions: Some(versions.collect()),
-            common_prefixes: page.prefixes(&encoding_type),
-            is_truncated: Some(page.is_truncated),
-            next_key_marker: page.next_marker().map(|it| encoded(it, &encoding_type)),
-            next_version_id_marker: ids.last().filter(|_| page.is_truncated).cloned(),
-            max_keys: Some(page_size(max_keys)? as i32),
-            prefix,
-            delimiter,
-            key_marker,
-            version_id_marker,
-            encoding_type,
-            ..Default::default()
-        })
+    #[test]
+    fn a_page_has_at_most_a_thousand_entries() {
+        let sizes = [None, Some(0), Some(7), Some(1_001)].map(|wanted| page_size(wanted).unwrap());
+        assert_eq!(sizes, [1_000, 0, 7, 1_000]);
+        assert_eq!(code(page_size(Some(-1))), "InvalidArgument");
+    }
+
+    #[test]
+    fn url_encoding_keeps_slashes_and_distinguishes_a_space_from_a_plus() {
+        assert_eq!(KeyEncoding::Url.encode("a b/+%2F\né"), "a%20b/%2B%252F%0A%C3%A9");
+        assert_eq!(KeyEncoding::Plain.encode("a b/+"), "a b/+");
+    }
+
+    #[test]
+    fn a_continuation_token_must_encode_a_key() {
+        assert_eq!(decode_token(&encode_token("a/é?")).unwrap(), "a/é?");
+        assert_eq!(code(decode_token("not base64")), "InvalidArgument");
+        assert_eq!(code(decode_token(&BASE64URL_NOPAD.encode(&[0xff]))), "InvalidArgument");
     }
 }

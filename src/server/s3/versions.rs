@@ -1,0 +1,160 @@
+//! The history of records as the versions of objects. Deletions do not appear as delete markers.
+
+use s3s::S3Request;
+use s3s::dto::*;
+
+use super::bucket::{Bucket, Stored, or_empty};
+use super::error::Outcome;
+use super::keys::{Location, VersionId};
+use super::listing::{Entry, KeyEncoding, Page, Query};
+use super::{etag, owner, timestamp};
+use ratoon_core::kv::View;
+use ratoon_core::state::read;
+use ratoon_core::types::{HistoryOptions, Index, Name};
+
+/// The version that was written at exactly this index.
+pub(super) fn at(view: &dyn View, location: &Location, index: Index) -> Outcome<Option<Stored>> {
+    let newest = history(view, location, index.saturating_add(1), 1, |stored| stored)?.pop();
+    Ok(newest.filter(|stored| stored.version == index))
+}
+
+impl Bucket {
+    pub async fn list_object_versions(
+        self,
+        request: S3Request<ListObjectVersionsInput>,
+    ) -> Outcome<ListObjectVersionsOutput> {
+        let input = request.input;
+        let encoding = KeyEncoding::of(input.encoding_type.as_ref());
+        let query = Query::new(
+            input.prefix.as_deref(),
+            input.delimiter.as_deref(),
+            input.key_marker.as_deref(),
+            input.max_keys,
+        )?;
+        let view = self.handle.state()?;
+        let listing = VersionListing { view: &*view, namespace: &self.name, query: &query };
+        let after_id = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
+        // A page can take many reads from the disk.
+        let page = tokio::task::block_in_place(|| listing.page(after_id))?;
+        let versions = page.objects().map(|object| ObjectVersion {
+            key: Some(encoding.encode(&object.key)),
+            e_tag: Some(etag(&object.file)),
+            size: Some(object.file.size.cast_signed()),
+            last_modified: Some(timestamp(object.file.modified_unix_ms)),
+            owner: Some(owner(&self.client)),
+            is_latest: Some(object.id == VersionId::Current),
+            version_id: Some(object.id.to_string()),
+            ..Default::default()
+        });
+        let next_id = page.marker().map(|last| match last {
+            Entry::Object(object) => object.id,
+            Entry::CommonPrefix(_) => VersionId::Current,
+        });
+        let encode = |text: String| encoding.encode(&text);
+        Ok(ListObjectVersionsOutput {
+            name: Some(input.bucket),
+            versions: Some(versions.collect()),
+            common_prefixes: Some(page.common_prefixes(encoding)),
+            is_truncated: Some(page.is_truncated),
+            next_key_marker: page.marker().map(|last| encoding.encode(last.key())),
+            next_version_id_marker: next_id.map(|id| id.to_string()),
+            max_keys: Some(query.count as i32),
+            prefix: input.prefix.map(encode),
+            delimiter: input.delimiter.map(encode),
+            key_marker: input.key_marker.map(encode),
+            version_id_marker: input.version_id_marker,
+            encoding_type: input.encoding_type,
+            ..Default::default()
+        })
+    }
+}
+
+struct VersionListing<'a> {
+    view: &'a dyn View,
+    namespace: &'a Name,
+    query: &'a Query<'a>,
+}
+
+impl VersionListing<'_> {
+    /// Each current object, followed by its earlier versions. `after_id` is the last version of the
+    /// previous page.
+    fn page(&self, after_id: Option<&str>) -> Outcome<Page> {
+        let count = self.query.count;
+        if count == 0 {
+            return Ok(Page::default());
+        }
+        // One more entry shows whether the page is truncated.
+        let wanted = count + 1;
+        let current = Page::read(self.view, self.namespace, self.query)?;
+        let mut entries = match self.unlisted_history(after_id)? {
+            Some((key, below)) => self.earlier(key, below, wanted)?,
+            None => Vec::new(),
+        };
+        for entry in current.entries {
+            let remaining = wanted.saturating_sub(entries.len() + 1);
+            let earlier = match &entry {
+                Entry::Object(object) if remaining > 0 => {
+                    self.earlier(&object.key, object.version, remaining)?
+                }
+                _ => Vec::new(),
+            };
+            entries.push(entry);
+            entries.extend(earlier);
+        }
+        let is_truncated = current.is_truncated || entries.len() > count;
+        entries.truncate(count);
+        Ok(Page { entries, is_truncated })
+    }
+
+    /// A key that the listing of current objects omits, and the index below which its versions
+    /// begin the page.
+    fn unlisted_history(&self, after_id: Option<&str>) -> Outcome<Option<(&str, Index)>> {
+        let Query { prefix, after, .. } = *self.query;
+        // The previous page has ended within the versions of this key.
+        if let (Some(key), Some(id)) = (after, after_id) {
+            let below = match id.parse() {
+                Ok(index) => Some(index),
+                Err(_) => self.current_version(key)?,
+            };
+            return Ok(below.map(|below| (key, below)));
+        }
+        // A scan does not find deleted keys, so one appears only if it is the prefix itself.
+        let is_deleted =
+            after.unwrap_or_default() < prefix && self.current_version(prefix)?.is_none();
+        Ok(is_deleted.then_some((prefix, Index::MAX)))
+    }
+
+    fn current_version(&self, key: &str) -> Outcome<Option<Index>> {
+        let stored = Stored::current(self.view, &Location::of_object(self.namespace, key))?;
+        Ok(stored.map(|stored| stored.version))
+    }
+
+    fn earlier(&self, key: &str, below: Index, count: usize) -> Outcome<Vec<Entry>> {
+        let entry = |stored: Stored| Entry::object(key, VersionId::At(stored.version), stored);
+        history(self.view, &Location::of_object(self.namespace, key), below, count, entry)
+    }
+}
+
+/// Up to `count` versions below an index, the newest first. `convert` can drop the content of each
+/// before the next is read.
+fn history<T>(
+    view: &dyn View,
+    location: &Location,
+    below: Index,
+    count: usize,
+    convert: impl Fn(Stored) -> T,
+) -> Outcome<Vec<T>> {
+    let mut found = Vec::new();
+    let mut options = HistoryOptions { key: location.key.clone(), ..HistoryOptions::default() };
+    loop {
+        let page = or_empty(read::history(view, &location.collection, &options))?;
+        let records = page.versions.into_iter().filter_map(|version| version.record);
+        for record in records.filter(|record| record.version < below).take(count - found.len()) {
+            found.push(convert(Stored::new(view, &location.collection, &record)?));
+        }
+        if page.cursor.is_empty() || found.len() == count {
+            return Ok(found);
+        }
+        options.cursor = page.cursor;
+    }
+}
