@@ -1,81 +1,73 @@
-//! A namespace as one client sees it through S3: where an object is, and how it is read and written.
+//! A namespace as one client sees it through S3, and the operations on a bucket as a whole.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use s3s::S3Request;
 use s3s::dto::*;
 use s3s::header::X_AMZ_DELETE_MARKER;
-use s3s::{S3ErrorCode, S3Request};
 
-use super::{Outcome, Refusal, refusal};
-use crate::node::{Handle, LocalChunks};
-use ratoon_core::files::{File, Host, User};
+use super::error::{Outcome, Refusal, refusal};
+use super::keys::{Location, Reserved, VersionId};
+use super::{listing, versions};
+use crate::node::{Chunks, Handle};
+use ratoon_core::files::{FILE_TYPE, File, User};
 use ratoon_core::kv::View;
+use ratoon_core::proto::internal::v1::DropBucket;
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{
-    Action, Code, CollectionCommand, CollectionName, Command, Failure, Moment, Name,
-    NamespaceCommand, Record, RegisteredClient, Request, Right, SettingsChange, Write,
+    Action, Code, CollectionCommand, CollectionName, Command, Failure, FileCommand, Index, Moment,
+    Name, NamespaceCommand, Record, RegisteredClient, Request, Right, SettingsChange, Write,
 };
 
-/// Has the objects whose keys do not begin with the name of a collection, under their whole keys.
-pub(super) const ROOT: &str = "s3.root";
-/// Has the unfinished multipart uploads.
-pub(super) const UPLOADS: &str = "s3.uploads";
-
-#[derive(Clone)]
+/// The client has the right in this namespace that its request needs.
 pub(super) struct Bucket {
     pub handle: Handle,
     pub client: Arc<RegisteredClient>,
     pub name: Name,
 }
 
-/// A version of an object.
+/// A version of a record, seen as an object.
 pub(super) struct Stored {
-    pub record: Record,
     pub file: File,
+    pub version: Index,
+    /// Of the record's value. For a large file, this is much less than its size.
+    pub record_bytes: usize,
+    /// The record is no file: its value is the content.
+    pub is_plain: bool,
 }
 
 impl Stored {
-    /// A record without a time gets that of its commit while this is known, and then that of its collection.
-    pub fn new(view: &dyn View, collection: &CollectionName, record: Record) -> Outcome<Stored> {
-        let mut file = File::of(&record)?;
+    /// A record without a time gets that of its commit while this is known, and later the time at
+    /// which its collection was created.
+    pub fn new(view: &dyn View, collection: &CollectionName, record: &Record) -> Outcome<Stored> {
+        let mut file = File::of(record)?;
         if file.modified_unix_ms == 0 {
             file.modified_unix_ms = match read::known_time_of(view, record.version)? {
                 Some(time) => time.unix_ms,
                 None => read::describe(view, collection)?.created_unix_ms,
             };
         }
-        Ok(Stored { record, file })
+        Ok(Stored {
+            file,
+            version: record.version,
+            record_bytes: record.value.len(),
+            is_plain: record.content_type != FILE_TYPE,
+        })
     }
-}
 
-/// The default instead of the failure that there is no such collection.
-pub(super) fn or_absent<T: Default>(result: Result<T, RequestError>) -> Outcome<T> {
-    match result {
-        Err(RequestError::Refused(Failure { code: Code::CollectionNotFound, .. })) => {
-            Ok(T::default())
-        }
-        result => Ok(result?),
+    pub fn current(view: &dyn View, location: &Location) -> Outcome<Option<Stored>> {
+        let Location { collection, key } = location;
+        let record = or_empty(read::get(view, collection, key, &Moment::Now))?;
+        record.map(|record| Stored::new(view, collection, &record)).transpose()
     }
-}
-
-pub(super) fn no_such_key() -> Refusal {
-    let mut absent = refusal(S3ErrorCode::NoSuchKey, "there is no such object");
-    let headers = [(X_AMZ_DELETE_MARKER, "false"), (CONTENT_TYPE, "application/xml")];
-    absent.0.set_headers(
-        headers.map(|it| (it.0, HeaderValue::from_static(it.1))).into_iter().collect(),
-    );
-    absent
-}
-
-fn or_exists(result: Result<(), Failure>) -> Result<(), Failure> {
-    result
-        .or_else(|failure| if failure.code == Code::AlreadyExists { Ok(()) } else { Err(failure) })
 }
 
 impl Bucket {
+    /// Checks the right without a look at the state, so that a refusal does not reveal which
+    /// namespaces exist.
     pub fn new(
         handle: &Handle,
         client: Arc<RegisteredClient>,
@@ -87,108 +79,72 @@ impl Bucket {
         Ok(Bucket { handle: handle.clone(), client, name })
     }
 
-    pub fn existing(self) -> Outcome<Bucket> {
+    pub fn require_existing(&self) -> Outcome<()> {
         read::require_namespace(&*self.handle.state()?, &self.name)?;
-        Ok(self)
+        Ok(())
     }
 
-    pub fn chunks(&self) -> LocalChunks {
+    pub fn chunks(&self) -> Chunks {
         self.handle.chunks(User { namespace: self.name.clone(), client: Some(self.client.clone()) })
     }
 
-    pub fn special(&self, name: &'static str) -> CollectionName {
-        CollectionName::parse(self.name.as_str(), name).expect("the constants are names")
+    pub fn locate(&self, key: &str) -> Location {
+        Location::of_object(&self.name, key)
     }
 
-    /// The collection and the key of an object's record.
-    pub fn locate(&self, key: &str) -> (CollectionName, Bytes) {
-        let split = key
-            .split_once('/')
-            .filter(|(name, rest)| !rest.is_empty() && ![ROOT, UPLOADS].contains(name));
-        let found = split.and_then(|(name, rest)| {
-            Some((CollectionName::parse(self.name.as_str(), name).ok()?, rest))
-        });
-        let (collection, key) = found.unwrap_or_else(|| (self.special(ROOT), key));
-        (collection, key.to_owned().into())
+    pub fn find(&self, location: &Location) -> Outcome<Option<Stored>> {
+        Stored::current(&*self.handle.state()?, location)
     }
 
-    pub fn find(
-        &self,
-        (collection, key): &(CollectionName, Bytes),
-        moment: &Moment,
-    ) -> Outcome<Option<Stored>> {
-        let view = self.handle.state()?;
-        or_absent(read::get(&*view, collection, key, moment))?
-            .map(|record| Stored::new(&*view, collection, record))
-            .transpose()
-    }
-
-    /// The present version has the id `null`, and earlier ones have their log index.
-    pub fn object(&self, key: &str, version: Option<&str>) -> Outcome<Stored> {
-        let Some(version) = version.filter(|it| *it != "null") else {
-            return self.find(&self.locate(key), &Moment::Now)?.ok_or_else(no_such_key);
+    pub fn object(&self, key: &str, version_id: Option<&str>) -> Outcome<Stored> {
+        let location = self.locate(key);
+        let stored = match VersionId::parse(version_id) {
+            Some(VersionId::Current) => return self.find(&location)?.ok_or_else(no_such_key),
+            Some(VersionId::At(index)) => versions::at(&*self.handle.state()?, &location, index)?,
+            None => None,
         };
-        let found = version
-            .parse::<u64>()
-            .ok()
-            .map(|it| self.versions(&*self.handle.state()?, key, it.saturating_add(1), 1))
-            .transpose()?;
-        let found = found.into_iter().flatten().find(|it| it.record.version.to_string() == version);
-        found.ok_or_else(|| {
-            refusal(S3ErrorCode::NoSuchVersion, "the history does not have this version")
-        })
+        stored.ok_or_else(|| refusal!(NoSuchVersion, "the history does not have this version"))
     }
 
-    async fn execute(&self, command: impl Into<Command>) -> Result<(), Failure> {
-        let request = Request {
-            session: None,
-            client: Some(self.client.principal()),
-            command: command.into(),
-        };
-        self.handle.execute_here(request).await.map(drop)
-    }
-
-    /// Creates a collection unless it exists. The two special ones need only the right to write.
-    pub async fn prepare(&self, name: &CollectionName) -> Outcome<()> {
-        if or_absent(read::describe(&*self.handle.state()?, name).map(|_| true))? {
-            return Ok(());
-        }
-        let history_ms = (name.name.as_str() == UPLOADS).then_some(0);
-        let create = CollectionCommand::Create {
-            name: name.clone(),
-            settings: SettingsChange { history_ms, ..Default::default() },
-        };
-        Ok(or_exists(match name.name.as_str() {
-            ROOT | UPLOADS => {
-                self.handle.execute_here(Command::from(create).into()).await.map(drop)
-            }
-            _ => self.execute(create).await.map_err(|it| Failure {
-                message: format!("creating the collection {name}: {}", it.message),
-                ..it
-            }),
-        })?)
-    }
-
+    /// Applies all writes or none. S3 has no command for directories, so a put first creates its
+    /// collection.
     pub async fn write(&self, writes: Vec<Write>) -> Outcome<()> {
         let puts = writes.iter().filter(|write| matches!(write.action, Action::Put { .. }));
-        for collection in puts.map(|write| write.collection.clone()).collect::<BTreeSet<_>>() {
-            self.prepare(&collection).await?;
+        let collections: BTreeSet<_> = puts.map(|put| put.collection.clone()).collect();
+        for collection in &collections {
+            self.ensure_collection(collection).await?;
         }
         Ok(self.execute(Command::Write(writes.into())).await?)
     }
 
-    /// Succeeds if the bucket exists, like the region us-east-1. Tools call it before every upload.
+    pub async fn ensure_collection(&self, name: &CollectionName) -> Outcome<()> {
+        let exists = or_empty(read::describe(&*self.handle.state()?, name).map(|_| true))?;
+        if exists {
+            return Ok(());
+        }
+        let reserved = Reserved::of(name);
+        // A history would keep the content of aborted uploads.
+        let history_ms = (reserved == Some(Reserved::Uploads)).then_some(0);
+        let settings = SettingsChange { history_ms, ..Default::default() };
+        let create = Command::from(CollectionCommand::Create { name: name.clone(), settings });
+        let created = match reserved {
+            // The node creates these in its own name, so that the right to write is enough.
+            Some(_) => self.handle.execute_here(create.into()).await.map(drop),
+            None => self.execute(create).await.map_err(|failure| Failure {
+                message: format!("creating the collection {name}: {}", failure.message),
+                ..failure
+            }),
+        };
+        accept_existing(created)
+    }
+
+    /// Succeeds if the bucket exists, like the region us-east-1: tools call it before every upload.
     pub async fn create(self) -> Outcome<CreateBucketOutput> {
-        if self.clone().existing().is_err() {
-            if !s3s::path::check_bucket_name(self.name.as_str())
-                || ["-.", ".-"].iter().any(|it| self.name.as_str().contains(it))
-            {
-                return Err(refusal(
-                    S3ErrorCode::InvalidBucketName,
-                    "the name breaks the rules of S3",
-                ));
+        if self.require_existing().is_err() {
+            if !is_s3_bucket_name(self.name.as_str()) {
+                return Err(refusal!(InvalidBucketName, "the name breaks the rules of S3"));
             }
-            or_exists(self.execute(NamespaceCommand::Create(self.name.clone())).await)?;
+            accept_existing(self.execute(NamespaceCommand::Create(self.name.clone())).await)?;
         }
         Ok(CreateBucketOutput { location: Some(format!("/{}", self.name)) })
     }
@@ -216,26 +172,65 @@ impl Bucket {
         self,
         _: S3Request<DeleteBucketInput>,
     ) -> Outcome<DeleteBucketOutput> {
-        let view = self.handle.state()?;
-        for name in read::collection_names(&*view, &self.name)?
-            .iter()
-            .filter(|it| it.name.as_str() != UPLOADS)
-        {
-            if super::listing::first(&*view, name, b"", b"")?.is_some()
-                || !read::list_tags(&*view, name)?.is_empty()
-            {
-                return Err(refusal(
-                    S3ErrorCode::BucketNotEmpty,
-                    &format!("{name} has records or tags"),
-                ));
-            }
-        }
-        let command = ratoon_core::proto::internal::v1::DropBucket {
-            namespace: self.name.to_string(),
-            empty_at: read::applied(&*view)?,
-        };
-        self.execute(Command::File(ratoon_core::types::FileCommand::DropBucket(command).into()))
-            .await?;
+        let empty_at = require_empty(&*self.handle.state()?, &self.name)?;
+        let command = DropBucket { namespace: self.name.to_string(), empty_at };
+        self.execute(Command::File(FileCommand::DropBucket(command).into())).await?;
         Ok(DeleteBucketOutput {})
     }
+
+    /// Executes a command with the rights of the client.
+    async fn execute(&self, command: impl Into<Command>) -> Result<(), Failure> {
+        let client = Some(self.client.principal());
+        let request = Request { session: None, client, command: command.into() };
+        self.handle.execute_here(request).await.map(drop)
+    }
+}
+
+/// To an S3 client, a collection that does not exist is an empty directory.
+pub(super) fn or_empty<T: Default>(result: Result<T, RequestError>) -> Outcome<T> {
+    match result {
+        Err(RequestError::Refused(Failure { code: Code::CollectionNotFound, .. })) => {
+            Ok(T::default())
+        }
+        result => Ok(result?),
+    }
+}
+
+pub(super) fn no_such_key() -> Refusal {
+    let mut response = refusal!(NoSuchKey, "there is no such object");
+    // These replace the headers that the library would write, so they include the content type.
+    response.0.set_headers(HeaderMap::from_iter([
+        (X_AMZ_DELETE_MARKER, HeaderValue::from_static("false")),
+        (CONTENT_TYPE, HeaderValue::from_static("application/xml")),
+    ]));
+    response
+}
+
+/// Two requests may create the same thing at the same time.
+fn accept_existing(created: Result<(), Failure>) -> Outcome<()> {
+    match created {
+        Err(failure) if failure.code != Code::AlreadyExists => Err(failure.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The library lacks the rule that no label of the name begins or ends with a hyphen.
+fn is_s3_bucket_name(name: &str) -> bool {
+    s3s::path::check_bucket_name(name) && !name.contains("-.") && !name.contains(".-")
+}
+
+/// Returns the index at which the namespace is empty. Unfinished uploads do not count, but tags
+/// do: they keep records that a listing does not show.
+fn require_empty(view: &dyn View, namespace: &Name) -> Outcome<Index> {
+    for name in read::collection_names(view, namespace)? {
+        if Reserved::of(&name) == Some(Reserved::Uploads) {
+            continue;
+        }
+        if listing::first_record(view, &name, b"", b"")?.is_some()
+            || !read::list_tags(view, &name)?.is_empty()
+        {
+            return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
+        }
+    }
+    Ok(read::applied(view)?)
 }
