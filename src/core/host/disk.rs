@@ -1,0 +1,38 @@
+//! The data directory of a node, apart from its live state and its packs.
+
+use std::sync::Arc;
+
+use crate::kv::{Batch, KvError, View};
+use crate::log::LogStore;
+use crate::proto::internal::v1::Damage;
+use crate::snapshots::SnapshotStore;
+use crate::storage::StorageError;
+use crate::types::{Failure, Index};
+
+/// All calls block.
+pub trait Disk: Send + Sync {
+    fn log(&self) -> &dyn LogStore;
+    fn snapshots(&self) -> &dyn SnapshotStore;
+
+    /// See `Generations::save_damage`.
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError>;
+    /// Verifies what the store reads only when it is opened, and forgets cached blocks.
+    fn refresh(&self) -> Result<(), KvError>;
+    /// What can be read of a state that was too damaged to become live.
+    fn remains(&self) -> Option<Arc<dyn View>>;
+    /// The state without its damaged files. Any row may be missing or outdated.
+    fn salvage(&self) -> Option<Arc<dyn View>>;
+    /// Creates an empty state beside the live one. Fails if the disk has no space for a copy.
+    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure>;
+    /// Deletes what an unfinished rebuild has written.
+    fn discard_rebuild(&self) -> Result<(), StorageError>;
+}
+
+/// A state that a repair fills.
+pub trait Rebuild: Send + Sync {
+    fn write(&self, batch: &Batch) -> Result<(), KvError>;
+    /// Flushes the state, and returns a view that reads it from its files.
+    fn read_back(&self) -> Result<Arc<dyn View>, KvError>;
+    /// Makes it the state of the next start: see `Generations::rebuilt_index`.
+    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure>;
+}

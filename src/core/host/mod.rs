@@ -1,0 +1,162 @@
+//! What background jobs need of their node. The server implements `Host` with threads, disks and sockets,
+//! the simulation with its events, and `crate::memory` for unit tests.
+//!
+//! Everything in the core that waits is an asynchronous function over a `Host`. It needs no runtime.
+
+mod disk;
+mod job;
+mod options;
+mod remote;
+mod shared;
+mod task;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use slog::Logger;
+
+pub use disk::{Disk, Rebuild};
+pub use job::{Job, JobBoard, JobId, JobStep, Supervised};
+pub use options::{FileOptions, JobOptions, LinkOptions, ScrubOptions};
+pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
+pub use shared::{BackupTraffic, JobState, Signal};
+pub use task::{Priority, Task};
+
+use crate::kv::View;
+use crate::objects::Objects;
+use crate::proto::internal::v1::{ScrubAnswer, ScrubCall};
+use crate::proto::v1;
+use crate::raft::{Answer, ClientRequest, Input};
+use crate::replica::{LiveState, StateView, calls};
+use crate::types::{Code, CommitTime, Consistency, Failure, Index, NodeId, Now, Reply, Request};
+
+#[async_trait]
+pub trait Clock: Send + Sync {
+    /// By the clocks of this machine.
+    fn local_time(&self) -> Now;
+
+    /// Also lets other tasks run if `ms` is 0.
+    async fn sleep(&self, ms: u64);
+
+    /// By the monotonic clock of this machine.
+    fn elapsed_ms(&self) -> u64 {
+        self.local_time().monotonic_ms
+    }
+}
+
+/// One node. Reads of its state and its disk block.
+#[async_trait]
+pub trait Host: Clock {
+    fn id(&self) -> NodeId;
+    /// All known nodes, including this one.
+    fn nodes(&self) -> Vec<NodeId>;
+    /// A deposed leader believes this until it hears of its successor.
+    fn leads(&self) -> bool;
+    /// An estimate of the commit time.
+    fn now(&self) -> CommitTime;
+    fn options(&self) -> &JobOptions;
+    fn logger(&self) -> &Logger;
+    fn jobs(&self) -> &JobState;
+    fn live(&self) -> &dyn LiveState;
+    fn disk(&self) -> &dyn Disk;
+
+    /// Runs work until it ends, or until the node does. Jobs call `spawn` instead.
+    fn start(&self, priority: Priority, work: BoxFuture<'static, ()>);
+    /// Starts the node again, so that it uses a rebuilt state.
+    fn restart(&self);
+
+    /// Passes an input without an answer to the raft core.
+    fn report(&self, input: Input);
+    /// Passes a request to the raft core, and returns its answer.
+    async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure>;
+    /// Returns once this node has applied everything that was committed before the call.
+    async fn catch_up(&self) -> Result<(), Failure>;
+    /// Fails if this node does not apply the entry within some seconds.
+    async fn wait_until_applied(&self, index: Index) -> Result<(), Failure>;
+    /// The entries that this node has applied, plus the requests that it has received. It only grows.
+    fn activity(&self) -> u64;
+
+    /// The other node passes the call to `integrity::answer`.
+    async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
+    /// A client of another cluster. It connects when it is first used.
+    fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure>;
+    /// The limit on this node's bulk data, bytes per second; 0: none.
+    fn bulk_rate(&self) -> u64;
+    /// Waits until these bytes for another cluster are within `bulk_rate`.
+    async fn throttle(&self, bytes: usize);
+
+    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure>;
+    /// A destination of backups, where objects are compressed, and encrypted with this key.
+    fn destination(
+        &self,
+        url: &str,
+        key: &[u8],
+        traffic: Arc<BackupTraffic>,
+    ) -> Result<Arc<dyn Objects>, Failure>;
+}
+
+/// Who may execute a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Route {
+    AnyLeader,
+    /// The request was planned from this node's state, which only a leader has in full.
+    OnlyThisNode,
+}
+
+/// Where packs and chunks are.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Place {
+    /// The packs on the disk of this node, or of another.
+    Node(NodeId),
+    /// Only for writes. Each of these other nodes passes a pack on to the next. A write succeeds if all have it.
+    Pipeline(Vec<NodeId>),
+    /// An object store, by its URL.
+    Store(String),
+    /// This node's copies of chunks from object stores. It may forget any.
+    Cache,
+}
+
+impl dyn Host {
+    /// The state of this node, which may be stale. Fails while the node is quarantined.
+    pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
+        self.live().admitted_view()
+    }
+
+    /// Waits until the state satisfies the consistency.
+    pub async fn view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        match consistency {
+            Consistency::Linearizable => self.catch_up().await?,
+            Consistency::Stale { min_index: 0 } => {}
+            Consistency::Stale { min_index } => self.wait_until_applied(min_index).await?,
+        }
+        StateView::new(self.state()?, self.now(), consistency)
+    }
+
+    /// Returns once the leader has applied the request, with the index at which it was executed.
+    pub async fn propose(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
+        let proposal = calls::proposal(&request.into());
+        match self.request(proposal, Route::AnyLeader).await? {
+            Answer::Applied(index, reply) => Ok((index, reply)),
+            other => Err(Failure::new(Code::Internal, format!("unexpected answer {other:?}"))),
+        }
+    }
+
+    /// Like `propose`, but also waits until this node has applied the request.
+    pub async fn commit(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
+        let (index, reply) = self.propose(request).await?;
+        self.wait_until_applied(index).await.map_err(|_| lags_behind(index))?;
+        Ok((index, reply))
+    }
+
+    /// Whether clients keep this cluster busy, so that bulk work should yield to them.
+    pub fn is_busy(&self) -> bool {
+        self.jobs().load.lock().is_busy(self.elapsed_ms(), self.activity())
+    }
+}
+
+/// The failure of a command that was executed, but that this node has not applied.
+pub fn lags_behind(index: Index) -> Failure {
+    let message = format!("the command was executed at index {index}, but this node lags");
+    Failure::new(Code::OutcomeUnknown, message).hint("`ratoon audit` shows the command")
+}

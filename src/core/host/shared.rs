@@ -1,0 +1,88 @@
+//! What the jobs of one node share with each other, and with its status.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use parking_lot::Mutex;
+
+use super::JobBoard;
+use crate::pack::PackId;
+use crate::raft::Input;
+use crate::replica::{Collected, LoadMeter, PackProgress, Pipeline};
+use crate::types::Reply;
+
+#[derive(Default)]
+pub struct JobState {
+    pub board: JobBoard,
+    /// An entry has given the leader new work.
+    pub started: Signal,
+    pub load: Mutex<LoadMeter>,
+    pub collected: Mutex<Collected>,
+    pub pipeline: Pipeline,
+    /// Packs that this node could not read from its own disk, or from anywhere.
+    pub suspect_packs: Mutex<BTreeSet<PackId>>,
+    /// Own copies that were damaged or missing, and were replaced.
+    pub repaired_packs: AtomicU64,
+    pub join: Mutex<PackProgress>,
+}
+
+impl JobState {
+    /// Call it with each report of the applier.
+    pub fn note_applied(&self, report: &Input) {
+        let Input::Applied { replies, .. } = report else { return };
+        for applied in replies {
+            match applied.reply {
+                Ok(Reply::Started) => self.started.raise(),
+                Ok(Reply::Purged { rows, bytes, .. }) => self.collected.lock().add(rows, bytes),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Limits and counts the writes to a destination of backups, after their compression.
+#[derive(Default)]
+pub struct BackupTraffic {
+    /// Bytes per second; 0: no limit.
+    pub rate: AtomicU64,
+    pub written_bytes: AtomicU64,
+}
+
+/// Wakes any number of tasks.
+#[derive(Default)]
+pub struct Signal(Mutex<Option<(oneshot::Sender<()>, Shared<oneshot::Receiver<()>>)>>);
+
+impl Signal {
+    /// Completes when the signal is raised after this call. Call it before you look for the work.
+    pub fn next(&self) -> impl Future<Output = ()> + Unpin + Send + use<> {
+        let mut waiting = self.0.lock();
+        let (_, raised) = waiting.get_or_insert_with(|| {
+            let (sender, receiver) = oneshot::channel();
+            (sender, receiver.shared())
+        });
+        raised.clone().map(drop)
+    }
+
+    pub fn raise(&self) {
+        // The receivers complete when their sender is dropped.
+        let waiting = self.0.lock().take();
+        drop(waiting);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_reaches_all_who_asked_before_it_and_none_who_ask_later() {
+        let signal = Signal::default();
+        let earlier = [signal.next(), signal.next()];
+        signal.raise();
+        assert_eq!(earlier.map(FutureExt::now_or_never), [Some(()); 2]);
+        assert_eq!(signal.next().now_or_never(), None);
+    }
+}

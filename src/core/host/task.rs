@@ -1,0 +1,85 @@
+//! Work that runs beside its caller.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::{AbortHandle, abortable};
+
+use super::Host;
+use crate::types::{Code, Failure};
+
+/// How work competes for processors.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Priority {
+    /// It never waits behind other work, so it must not block for long.
+    Urgent,
+    /// Clients may wait for it. It may hash, compress, and read the disk.
+    Normal,
+    /// It yields to all other work.
+    Low,
+}
+
+/// The result of work that a host runs. The work ends when this is dropped.
+#[must_use]
+pub struct Task<T> {
+    result: oneshot::Receiver<Result<T, Failure>>,
+    work: AbortHandle,
+}
+
+impl dyn Host {
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Task<T> {
+        let (sender, result) = oneshot::channel();
+        // If the task is dropped while the work ends, its result is not wanted.
+        let (running, work) = abortable(work.map(|result| drop(sender.send(result))));
+        self.start(priority, running.map(drop).boxed());
+        Task { result, work }
+    }
+}
+
+impl<T> Future for Task<T> {
+    type Output = Result<T, Failure>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let stopped = |_| Err(Failure::new(Code::ShuttingDown, "the node is shutting down"));
+        self.result.poll_unpin(context).map(|result| result.unwrap_or_else(stopped))
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.work.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::Machine;
+
+    #[test]
+    fn work_runs_without_being_awaited_and_ends_when_its_task_is_dropped() {
+        let machine = Machine::default();
+        let host = machine.found(1).host();
+        let sleeper = |ms| {
+            let (own, (woken, has_woken)) = (host.clone(), oneshot::channel());
+            let work = async move {
+                own.sleep(ms).await;
+                Ok(woken.send(own.elapsed_ms()))
+            };
+            (host.spawn(Priority::Normal, work), has_woken)
+        };
+        let (_kept, mut short) = sleeper(10);
+        let (dropped, mut long) = sleeper(30);
+        machine.pass(20);
+        drop(dropped);
+        machine.pass(20);
+        assert_eq!(short.try_recv(), Ok(Some(10)));
+        assert_eq!(long.try_recv(), Err(oneshot::Canceled));
+    }
+}
