@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "backup",
     "links",
     "jobs",
+    "memory",
 ];
 
 /// The code of a file, without its comments and its tests.

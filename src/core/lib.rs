@@ -8,12 +8,16 @@ pub mod backup;
 pub mod codec;
 pub mod files;
 pub mod health;
+pub mod host;
 pub mod integrity;
+pub mod jobs;
 pub mod kv;
 #[cfg(test)]
 mod layers;
+pub mod links;
 pub mod log;
 pub mod manifest;
+pub mod memory;
 mod messages;
 pub mod pack;
 pub mod proto;

@@ -1,0 +1,12 @@
+//! Clusters in memory, for unit tests and for drills of the simulation. Their entries are applied
+//! at once, and their clock jumps to the next timer.
+
+mod machine;
+mod node;
+mod objects;
+#[cfg(test)]
+pub(crate) mod testing;
+
+pub use machine::{Executor, Machine};
+pub use node::MemoryHost;
+pub use objects::MemoryObjects;

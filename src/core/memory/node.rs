@@ -1,0 +1,387 @@
+//! A node of a cluster in memory. There is no raft: a request becomes an entry, which all nodes apply at once.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use slog::Logger;
+
+use super::machine::Parts;
+use super::objects::Unreachable;
+use super::{Machine, MemoryObjects};
+use crate::codec::encode_entry;
+use crate::host::{
+    BackupTraffic, Clock, Disk, FileOptions, Host, JobOptions, JobState, LinkOptions, Place,
+    Priority, Rebuild, Remote, Route, ScrubOptions,
+};
+use crate::kv::{Batch, KvError, View};
+use crate::log::{HardState, LogStart, LogStore, LogWrite};
+use crate::manifest::{Manifest, Part};
+use crate::objects::Objects;
+use crate::proto::internal::v1::{Damage, ScrubAnswer, ScrubCall};
+use crate::proto::v1;
+use crate::raft::{Answer, ClientRequest, Input, normal_entry};
+use crate::replica::{Live, LiveState};
+use crate::snapshots::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
+use crate::state::{Genesis, State, StepSizes, genesis};
+use crate::storage::memory::{MemoryState, MemoryStorage};
+use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
+use crate::types::{
+    Addresses, ClusterId, Code, CommitTime, Committed, Failure, Index, Keyring, Node, NodeId, Now,
+    Payload, RegisteredClient, Reply,
+};
+
+const FOUNDER: NodeId = NodeId(1);
+const CREATED_UNIX_MS: u64 = 1_700_000_000_000;
+const SNAPSHOT_CHUNK_BYTES: u32 = 4_096;
+
+pub struct MemoryHost {
+    pub db: MemoryState,
+    pub packs: Arc<MemoryObjects>,
+    pub is_leader: AtomicBool,
+    /// Calls and packs do not reach it. Entries do.
+    pub is_cut_off: AtomicBool,
+    /// The state that a repair has built.
+    pub rebuilt: Arc<Mutex<Option<MemoryState>>>,
+    /// All that jobs have passed to `Host::report`.
+    pub reports: Mutex<Vec<Input>>,
+    id: NodeId,
+    /// All nodes of its cluster.
+    members: Arc<Mutex<Vec<Weak<MemoryHost>>>>,
+    machine: Arc<Parts>,
+    /// The commit time when the machine's clock was 0.
+    began: CommitTime,
+    state: Mutex<State>,
+    live: Live<MemoryState>,
+    storage: MemoryStorage,
+    snapshots: MemorySnapshotStore,
+    /// The state of each snapshot, whose only part contains its position in this list.
+    snapshot_states: Mutex<Vec<MemoryState>>,
+    options: JobOptions,
+    jobs: JobState,
+    logger: Logger,
+}
+
+impl Machine {
+    /// The initial state of a cluster whose id consists of this byte.
+    pub fn genesis(cluster: u8) -> Genesis {
+        let at = |port: u16| format!("cluster{cluster}:{port}");
+        let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 };
+        Genesis {
+            cluster: ClusterId([cluster; 16]),
+            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false },
+            keyring: Keyring::of_node((FOUNDER, [cluster; 32])),
+            created_unix_ms: CREATED_UNIX_MS,
+            client: RegisteredClient::first([0; 32]),
+        }
+    }
+
+    /// Starts a new cluster. Its jobs do not run.
+    pub fn found(&self, cluster: u8) -> Arc<MemoryHost> {
+        let db = MemoryState::new();
+        db.write(&genesis(&Machine::genesis(cluster))).expect("memory does not fail");
+        self.resume(db)
+    }
+
+    /// Starts a cluster with this state, whose only node must have the id 1.
+    pub fn resume(&self, db: MemoryState) -> Arc<MemoryHost> {
+        self.start_node(FOUNDER, db, Arc::default())
+    }
+
+    /// Starts another node of the cluster of `member`, with a copy of its state.
+    pub fn add_node(&self, member: &MemoryHost, id: NodeId) -> Arc<MemoryHost> {
+        let checkpoint = member.db.checkpoint().expect("memory does not fail");
+        self.start_node(id, MemoryState::from_checkpoint(&checkpoint), member.members.clone())
+    }
+
+    fn start_node(
+        &self,
+        id: NodeId,
+        db: MemoryState,
+        members: Arc<Mutex<Vec<Weak<MemoryHost>>>>,
+    ) -> Arc<MemoryHost> {
+        let state = State::load(&*db.view()).expect("the state is intact");
+        let start = LogStart { index: state.applied(), term: state.applied_term() };
+        let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
+        let live = Live::new(Some((1, db.clone())), state.register().clone());
+        live.health.note_applied(&[state.mark()]);
+        let host = Arc::new(MemoryHost {
+            db,
+            packs: Arc::default(),
+            is_leader: AtomicBool::new(id == FOUNDER),
+            is_cut_off: AtomicBool::new(false),
+            rebuilt: Arc::default(),
+            id,
+            members,
+            reports: Mutex::default(),
+            machine: self.0.clone(),
+            began: state.time(),
+            state: Mutex::new(state),
+            live,
+            storage: MemoryStorage::create(start, hard_state),
+            snapshots: MemorySnapshotStore::new(PinPolicy::default()),
+            snapshot_states: Mutex::default(),
+            options: JobOptions {
+                collect: StepSizes::default(),
+                files: FileOptions { upload_ms: 60_000, grace_ms: 20_000 },
+                links: LinkOptions::default(),
+                scrub: ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 4_096 },
+            },
+            jobs: JobState::default(),
+            logger: Logger::root(slog::Discard, slog::o!()),
+        });
+        host.members.lock().push(Arc::downgrade(&host));
+        host
+    }
+}
+
+impl MemoryHost {
+    pub fn host(self: &Arc<Self>) -> Arc<dyn Host> {
+        self.clone()
+    }
+
+    /// A copy of the state that the only part of one of this node's snapshots stands for.
+    pub fn state_of(&self, part: &[u8]) -> Option<MemoryState> {
+        let position = usize::from_be_bytes(part.try_into().ok()?);
+        let checkpoint = self.snapshot_states.lock().get(position)?.checkpoint().ok()?;
+        Some(MemoryState::from_checkpoint(&checkpoint))
+    }
+
+    fn members(&self) -> Vec<Arc<MemoryHost>> {
+        self.members.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn reach(&self, node: NodeId) -> Result<Arc<MemoryHost>, Failure> {
+        let member = self.members().into_iter().find(|member| member.id == node);
+        let reached =
+            member.filter(|member| node == self.id || !member.is_cut_off.load(Ordering::Relaxed));
+        reached
+            .ok_or_else(|| Failure::new(Code::Unavailable, format!("node {node} does not answer")))
+    }
+
+    /// Returns the answer of this node.
+    fn commit(&self, request: &[u8]) -> Result<Answer, Failure> {
+        let entry = encode_entry(self.now().monotonic_ms, request);
+        for other in self.members().iter().filter(|member| member.id != self.id) {
+            // It gives the same answer, or shows its damage to the test.
+            let _answer = other.apply(entry.clone());
+        }
+        self.apply(entry)
+    }
+
+    fn apply(&self, entry: Bytes) -> Result<Answer, Failure> {
+        let mut state = self.state.lock();
+        let (index, term) = (state.applied() + 1, state.applied_term());
+        let write = LogWrite { entries: vec![normal_entry(index, term, &entry)], hard_state: None };
+        self.storage.log().write(&[write]).map_err(KvError::from)?;
+        let committed = Committed { index, term, payload: Payload::Command(entry) };
+        let mut batch = Batch::default();
+        let outcome = state.apply(&self.db.latest(), &mut batch, &committed)?;
+        self.db.write(&batch)?;
+        self.live.health.note_applied(&[state.mark()]);
+        if outcome.digest_due {
+            self.live.health.keep_view(index, self.db.view());
+        }
+        if outcome.reply == Ok(Reply::Started) {
+            self.jobs.started.raise();
+        }
+        Ok(Answer::Applied(outcome.index, outcome.reply?))
+    }
+
+    fn build_snapshot(&self) -> Result<Answer, Failure> {
+        let (state, mut states) = (self.state.lock(), self.snapshot_states.lock());
+        let content = Bytes::from(states.len().to_be_bytes().to_vec());
+        states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
+        let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, SNAPSHOT_CHUNK_BYTES);
+        let manifest = Manifest {
+            cluster: state.cluster(),
+            index: state.applied(),
+            term: state.applied_term(),
+            conf_state: state.conf_state().clone(),
+            chunk_bytes: SNAPSHOT_CHUNK_BYTES,
+            parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
+            created_unix_ms: self.now().unix_ms,
+        };
+        let stored = self.snapshots.insert(&manifest, vec![content], self.elapsed_ms());
+        stored.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+        Ok(Answer::Snapshot(manifest.index))
+    }
+}
+
+#[async_trait]
+impl Clock for MemoryHost {
+    fn local_time(&self) -> Now {
+        let monotonic_ms = self.machine.executor.now_us() / 1_000;
+        Now { monotonic_ms, unix_ms: self.began.unix_ms + monotonic_ms }
+    }
+
+    async fn sleep(&self, ms: u64) {
+        self.machine.executor.sleep(ms.saturating_mul(1_000)).await;
+    }
+}
+
+#[async_trait]
+impl Host for MemoryHost {
+    fn id(&self) -> NodeId {
+        self.id
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.members().iter().map(|member| member.id).collect()
+    }
+
+    fn leads(&self) -> bool {
+        self.is_leader.load(Ordering::Relaxed)
+    }
+
+    fn now(&self) -> CommitTime {
+        self.began.after(self.elapsed_ms())
+    }
+
+    fn options(&self) -> &JobOptions {
+        &self.options
+    }
+
+    fn logger(&self) -> &Logger {
+        &self.logger
+    }
+
+    fn jobs(&self) -> &JobState {
+        &self.jobs
+    }
+
+    fn live(&self) -> &dyn LiveState {
+        &self.live
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        self
+    }
+
+    fn start(&self, _: Priority, work: BoxFuture<'static, ()>) {
+        self.machine.executor.spawn((), work);
+    }
+
+    /// The test finds the new state in `rebuilt`.
+    fn restart(&self) {}
+
+    fn report(&self, input: Input) {
+        self.reports.lock().push(input);
+    }
+
+    async fn request(&self, request: ClientRequest, _: Route) -> Result<Answer, Failure> {
+        match request {
+            ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
+                self.commit(&request)
+            }
+            ClientRequest::BuildSnapshot => self.build_snapshot(),
+            other => Err(Failure::new(Code::InvalidArgument, format!("{other:?} needs raft"))),
+        }
+    }
+
+    async fn catch_up(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn wait_until_applied(&self, _: Index) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn activity(&self) -> u64 {
+        0
+    }
+
+    async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        crate::integrity::answer(&self.reach(node)?.host(), call).await
+    }
+
+    fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
+        self.machine.dialled.lock().push(profile.name.clone());
+        let remote = self.machine.remotes.lock().get(&profile.name).cloned();
+        remote.ok_or_else(|| Failure::new(Code::Unavailable, "the remote does not answer"))
+    }
+
+    fn bulk_rate(&self) -> u64 {
+        0
+    }
+
+    async fn throttle(&self, _: usize) {}
+
+    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure> {
+        match place {
+            Place::Node(node) => match self.reach(*node) {
+                Ok(member) => Ok(member.packs.clone()),
+                Err(failure) => Ok(Arc::new(Unreachable(failure))),
+            },
+            Place::Store(url) => Ok(self.machine.store(url)),
+            Place::Cache => Ok(Arc::new(MemoryObjects::default())),
+            Place::Pipeline(_) => Err(Failure::new(Code::Unavailable, "packs are sent directly")),
+        }
+    }
+
+    fn destination(
+        &self,
+        url: &str,
+        _: &[u8],
+        _: Arc<BackupTraffic>,
+    ) -> Result<Arc<dyn Objects>, Failure> {
+        Ok(self.machine.store(url))
+    }
+}
+
+impl Disk for MemoryHost {
+    fn log(&self) -> &dyn LogStore {
+        self.storage.log()
+    }
+
+    fn snapshots(&self) -> &dyn SnapshotStore {
+        &self.snapshots
+    }
+
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
+        self.storage.directory().save_damage(damage)
+    }
+
+    fn refresh(&self) -> Result<(), KvError> {
+        Ok(())
+    }
+
+    fn remains(&self) -> Option<Arc<dyn View>> {
+        None
+    }
+
+    fn salvage(&self) -> Option<Arc<dyn View>> {
+        None
+    }
+
+    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
+        Ok(Box::new(RebuiltState { db: MemoryState::new(), finished: self.rebuilt.clone() }))
+    }
+
+    fn discard_rebuild(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
+struct RebuiltState {
+    db: MemoryState,
+    finished: Arc<Mutex<Option<MemoryState>>>,
+}
+
+impl Rebuild for RebuiltState {
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
+        self.db.write(batch)
+    }
+
+    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
+        Ok(self.db.view())
+    }
+
+    fn finish(self: Box<Self>, _: Index) -> Result<(), Failure> {
+        *self.finished.lock() = Some(self.db);
+        Ok(())
+    }
+}

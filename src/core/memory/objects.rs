@@ -1,0 +1,74 @@
+//! An object store in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::objects::{Objects, PutMode};
+use crate::types::{Code, Failure};
+
+#[derive(Default)]
+pub struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
+
+impl MemoryObjects {
+    /// All objects by name, to inspect or damage them.
+    pub fn content(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        self.0.lock()
+    }
+}
+
+#[async_trait]
+impl Objects for MemoryObjects {
+    async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
+        let mut content = self.content();
+        if mode == PutMode::Create && content.contains_key(name) {
+            return Err(Failure::new(Code::AlreadyExists, format!("{name} exists")));
+        }
+        content.insert(name.to_owned(), pieces.concat().into());
+        Ok(())
+    }
+
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure> {
+        let Range { start, end } = range.unwrap_or(0..u64::MAX);
+        Ok(self.content().get(name).map(|object| {
+            let within = |offset: u64| offset.min(object.len() as u64) as usize;
+            object.slice(within(start)..within(end))
+        }))
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
+        let content = self.content();
+        let names = content.keys().filter_map(|name| name.strip_prefix(directory));
+        Ok(names.map(|name| name.trim_start_matches('/').to_owned()).collect())
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), Failure> {
+        self.content().remove(name);
+        Ok(())
+    }
+}
+
+/// The packs of a node that does not answer.
+pub(super) struct Unreachable(pub Failure);
+
+#[async_trait]
+impl Objects for Unreachable {
+    async fn put(&self, _: &str, _: Vec<Bytes>, _: PutMode) -> Result<(), Failure> {
+        Err(self.0.clone())
+    }
+
+    async fn get(&self, _: &str, _: Option<Range<u64>>) -> Result<Option<Bytes>, Failure> {
+        Err(self.0.clone())
+    }
+
+    async fn list(&self, _: &str) -> Result<Vec<String>, Failure> {
+        Err(self.0.clone())
+    }
+
+    async fn delete(&self, _: &str) -> Result<(), Failure> {
+        Err(self.0.clone())
+    }
+}
