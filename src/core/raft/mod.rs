@@ -42,3 +42,4 @@ pub use io::{
 };
 pub use log_bounds::LogBounds;
 pub use wire::logged_entry;
+pub(crate) use wire::normal_entry;

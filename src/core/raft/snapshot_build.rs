@@ -96,7 +96,7 @@ impl SnapshotBuild {
         slog::error!(cx.logger, "no snapshot could be built"; "error" => reason);
         for request_id in std::mem::take(&mut self.requests) {
             let message = format!("no snapshot could be built: {reason}");
-            let failure = Failure::new(Code::Internal, message).hint("see the node's log");
+            let failure = Failure::new(Code::LocalFault, message).hint("see the node's log");
             cx.answer(request_id, Err(failure));
         }
     }

@@ -61,6 +61,13 @@ pub fn decode_entry(stored: &LogEntry) -> Result<eraftpb::Entry, WireError> {
     Ok(entry)
 }
 
+/// An entry with a command, as the log stores it.
+pub fn normal_entry(index: u64, term: u64, data: &Bytes) -> LogEntry {
+    let entry = eraftpb::Entry { index, term, data: data.clone(), ..eraftpb::Entry::default() };
+    let bytes = entry.write_to_bytes().expect("an entry has no required fields");
+    LogEntry { index, term, bytes: bytes.into() }
+}
+
 /// An entry as a backup stores it.
 pub fn logged_entry(stored: &LogEntry) -> Result<LoggedEntry, WireError> {
     let entry = decode_entry(stored)?;

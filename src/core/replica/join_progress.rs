@@ -1,8 +1,11 @@
 //! The progress of a join. A new node fetches the packs of files after its snapshot, and they may be far
 //! larger. So its transfer counts both, from the start.
 
+use crate::kv::View;
 use crate::proto::v1::Transfer;
+use crate::state::{StateError, files, read};
 use crate::transfer::RateMeter;
+use crate::types::NodeId;
 use crate::types::{Now, TransferState};
 
 /// The packs that this node has fetched to join, since it started.
@@ -28,12 +31,23 @@ enum Phase {
 }
 
 impl PackProgress {
-    pub fn has_begun(&self) -> bool {
+    /// Follows the state of this node.
+    pub fn update(&mut self, view: &dyn View, node: NodeId, now: Now) -> Result<(), StateError> {
+        let is_joining = read::nodes(view)?.iter().any(|own| own.id == node && own.lacks_packs);
+        if is_joining && !self.has_begun() {
+            let held = files::packs(view, |_, row| row.holders.contains(&node.0))?;
+            self.begin(held.iter().map(|(_, row)| row.bytes).sum());
+        }
+        self.handle_state(now, files::storage(view)?.bytes, is_joining);
+        Ok(())
+    }
+
+    fn has_begun(&self) -> bool {
         self.phase != Phase::NotBegun
     }
 
     /// `held_bytes`: what the node has fetched before it started.
-    pub fn begin(&mut self, held_bytes: u64) {
+    fn begin(&mut self, held_bytes: u64) {
         if !self.has_begun() {
             self.phase = Phase::Fetching;
             self.done_bytes = held_bytes;
@@ -41,7 +55,7 @@ impl PackProgress {
     }
 
     /// Takes what the state says: the size of all packs, and whether this node has yet to fetch some.
-    pub fn handle_state(&mut self, now: Now, total_bytes: u64, is_joining: bool) {
+    fn handle_state(&mut self, now: Now, total_bytes: u64, is_joining: bool) {
         if self.phase != Phase::Fetching {
             return;
         }

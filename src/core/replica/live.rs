@@ -6,11 +6,11 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::ReplicaError;
 use crate::health::Health;
-use crate::kv::StoreFault;
+use crate::kv::{StoreFault, View};
 use crate::proto::internal::v1::damage::Cause;
 use crate::state::{State, StateError, scrub};
 use crate::storage::StateStorage;
-use crate::types::{Register, SnapshotId};
+use crate::types::{Code, Failure, Register, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
@@ -97,4 +97,55 @@ impl<S: StateStorage> Live<S> {
     pub fn lock_prepared(&self) -> MutexGuard<'_, Option<Prepared<S>>> {
         self.prepared.lock()
     }
+}
+
+/// What jobs use of `Live`, whatever stores the state.
+pub trait LiveState: Send + Sync {
+    fn health(&self) -> &Health;
+    fn register(&self) -> Arc<Register>;
+    /// Changes when a snapshot is installed. None: there is no state.
+    fn generation(&self) -> Option<u64>;
+    /// Fails without a state, and while the node is quarantined.
+    fn admitted_view(&self) -> Result<Arc<dyn View>, Failure>;
+    /// The state, damaged or not, for reading much of it once.
+    fn view_for_sweep(&self) -> Result<Arc<dyn View>, Failure>;
+    fn doubt(&self) -> Option<String>;
+    fn note_failed_reads(&self);
+}
+
+impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
+    fn health(&self) -> &Health {
+        &self.health
+    }
+
+    fn register(&self) -> Arc<Register> {
+        Live::register(self)
+    }
+
+    fn generation(&self) -> Option<u64> {
+        self.current().map(|(generation, _)| generation)
+    }
+
+    fn admitted_view(&self) -> Result<Arc<dyn View>, Failure> {
+        self.health.condition().admit_client()?;
+        Ok(self.current().ok_or_else(not_ready)?.1.view())
+    }
+
+    fn view_for_sweep(&self) -> Result<Arc<dyn View>, Failure> {
+        Ok(self.current().ok_or_else(not_ready)?.1.view_for_sweep())
+    }
+
+    fn doubt(&self) -> Option<String> {
+        Live::doubt(self)
+    }
+
+    fn note_failed_reads(&self) {
+        Live::note_failed_reads(self);
+    }
+}
+
+/// Error for a node without state.
+pub fn not_ready() -> Failure {
+    Failure::new(Code::NotReady, "this node waits for its first snapshot")
+        .hint("ask another node, or wait; `ratoon status` shows the progress")
 }

@@ -1,0 +1,93 @@
+//! Garbage collection, materializations and merges on the leader: one step at a time, with pauses that leave
+//! half of the apply throughput to clients.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::backoff::Backoff;
+use crate::host::{Host, Job, JobStep, Route};
+use crate::kv::View;
+use crate::raft::{Answer, ClientRequest};
+use crate::state::{Planner, Step, read};
+use crate::types::{Code, CollectCommand, Command, Failure, Reply};
+
+/// Interval between checks for garbage, ms.
+const CHECK_MS: u64 = 1_000;
+/// Pause of materializations after a disk was full, ms.
+const COPY_PAUSE_MS: u64 = 60_000;
+/// Minimum pause between steps, ms.
+const STEP_PAUSE_MS_MIN: u64 = 5;
+
+pub struct Collector {
+    host: Arc<dyn Host>,
+    planner: Planner,
+}
+
+impl Collector {
+    pub fn new(host: Arc<dyn Host>) -> Collector {
+        Collector { planner: Planner::new(host.options().collect), host }
+    }
+
+    fn plan(&mut self, now_ms: u64) -> Result<Option<Step>, Failure> {
+        let view = self.host.state()?;
+        let step = self.planner.next(&*view, now_ms)?;
+        self.host.jobs().collected.lock().superseded = self.planner.superseded();
+        if let Some(Step::Collect(CollectCommand::EndCopy { layer, proved: false })) = step {
+            self.report_broken_copy(&*view, layer);
+        }
+        Ok(step)
+    }
+
+    fn report_broken_copy(&self, view: &dyn View, layer: u64) {
+        // If the name cannot be read, the number of the layer remains.
+        let name = read::collection_of(view, layer).ok().flatten().map(|name| name.to_string());
+        slog::error!(self.host.logger(), "a materialization is abandoned: a copy differs from its original";
+            "collection" => name, "layer" => layer);
+    }
+}
+
+#[async_trait]
+impl Job for Collector {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let now_ms = self.host.now().monotonic_ms;
+        let Some(step) = self.plan(now_ms)? else {
+            return Ok(JobStep::Idle { pause_ms: CHECK_MS });
+        };
+        let is_purge = matches!(step, Step::Collect(CollectCommand::Purge(_)));
+        let writers_wait = matches!(step, Step::Collect(CollectCommand::Advance(_)));
+        let began_ms = self.host.elapsed_ms();
+        let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
+        match &answer {
+            Ok(Answer::Applied(_, Reply::Purged { done: true, .. })) if is_purge => {
+                self.host.jobs().collected.lock().passes += 1;
+            }
+            // Only copies and merges are refused. Collecting garbage instead makes space for them.
+            Err(Failure { code: Code::DiskFull, .. }) => {
+                self.planner.pause_copies_until(now_ms + COPY_PAUSE_MS);
+            }
+            _ => {}
+        }
+        let took_ms = if writers_wait { 0 } else { self.host.elapsed_ms() - began_ms };
+        answer.map(|_| JobStep::Worked { pause_ms: took_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) })
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(CHECK_MS, CHECK_MS)
+    }
+}
+
+impl Drop for Collector {
+    fn drop(&mut self) {
+        self.host.jobs().collected.lock().superseded = 0;
+    }
+}
+
+fn proposal(step: Step) -> ClientRequest {
+    match &step {
+        Step::Collect(command) if Command::from(command.clone()).stores_data() => {
+            ClientRequest::ProposeData(step.encode())
+        }
+        Step::Collect(_) | Step::Time => ClientRequest::Propose(step.encode()),
+    }
+}

@@ -1,0 +1,124 @@
+//! The supervisor: decides which background jobs a node runs, and starts and ends them.
+//!
+//! | job | runs on | is in |
+//! |---|---|---|
+//! | health, chain, self-check, repair | every node | `integrity` |
+//! | packs | every node | `files` |
+//! | log-retention | every node | `backup` |
+//! | collector | the leader | `collector.rs` |
+//! | scrub | the leader | `integrity` |
+//! | backup | the leader, for each destination | `backup` |
+//! | link | the leader, for each fetch and mirror | `links` |
+//! | push | the node that a client has asked, while that client waits | `links` |
+
+mod collector;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::{Either, select};
+
+use self::collector::Collector;
+use crate::backup::{BackupJob, LogRetention};
+use crate::files::Upkeep;
+use crate::host::{Host, Job, JobId, Supervised, Task};
+use crate::integrity::{ChainVote, HealthReport, Repair, Scrubber, SelfCheck};
+use crate::links::Fetch;
+use crate::state::{backups, links};
+use crate::types::Failure;
+
+/// Interval of the check whether this node leads.
+const CHECK_MS: u64 = 250;
+/// A leader lists its destinations and links this often, and whenever an entry has started work.
+const LISTING_MS: u64 = 5_000;
+
+const ON_EVERY_NODE: [JobId; 6] = [
+    JobId::Health,
+    JobId::Chain,
+    JobId::SelfCheck,
+    JobId::Repair,
+    JobId::Packs,
+    JobId::LogRetention,
+];
+
+/// Runs the jobs of a node. They end when this future is dropped.
+pub async fn supervise(host: Arc<dyn Host>) {
+    let _on_every_node: Vec<_> = ON_EVERY_NODE.iter().filter_map(|id| start(&host, id)).collect();
+    let mut of_leader = LeaderJobs::default();
+    loop {
+        let started = host.jobs().started.next();
+        of_leader.update(&host);
+        // The meter averages between its calls, so it needs regular ones.
+        host.is_busy();
+        if let Either::Left(_) = select(started, host.sleep(CHECK_MS)).await {
+            of_leader.listing_due_ms = 0;
+        }
+    }
+}
+
+#[derive(Default)]
+struct LeaderJobs {
+    running: BTreeMap<JobId, Option<Task<()>>>,
+    listing_due_ms: u64,
+}
+
+impl LeaderJobs {
+    fn update(&mut self, host: &Arc<dyn Host>) {
+        if !host.leads() {
+            *self = LeaderJobs::default();
+            return;
+        }
+        if host.elapsed_ms() < self.listing_due_ms {
+            return;
+        }
+        let mut wanted = BTreeSet::from([JobId::Collector, JobId::Scrub]);
+        match listed_jobs(host) {
+            Ok(listed) => {
+                wanted.extend(listed);
+                self.listing_due_ms = host.elapsed_ms() + LISTING_MS;
+            }
+            // The running jobs meet the same failure, and show it. The next check lists again.
+            Err(_) => wanted.extend(self.running.keys().cloned()),
+        }
+        self.running.retain(|id, _| wanted.contains(id));
+        for id in wanted {
+            self.running.entry(id).or_insert_with_key(|id| start(host, id));
+        }
+    }
+}
+
+/// The jobs for which the state has a row.
+fn listed_jobs(host: &Arc<dyn Host>) -> Result<Vec<JobId>, Failure> {
+    let view = host.state()?;
+    let destinations = backups::list(&*view, host.now())?.into_iter();
+    let backups = destinations.map(|backup| JobId::Backup { url: backup.url });
+    Ok(backups.chain(links::active_links(&*view)?.into_iter().map(JobId::Link)).collect())
+}
+
+/// None: only a client starts such a job.
+fn start(host: &Arc<dyn Host>, id: &JobId) -> Option<Task<()>> {
+    let own = host.clone();
+    Some(match id {
+        JobId::Health => spawn(host, id, HealthReport::new(own)),
+        JobId::Chain => spawn(host, id, ChainVote::new(own)),
+        JobId::SelfCheck => spawn(host, id, SelfCheck::new(own)),
+        JobId::Repair => spawn(host, id, Repair::new(own)),
+        JobId::Packs => spawn(host, id, Upkeep::new(own)),
+        JobId::LogRetention => spawn(host, id, LogRetention::new(own)),
+        JobId::Collector => spawn(host, id, Collector::new(own)),
+        JobId::Scrub => spawn(host, id, Scrubber::new(own)),
+        JobId::Backup { url } => spawn(host, id, BackupJob::new(own, url.clone())),
+        JobId::Link(scope) => spawn(host, id, Fetch::new(own, scope.clone())),
+        JobId::Push { .. } => return None,
+    })
+}
+
+fn spawn(host: &Arc<dyn Host>, id: &JobId, job: impl Job + 'static) -> Task<()> {
+    let supervised = Supervised::new(host.clone(), id.clone(), job);
+    host.spawn(id.priority(), async move {
+        supervised.run().await;
+        Ok(())
+    })
+}

@@ -1,0 +1,73 @@
+use std::sync::atomic::Ordering;
+
+use crate::integrity::Cause;
+use crate::kv::Family;
+use crate::memory::testing::Cluster;
+use crate::proto::v1::job::State;
+use crate::proto::v1::{BackupAction, SetBackupRequest};
+use crate::state::testing::*;
+
+fn names(cluster: &Cluster) -> String {
+    let host = cluster.host();
+    let jobs = host.jobs().board.status(host.local_time());
+    jobs.into_iter().map(|job| job.name).collect::<Vec<_>>().join(" ")
+}
+
+fn set_backup(action: BackupAction) -> Command {
+    let (url, key) = ("file:///b".to_owned(), vec![1; 32].into());
+    let set = SetBackupRequest { url, key, action: action.into(), ..Default::default() };
+    Command::Backup(BackupCommand::Set(set).into())
+}
+
+const OF_EVERY_NODE: &str = "health chain self-check repair packs log-retention";
+
+#[test]
+fn the_jobs_of_a_leader_begin_and_end_with_its_term() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.run(set_backup(BackupAction::Unspecified)).unwrap();
+    for is_leader in [true, false, true] {
+        cluster.nodes[0].is_leader.store(is_leader, Ordering::Relaxed);
+        cluster.machine.pass(300);
+        let more = if is_leader { " collector scrub backup" } else { "" };
+        assert_eq!(names(&cluster), format!("{OF_EVERY_NODE}{more}"));
+    }
+}
+
+#[test]
+fn an_entry_starts_and_ends_a_job_at_once_and_all_end_with_the_supervisor() {
+    let mut cluster = Cluster::of(1).with_jobs();
+    for (action, count) in [(BackupAction::Unspecified, 1), (BackupAction::Forget, 0)] {
+        cluster.machine.pass(1_100);
+        cluster.run(set_backup(action)).unwrap();
+        cluster.machine.pass(1);
+        assert_eq!(cluster.jobs("backup").len(), count);
+    }
+    cluster.stop_jobs();
+    assert_eq!(names(&cluster), "");
+}
+
+#[test]
+fn a_listing_that_fails_once_is_repeated_without_another_entry() {
+    let cluster = Cluster::of(3);
+    cluster.run(set_backup(BackupAction::Unspecified)).unwrap();
+    let host = cluster.host();
+    host.live().health().note_damage(Cause::Outvoted, "planted");
+    (1..3).for_each(|position| cluster.cut_off(position, true));
+    let cluster = cluster.with_jobs();
+    cluster.machine.pass(1_000);
+    assert_eq!(cluster.jobs("backup"), []);
+    assert_ne!(cluster.jobs("collector")[0].state(), State::Idle, "it shows what is wrong");
+    host.live().health().reset();
+    assert!(cluster.until(|| cluster.jobs("backup").len() == 1) <= 300);
+}
+
+#[test]
+fn the_collector_deletes_the_rows_of_a_dropped_collection() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1 b=2 a=3");
+    let rows = || rows_of(&*cluster.view(), Family::Records).len();
+    cluster.machine.pass(5_000);
+    assert!(rows() >= 2);
+    cluster.run(Command::drop_collection(collection("c"))).unwrap();
+    cluster.until(|| rows() == 0);
+}

@@ -1,0 +1,106 @@
+//! Chooses whether a pack is sent to each voter, or to one that passes it on to the next.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::limits::PACK_ADD_MS_MIN;
+use crate::types::NodeId;
+
+/// The next trial is due after this many times the duration of the last, within these limits.
+const TRIAL_FACTOR: u64 = 20;
+const TRIAL_MS_MIN: u64 = 10_000;
+const TRIAL_MS_MAX: u64 = 60_000;
+
+/// How long a writer waits for the other nodes in a trial, where equal nodes may get the pack one after the other. Also how long a pipeline may
+/// take if the trial took `ms`. Afterwards, there must be time to send the pack directly.
+pub(crate) fn patience_ms(ms: u64) -> u64 {
+    (2 * ms + 250).min(PACK_ADD_MS_MIN / 2)
+}
+
+/// What a node knows about the ways to the other voters.
+#[derive(Default)]
+pub struct Pipeline {
+    trial: Mutex<Trial>,
+    /// Of the packs that are being sent. A new one waits behind them.
+    queued_bytes: AtomicU64,
+}
+
+/// The last pack that was sent to all voters directly, to measure them.
+#[derive(Default)]
+struct Trial {
+    /// The other voters that kept up, the fastest first. Empty once a pipeline has failed.
+    nodes: Vec<NodeId>,
+    /// With those that were queued before it.
+    bytes: u64,
+    ms: u64,
+    next_ms: u64,
+}
+
+/// Counts bytes as queued until it is dropped.
+pub(crate) struct Queued<'a>(&'a Pipeline, u64);
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.queued_bytes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+#[derive(PartialEq, Debug)]
+pub(crate) enum PackRoute {
+    Direct,
+    Trial,
+    Pipeline { nodes: Vec<NodeId>, patience_ms: u64 },
+}
+
+impl Pipeline {
+    /// Counts a pack as queued. Also returns the bytes of all queued packs, including this one.
+    pub(crate) fn queue(&self, bytes: u64) -> (Queued<'_>, u64) {
+        (Queued(self, bytes), bytes + self.queued_bytes.fetch_add(bytes, Ordering::Relaxed))
+    }
+
+    /// Packs are sent directly until the next trial.
+    pub(crate) fn failed(&self) {
+        self.trial.lock().nodes.clear();
+    }
+
+    pub(crate) fn route(&self, others: &[NodeId], bytes: u64, now_ms: u64) -> PackRoute {
+        let mut trial = self.trial.lock();
+        if trial.next_ms <= now_ms {
+            trial.next_ms = now_ms + TRIAL_MS_MIN;
+            return PackRoute::Trial;
+        }
+        if trial.nodes.len() != others.len()
+            || !others.iter().all(|node| trial.nodes.contains(node))
+        {
+            return PackRoute::Direct;
+        }
+        let patience_ms = patience_ms(trial.ms * bytes.max(trial.bytes) / trial.bytes);
+        PackRoute::Pipeline { nodes: trial.nodes.clone(), patience_ms }
+    }
+
+    pub(crate) fn record(&self, nodes: Vec<NodeId>, bytes: u64, ms: u64, now_ms: u64) {
+        let next_ms = now_ms + (TRIAL_FACTOR * ms).clamp(TRIAL_MS_MIN, TRIAL_MS_MAX);
+        *self.trial.lock() = Trial { nodes, bytes, ms, next_ms };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipeline_needs_a_recent_trial_in_which_all_voters_kept_up() {
+        let (pipeline, [two, three, four]) = (Pipeline::default(), [2, 3, 4].map(NodeId));
+        assert_eq!(pipeline.route(&[two, three], 100, 0), PackRoute::Trial);
+        assert_eq!(pipeline.route(&[two, three], 100, 1), PackRoute::Direct, "one trial at a time");
+        pipeline.record(vec![three, two], 100, 1_000, 1_000);
+        let through = |patience_ms| PackRoute::Pipeline { nodes: vec![three, two], patience_ms };
+        assert_eq!(pipeline.route(&[two, three], 10, 1_001), through(2_250));
+        assert_eq!(pipeline.route(&[two, three], 200, 1_001), through(4_250));
+        assert_eq!(pipeline.route(&[two, three], 900, 20_999), through(5_000));
+        assert_eq!(pipeline.route(&[two, four], 100, 1_001), PackRoute::Direct);
+        assert_eq!(pipeline.route(&[two, three, four], 100, 1_001), PackRoute::Direct);
+        assert_eq!(pipeline.route(&[two, three], 100, 21_000), PackRoute::Trial);
+    }
+}

@@ -1,0 +1,56 @@
+//! A view of the state, with the time at which it is read.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use crate::kv::View;
+use crate::state::read;
+use crate::types::{CommitTime, Consistency, Failure, Index, Moment};
+
+/// An immutable view of the state at one applied index.
+#[derive(Clone)]
+pub struct StateView {
+    /// Input of the functions in `state::read`.
+    pub view: Arc<dyn View>,
+    /// The last applied index in the view.
+    pub index: Index,
+    /// Times of day (Unix ms) at which the state equals this view: from its last entry until now. If
+    /// the view may be stale, only the time of its last entry.
+    quiet: RangeInclusive<u64>,
+    /// The present time by the clocks of the cluster.
+    pub now: CommitTime,
+}
+
+impl StateView {
+    /// `view` must satisfy the consistency.
+    pub fn new(
+        view: Arc<dyn View>,
+        now: CommitTime,
+        consistency: Consistency,
+    ) -> Result<StateView, Failure> {
+        let index = read::applied(&*view)?;
+        let last_unix_ms = read::time(&*view)?.unix_ms;
+        let quiet_until = match consistency {
+            Consistency::Linearizable => now.unix_ms,
+            Consistency::Stale { .. } => last_unix_ms,
+        };
+        Ok(StateView { view, index, quiet: last_unix_ms..=quiet_until, now })
+    }
+
+    /// Resolves a time after the last entry to the index of this view. The state alone cannot do
+    /// this, because it only knows the times of its entries.
+    pub fn resolve(&self, moment: Moment) -> Moment {
+        match moment {
+            Moment::Time(time) if self.quiet.contains(&time) => Moment::Index(self.index),
+            Moment::Ago(ms) => match self.now.unix_ms.saturating_sub(ms) {
+                // A stale view shows the newest state that it has.
+                time if time >= *self.quiet.start() => Moment::Index(self.index),
+                time => Moment::Time(time),
+            },
+            Moment::Within(ms) => Moment::Within(
+                ms.saturating_sub(self.now.unix_ms.saturating_sub(*self.quiet.start())),
+            ),
+            other => other,
+        }
+    }
+}
