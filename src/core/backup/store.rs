@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
-use super::chain::{Chain, Link};
+use super::BackupError;
+use super::timeline::{Point, Timeline};
 use crate::files::digest_of;
 use crate::objects::{Objects, PutMode};
 use crate::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef};
@@ -31,6 +32,12 @@ pub(super) fn manifest_name(number: u64) -> String {
 
 pub(super) fn data_name((job, serial): (u64, u64)) -> String {
     format!("{DATA}/{job:012}-{serial:09}")
+}
+
+/// The inverse of `data_name`, for a name without its directory.
+pub(super) fn data_id(name: &str) -> Option<(u64, u64)> {
+    let (job, serial) = name.split_once('-')?;
+    job.parse().ok().zip(serial.parse().ok())
 }
 
 pub(super) fn damaged(problem: impl std::fmt::Display) -> Failure {
@@ -59,6 +66,20 @@ impl ObjectSnapshotStore {
             }
         }
         Err(failure)
+    }
+
+    pub(super) async fn contains(&self, name: &str) -> Result<bool, Failure> {
+        for _ in 0..ATTEMPTS {
+            if self.0.contains(name).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails unless the store has an object that was written to it.
+    pub(super) async fn require(&self, name: String) -> Result<(), BackupError> {
+        if self.contains(&name).await? { Ok(()) } else { Err(BackupError::Vanished(name)) }
     }
 
     pub(super) async fn decode<M: Message + Default>(
@@ -90,10 +111,11 @@ impl ObjectSnapshotStore {
 
     /// The newest manifest, whose number is at least `known`. The listing only tells where to begin.
     pub async fn newest(&self, known: u64) -> Result<Option<BackupManifest>, Failure> {
-        let (mut number, mut newest) =
-            (self.manifest_numbers().await?.into_iter().fold(known.max(1), u64::max), None);
+        let mut number = self.manifest_numbers().await?.into_iter().fold(known.max(1), u64::max);
+        let mut newest = None;
         while let Some(manifest) = self.manifest(number).await? {
-            (number, newest) = (number + 1, Some(manifest));
+            newest = Some(manifest);
+            number += 1;
         }
         Ok(newest)
     }
@@ -114,13 +136,11 @@ impl ObjectSnapshotStore {
         }
     }
 
-    pub(super) async fn load(&self, points: Vec<BackupPoint>) -> Result<Chain, Failure> {
-        let links = stream::iter(points).map(|point| async move {
-            Ok(Link {
-                contents: self.decode(point.contents.clone().unwrap_or_default()).await?,
-                point,
-            })
+    pub(super) async fn load(&self, summaries: Vec<BackupPoint>) -> Result<Timeline, Failure> {
+        let points = stream::iter(summaries).map(|summary| async move {
+            let contents = self.decode(summary.contents.clone().unwrap_or_default()).await?;
+            Ok::<_, Failure>(Point { summary, contents })
         });
-        links.buffered(SMALL_REQUESTS).try_collect().await.map(Chain)
+        Ok(Timeline { points: points.buffered(SMALL_REQUESTS).try_collect().await? })
     }
 }

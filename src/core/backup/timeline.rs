@@ -1,0 +1,303 @@
+//! The points of a destination with their contents: which of them can be restored, and which are kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::proto::internal::v1::{BackupPoint, ObjectRef, PointContents};
+use crate::types::Index;
+
+const MINUTE_MS: u64 = 60_000;
+/// Of the scheduled points that are older than twice such a period, the last of each period is kept.
+pub(super) const PERIODS_MS: [u64; 3] = [5 * MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS];
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct Point {
+    /// What the manifest says of it. It names no object while its contents are not stored.
+    pub summary: BackupPoint,
+    pub contents: PointContents,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Timeline {
+    /// The oldest first.
+    pub points: Vec<Point>,
+}
+
+/// For each point, the position of the snapshot from which the log leads to it.
+fn bases<'a>(points: impl Iterator<Item = &'a BackupPoint>) -> Vec<Option<usize>> {
+    let mut base = None;
+    let base_of = |(position, point): (usize, &BackupPoint)| {
+        if point.has_snapshot {
+            base = Some(position);
+        } else if !point.has_log {
+            base = None;
+        }
+        base
+    };
+    points.enumerate().map(base_of).collect()
+}
+
+/// The points that can be restored, with their positions.
+pub fn restore_points(points: &[BackupPoint]) -> Vec<(usize, &BackupPoint)> {
+    let bases = bases(points.iter());
+    let all = points.iter().enumerate();
+    all.filter(|(position, point)| point.has_packs && bases[*position].is_some()).collect()
+}
+
+/// Whether a restore point is kept although there is a `next` one.
+fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64) -> bool {
+    let age_ms = now_ms.saturating_sub(point.monotonic_ms);
+    let is_last_of_period = match PERIODS_MS.iter().rfind(|period_ms| age_ms > 2 * **period_ms) {
+        Some(period_ms) => point.monotonic_ms / period_ms < next.monotonic_ms / period_ms,
+        None => true,
+    };
+    age_ms < keep_ms && (point.is_manual || is_last_of_period)
+}
+
+impl Point {
+    /// The contents must be stored again afterwards.
+    pub fn edit(&mut self) -> &mut PointContents {
+        self.summary.contents = None;
+        &mut self.contents
+    }
+
+    /// Takes over the changes of packs from the previous point, which cannot be restored afterwards.
+    fn inherit_packs(&mut self, previous: &mut Point) {
+        previous.summary.has_packs = false;
+        if previous.contents.added_packs.is_empty() && previous.contents.removed_packs.is_empty() {
+            return;
+        }
+        let (earlier, own) = (previous.edit(), self.edit());
+        let mut removed: BTreeSet<Bytes> = own.removed_packs.drain(..).collect();
+        // A pack that was added there and removed here is in neither list.
+        let surviving = earlier.added_packs.drain(..).filter(|pack| !removed.remove(&pack.id));
+        own.added_packs.extend(surviving);
+        own.removed_packs.extend(earlier.removed_packs.drain(..).chain(removed));
+    }
+
+    /// Takes over the log from the previous point, unless it has a gap or is not needed.
+    fn inherit_log(&mut self, previous: Point) {
+        self.summary.has_log &= previous.summary.has_log && !self.summary.has_snapshot;
+        let log = [previous.contents.log, std::mem::take(&mut self.contents.log)].concat();
+        self.edit().log = if self.summary.has_log { log } else { Vec::new() };
+    }
+}
+
+impl Timeline {
+    pub fn summaries(&self) -> Vec<BackupPoint> {
+        self.points.iter().map(|point| point.summary.clone()).collect()
+    }
+
+    /// The points from the last snapshot on; none if the log has a gap after it.
+    pub fn since_snapshot(&self) -> &[Point] {
+        let base = bases(self.points.iter().map(|point| &point.summary)).pop().flatten();
+        &self.points[base.unwrap_or(self.points.len())..]
+    }
+
+    /// The last point, if it can be restored.
+    pub fn head(&self) -> Option<&BackupPoint> {
+        let last = self.since_snapshot().last()?;
+        Some(&last.summary).filter(|summary| summary.has_packs)
+    }
+
+    /// The stored packs of the last point, by their ids.
+    pub fn packs(&self) -> BTreeMap<Bytes, ObjectRef> {
+        let mut packs = BTreeMap::new();
+        for Point { contents, .. } in &self.points {
+            for id in &contents.removed_packs {
+                packs.remove(id);
+            }
+            for pack in &contents.added_packs {
+                packs.insert(pack.id.clone(), pack.object.clone().unwrap_or_default());
+            }
+        }
+        packs
+    }
+
+    /// All objects that the points name. Snapshots share pieces, so some appear twice.
+    pub fn objects(&self) -> Vec<ObjectRef> {
+        let mut objects = Vec::new();
+        for Point { summary, contents } in &self.points {
+            objects.extend(contents.snapshot.iter().flat_map(|part| part.pieces.clone()));
+            objects.extend(contents.log.iter().cloned());
+            objects.extend(summary.contents.clone());
+            objects.extend(contents.added_packs.iter().filter_map(|pack| pack.object.clone()));
+        }
+        objects
+    }
+
+    /// Merges the points that are no longer wanted into their successors. The newest restore point stays
+    /// whatever its age, and so do the `unfinished` points, whose snapshot or packs are being stored.
+    pub fn thin(&mut self, now_ms: u64, keep_ms: u64, unfinished: &[Index]) {
+        let summaries = self.summaries();
+        let wanted = wanted_positions(&summaries, now_ms, keep_ms, unfinished);
+        let bases = bases(summaries.iter());
+        let snapshots: BTreeSet<_> =
+            wanted.iter().filter_map(|position| bases[*position]).collect();
+        let mut points = std::mem::take(&mut self.points).into_iter().enumerate().peekable();
+        while let Some((position, mut point)) = points.next() {
+            if !wanted.contains(&position)
+                && let Some((_, next)) = points.peek_mut()
+            {
+                next.inherit_packs(&mut point);
+                if !snapshots.contains(&position) {
+                    next.inherit_log(point);
+                    continue;
+                }
+            }
+            self.points.push(point);
+        }
+    }
+}
+
+fn wanted_positions(
+    points: &[BackupPoint],
+    now_ms: u64,
+    keep_ms: u64,
+    unfinished: &[Index],
+) -> BTreeSet<usize> {
+    let restorable = restore_points(points);
+    let mut wanted: BTreeSet<_> = points.len().checked_sub(1).into_iter().collect();
+    for (number, (position, point)) in restorable.iter().enumerate() {
+        let next = restorable.get(number + 1);
+        if next.is_none_or(|(_, next)| is_wanted(point, next, now_ms, keep_ms)) {
+            wanted.insert(*position);
+        }
+    }
+    wanted.extend((0..points.len()).filter(|at| unfinished.contains(&points[*at].index)));
+    wanted
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::proto::internal::v1::{StoredPack, StoredPart};
+
+    const FOR_EVER: u64 = u64::MAX;
+
+    fn object(job: u64, serial: u64) -> ObjectRef {
+        ObjectRef { job, serial, ..ObjectRef::default() }
+    }
+
+    /// A point for each word: its minute, which is also its index, and letters. `s`: it has a snapshot;
+    /// `m`: a person asked for it; `g`: the log has a gap before it; `p`: it lacks packs. Each point adds a
+    /// pack, and removes the pack of the point before the previous one.
+    fn timeline(words: &str) -> Timeline {
+        let mut points: Vec<Point> = Vec::new();
+        for word in words.split(' ') {
+            let index: u64 = word.trim_end_matches(char::is_alphabetic).parse().unwrap();
+            let summary = BackupPoint {
+                index,
+                monotonic_ms: index * MINUTE_MS,
+                has_log: !points.is_empty() && !word.contains('g'),
+                has_snapshot: word.contains('s'),
+                has_packs: !word.contains('p'),
+                is_manual: word.contains('m'),
+                ..BackupPoint::default()
+            };
+            let id = |index: u64| Bytes::from(index.to_string());
+            let part = StoredPart { pieces: vec![object(2, index)], ..StoredPart::default() };
+            let old = points.iter().rev().nth(1);
+            let contents = PointContents {
+                log: Vec::from_iter(summary.has_log.then(|| object(1, index))),
+                snapshot: Vec::from_iter(summary.has_snapshot.then_some(part)),
+                removed_packs: Vec::from_iter(old.map(|old| id(old.summary.index))),
+                added_packs: vec![StoredPack { id: id(index), object: Some(object(3, index)) }],
+            };
+            points.push(Point { summary, contents });
+        }
+        Timeline { points }
+    }
+
+    fn restorable(timeline: &Timeline) -> Vec<Index> {
+        restore_points(&timeline.summaries()).iter().map(|(_, point)| point.index).collect()
+    }
+
+    fn kept(words: &str, now_minute: u64, keep_ms: u64) -> Vec<Index> {
+        let mut timeline = timeline(words);
+        timeline.thin(now_minute * MINUTE_MS, keep_ms, &[]);
+        restorable(&timeline)
+    }
+
+    /// What a restore of each point reads: its snapshot, the log after that, and its packs.
+    fn restores(timeline: &Timeline) -> BTreeMap<Index, [Vec<ObjectRef>; 3]> {
+        let summaries = timeline.summaries();
+        let restores = restore_points(&summaries).into_iter().map(|(position, point)| {
+            let before = Timeline { points: timeline.points[..=position].to_vec() };
+            let (base, later) = before.since_snapshot().split_first().unwrap();
+            let log = later.iter().flat_map(|point| point.contents.log.clone()).collect();
+            let packs = before.packs().into_values().collect();
+            (point.index, [base.contents.snapshot[0].pieces.clone(), log, packs])
+        });
+        restores.collect()
+    }
+
+    #[test]
+    fn a_point_needs_its_packs_and_an_unbroken_log_from_a_snapshot() {
+        assert_eq!(restorable(&timeline("1 2s 3 4p 5 6g 7 8s")), [2, 3, 5, 8]);
+        assert_eq!(timeline("1s 2").head().map(|point| point.index), Some(2));
+        assert_eq!(timeline("1s 2p").head(), None);
+        assert_eq!(timeline("1s 2g").head(), None);
+    }
+
+    #[test]
+    fn older_points_are_thinned_to_the_last_of_longer_periods() {
+        let minutes = "1s 2 4 5 9 11 12 61 62";
+        assert_eq!(kept("1s 2 4 5 9", 10, FOR_EVER), [1, 2, 4, 5, 9]);
+        assert_eq!(kept(minutes, 63, FOR_EVER), [4, 9, 12, 61, 62]);
+        assert_eq!(kept(minutes, 200, FOR_EVER), [12, 62]);
+        assert_eq!(kept(minutes, 5_000, FOR_EVER), [62]);
+    }
+
+    #[test]
+    fn a_requested_point_stays_until_it_expires_and_the_newest_never_does() {
+        assert_eq!(kept("1s 2m 3 4", 5_000, FOR_EVER), [2, 4]);
+        assert_eq!(kept("1s 2m 3 4", 5_000, 100 * MINUTE_MS), [4]);
+        assert_eq!(kept("1s 2 3p 4g", 5_000, 0), [2]);
+    }
+
+    #[test]
+    fn expired_points_give_up_their_objects_once_a_newer_snapshot_exists() {
+        let mut timeline = timeline("1s 2 3s 4");
+        timeline.thin(5 * MINUTE_MS, 0, &[]);
+        let mut objects: Vec<_> = timeline.objects().iter().map(ObjectRef::id).collect();
+        objects.sort_unstable();
+        assert_eq!(objects, [(1, 4), (2, 3), (3, 3), (3, 4)]);
+    }
+
+    #[test]
+    fn a_point_that_is_still_being_stored_stays() {
+        let mut timeline = timeline("1s 2p 3p 4");
+        timeline.thin(5 * MINUTE_MS, 0, &[2]);
+        let indexes: Vec<_> = timeline.summaries().iter().map(|point| point.index).collect();
+        assert_eq!(indexes, [1, 2, 4]);
+    }
+
+    proptest! {
+        #[test]
+        fn thinning_never_changes_what_a_remaining_point_restores(
+            steps in proptest::collection::vec((1..200_u64, "s?m?(g|||)(p|||)"), 1..30),
+            rounds in proptest::collection::vec((0..3_000_u64, 0..4_000_u64), 1..4),
+        ) {
+            let mut minute = 0;
+            let words = steps.iter().map(|(minutes, letters)| {
+                minute += minutes;
+                format!("{minute}{letters}")
+            });
+            let mut timeline = timeline(&words.collect::<Vec<_>>().join(" "));
+            let before = restores(&timeline);
+            for (later, keep_minutes) in rounds {
+                minute += later;
+                timeline.thin(minute * MINUTE_MS, keep_minutes * MINUTE_MS, &[]);
+                let after = restores(&timeline);
+                prop_assert_eq!(after.keys().last(), before.keys().last());
+                for (index, objects) in &after {
+                    prop_assert_eq!(objects, &before[index]);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Writes the data objects of one session. They are named by the session, so a deposed leader never
+//! overwrites those of its successor.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use super::BackupError;
+use super::store::{ObjectSnapshotStore, SMALL_REQUESTS, data_name};
+use crate::fault::{self, Point};
+use crate::files::{PackId, Packs};
+use crate::host::Host;
+use crate::limits::MIB;
+use crate::objects::PutMode;
+use crate::proto::internal::v1::{ObjectRef, PackRow, StoredPack};
+use crate::state::files;
+use crate::types::{Failure, Index};
+
+/// A round begins no more uploads of packs, or of a snapshot, after this time. The log must not wait.
+const UPLOADS_MS_MAX: u64 = 2_000;
+const UPLOADS: usize = 3;
+/// While it yields to clients, a job uploads one object at a time, and then pauses this many times as long.
+const PAUSE_FACTOR: u64 = 4;
+const PAUSE_MS_MAX: u64 = 500;
+/// Smaller segments of the log are joined when their points are merged.
+const SEGMENT_BYTES_MIN: u64 = MIB as u64;
+
+pub(super) struct Uploader {
+    pub store: ObjectSnapshotStore,
+    pub yields_to_clients: bool,
+    host: Arc<dyn Host>,
+    session: Index,
+    written: Mutex<Written>,
+}
+
+#[derive(Default)]
+struct Written {
+    last_serial: u64,
+    /// The objects that `confirm` has yet to find.
+    unconfirmed: Vec<String>,
+}
+
+impl Uploader {
+    pub fn new(host: Arc<dyn Host>, store: ObjectSnapshotStore, session: Index) -> Uploader {
+        Uploader { store, yields_to_clients: false, host, session, written: Mutex::default() }
+    }
+
+    pub async fn put(&self, pieces: Vec<Bytes>) -> Result<ObjectRef, Failure> {
+        let mut hasher = blake3::Hasher::new();
+        for piece in &pieces {
+            hasher.update(piece);
+        }
+        let digest = hasher.finalize().as_bytes().to_vec().into();
+        let serial = {
+            let mut written = self.written.lock();
+            written.last_serial += 1;
+            written.last_serial
+        };
+        let object = ObjectRef { job: self.session, serial, digest, bytes: hasher.count() };
+        let name = data_name(object.id());
+        self.store.0.put(&name, pieces, PutMode::Overwrite).await?;
+        self.written.lock().unconfirmed.push(name);
+        fault::point(Point::BackupObjectStored);
+        Ok(object)
+    }
+
+    /// Fails unless the store has all objects that were written since the last success. A directory accepts
+    /// writes also while its volume is not mounted.
+    pub async fn confirm(&self) -> Result<(), BackupError> {
+        let names = self.written.lock().unconfirmed.clone();
+        let checks = stream::iter(names).map(|name| self.store.require(name));
+        checks.buffered(SMALL_REQUESTS).try_collect::<()>().await?;
+        self.written.lock().unconfirmed.clear();
+        Ok(())
+    }
+
+    /// None: the pack was deleted meanwhile.
+    pub async fn put_pack(&self, id: PackId, row: PackRow) -> Result<Option<StoredPack>, Failure> {
+        let pack = match Packs::new(self.host.clone()).fetch(id, &row).await {
+            Err(_) if files::pack(&*self.host.state()?, id)?.is_none() => return Ok(None),
+            fetched => fetched?,
+        };
+        let object = self.put(pack.pieces).await?;
+        Ok(Some(StoredPack { id: id.to_bytes(), object: Some(object) }))
+    }
+
+    /// Runs requests until the time of the round is over. Returns the results of those that were begun,
+    /// which are the first ones, in any order.
+    pub async fn for_one_round<Item, Request: Future>(
+        &self,
+        items: Vec<Item>,
+        request: impl Fn(Item) -> Request,
+    ) -> Vec<Request::Output> {
+        let ends_ms = self.host.elapsed_ms() + UPLOADS_MS_MAX;
+        let is_in_time = || self.host.elapsed_ms() < ends_ms;
+        if !self.yields_to_clients {
+            let in_time = stream::iter(items).take_while(|_| ready(is_in_time()));
+            return in_time.map(request).buffer_unordered(UPLOADS).collect().await;
+        }
+        let (mut items, mut results) = (items.into_iter(), Vec::new());
+        while is_in_time()
+            && let Some(item) = items.next()
+        {
+            let began_ms = self.host.elapsed_ms();
+            results.push(request(item).await);
+            // A slow store is no burden to this node.
+            let took_ms = self.host.elapsed_ms() - began_ms;
+            self.host.sleep(PAUSE_MS_MAX.min(PAUSE_FACTOR * took_ms)).await;
+        }
+        results
+    }
+
+    /// The same log in fewer objects.
+    pub async fn compact_log(&self, segments: &[ObjectRef]) -> Result<Vec<ObjectRef>, Failure> {
+        let mut log = Vec::new();
+        for group in small_groups(segments) {
+            log.push(match &group[..] {
+                [only] => only.clone(),
+                _ => self.join(group).await?,
+            });
+        }
+        Ok(log)
+    }
+
+    /// Two encoded segments, one after the other, are the encoding of one.
+    async fn join(&self, segments: Vec<ObjectRef>) -> Result<ObjectRef, Failure> {
+        let reads =
+            stream::iter(segments).map(|segment| async move { self.store.read(&segment).await });
+        self.put(reads.buffered(SMALL_REQUESTS).try_collect().await?).await
+    }
+}
+
+/// Gathers neighbours until they reach the smallest size of a segment. A larger one stays alone.
+fn small_groups(segments: &[ObjectRef]) -> Vec<Vec<ObjectRef>> {
+    let mut groups: Vec<Vec<ObjectRef>> = Vec::new();
+    let mut group_bytes = 0;
+    for segment in segments {
+        match groups.last_mut() {
+            Some(group) if group_bytes < SEGMENT_BYTES_MIN && segment.bytes < SEGMENT_BYTES_MIN => {
+                group.push(segment.clone());
+                group_bytes += segment.bytes;
+            }
+            _ => {
+                groups.push(vec![segment.clone()]);
+                group_bytes = segment.bytes;
+            }
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_segments_are_joined_so_that_no_byte_is_rewritten_for_ever() {
+        let tenth = SEGMENT_BYTES_MIN.div_ceil(10);
+        let segment = |tenths| ObjectRef { bytes: tenths * tenth, ..ObjectRef::default() };
+        let groups = small_groups(&[4, 4, 4, 4, 10, 1, 1].map(segment));
+        let tenths = |group: &Vec<ObjectRef>| group.iter().map(|one| one.bytes / tenth).collect();
+        let groups: Vec<Vec<u64>> = groups.iter().map(tenths).collect();
+        assert_eq!(groups, [vec![4, 4, 4], vec![4], vec![10], vec![1, 1]]);
+    }
+}
