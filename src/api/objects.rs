@@ -16,6 +16,11 @@ pub trait Objects: Send + Sync {
     /// None: there is no such object. The caller verifies the bytes.
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure>;
 
+    /// Unlike a listing, the answer is never out of date.
+    async fn contains(&self, name: &str) -> Result<bool, Failure> {
+        Ok(self.get(name, None).await?.is_some())
+    }
+
     /// The names in a directory, without that of the directory. The list may be out of date.
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure>;
 

@@ -131,6 +131,10 @@ impl Objects for Store {
         self.if_exists(reading.await)
     }
 
+    async fn contains(&self, name: &str) -> Result<bool, Failure> {
+        Ok(self.if_exists(self.store.head(&self.path(name)).await)?.is_some())
+    }
+
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
         let listed = self
             .store

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::lock::Mutex;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 
-use super::chain::{Chain, restore_points};
 use super::store::{ObjectSnapshotStore, damaged};
+use super::timeline::{Timeline, restore_points};
 use crate::codec::{decode_entry, decode_request};
 use crate::fault::{self, Point};
 use crate::files::{Chunk, ChunkRef, ChunkSource, PackId};
@@ -32,7 +32,7 @@ pub struct Restore {
     pub point: BackupPoint,
     pub store: ObjectSnapshotStore,
     /// Up to the point.
-    chain: Chain,
+    timeline: Timeline,
 }
 
 impl Restore {
@@ -51,19 +51,19 @@ impl Restore {
         let (at, point) = fitting.ok_or_else(|| {
             Failure::new(Code::BackupNotFound, "no complete backup has this moment")
         })?;
-        let chain = store.load(manifest.points[..=at].to_vec()).await?;
-        Ok(Restore { point: point.clone(), store: store.clone(), chain })
+        let timeline = store.load(manifest.points[..=at].to_vec()).await?;
+        Ok(Restore { point: point.clone(), store: store.clone(), timeline })
     }
 
     /// The files of the snapshot.
     pub fn parts(&self) -> &[StoredPart] {
-        &self.chain.since_snapshot()[0].contents.snapshot
+        &self.timeline.since_snapshot()[0].contents.snapshot
     }
 
     /// All objects of this point and of the earlier ones.
     pub fn objects(&self) -> Vec<ObjectRef> {
         let by_id: BTreeMap<_, _> =
-            self.chain.objects().into_iter().map(|it| (it.id(), it)).collect();
+            self.timeline.objects().into_iter().map(|object| (object.id(), object)).collect();
         by_id.into_values().collect()
     }
 
@@ -80,10 +80,12 @@ impl Restore {
     /// Brings a state up to the point: that of the snapshot, or of an earlier point.
     pub async fn replay(&self, db: &impl StateStorage) -> Result<(), Failure> {
         let mut state = State::load(&*db.view())?;
-        let later = self.chain.0.iter().filter(|link| link.point.index > state.applied());
-        let segments: Vec<_> = later.flat_map(|link| link.contents.log.clone()).collect();
-        let mut segments =
-            stream::iter(segments).map(|it| self.store.decode::<LogSegment>(it)).buffered(READS);
+        let later =
+            self.timeline.points.iter().filter(|point| point.summary.index > state.applied());
+        let segments: Vec<_> = later.flat_map(|point| point.contents.log.clone()).collect();
+        let mut segments = stream::iter(segments)
+            .map(|segment| self.store.decode::<LogSegment>(segment))
+            .buffered(READS);
         while let Some(LogSegment { entries }) = segments.try_next().await? {
             apply(&mut state, db, entries)?;
             fault::point(Point::RestoreReplayed);
@@ -96,7 +98,7 @@ impl Restore {
 
     /// The packs of the restored state with their objects, and the number that the cluster had lost.
     pub fn packs(&self, view: &dyn View) -> Result<(Vec<RestoredPack>, u64), Failure> {
-        let (mut stored, mut packs, mut lost) = (self.chain.packs(), Vec::new(), 0);
+        let (mut stored, mut packs, mut lost) = (self.timeline.packs(), Vec::new(), 0);
         for (id, row) in files::packs(view, |_, _| true)? {
             match stored.remove(&id.to_bytes()) {
                 Some(object) => packs.push((id, row, object)),
@@ -112,7 +114,7 @@ impl Restore {
         RestoredChunks {
             view,
             store: self.store.clone(),
-            packs: self.chain.packs(),
+            packs: self.timeline.packs(),
             cached: Mutex::default(),
         }
     }
@@ -146,10 +148,10 @@ impl LoggedEntry {
                 command @ (Command::AddLearner(node)
                 | Command::PromoteNode(node)
                 | Command::RemoveNode(node)),
-            ) = &request.map(|it| it.command)
+            ) = &request.map(|request| request.command)
             {
-                conf_state.voters.retain(|it| *it != node.0);
-                conf_state.learners.retain(|it| *it != node.0);
+                conf_state.voters.retain(|id| *id != node.0);
+                conf_state.learners.retain(|id| *id != node.0);
                 conf_state
                     .voters
                     .extend(matches!(command, Command::PromoteNode(_)).then_some(node.0));
@@ -184,7 +186,7 @@ impl ChunkSource for RestoredChunks {
         let (id, _, run) = files::locate(&*self.view, wanted)?;
         let (mut cached, lacks) =
             (self.cached.lock().await, || damaged(format!("it lacks the pack {id}")));
-        let at = cached.iter().position(|it| it.0 == id);
+        let at = cached.iter().position(|(cached, _)| *cached == id);
         let pack = match at.and_then(|at| cached.remove(at)) {
             Some((_, pack)) => pack,
             None => self.store.read(self.packs.get(&id.to_bytes()).ok_or_else(lacks)?).await?,

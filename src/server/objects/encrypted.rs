@@ -4,11 +4,12 @@
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
+use ratoon_core::host::BackupTraffic;
 use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::types::{Code, Failure};
 use tokio::sync::Mutex;
@@ -19,24 +20,22 @@ const VERSION: u8 = 1;
 const CONTEXT: &str = "ratoon 2026-12 object of a backup";
 const ZSTD_LEVEL: i32 = 1;
 
-/// Limits and counts the writes to a destination.
-#[derive(Default)]
-pub struct Traffic {
-    /// Bytes per second; 0: no limit.
-    pub rate: AtomicU64,
-    pub written_bytes: AtomicU64,
-    turn: Mutex<()>,
-}
-
 pub struct Encrypted {
     store: Store,
     key: Vec<u8>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<BackupTraffic>,
+    /// Writes wait for the rate one after the other.
+    turn: Mutex<()>,
 }
 
 impl Encrypted {
-    pub fn open(url: &str, key: &[u8], traffic: Arc<Traffic>) -> Result<Encrypted, Failure> {
-        Ok(Encrypted { store: Store::open(url)?, key: key.to_vec(), traffic })
+    pub fn open(url: &str, key: &[u8], traffic: Arc<BackupTraffic>) -> Result<Encrypted, Failure> {
+        Ok(Encrypted {
+            store: Store::open(url)?,
+            key: key.to_vec(),
+            traffic,
+            turn: Mutex::default(),
+        })
     }
 
     fn key(&self, name: &str) -> RandomizedNonceKey {
@@ -70,10 +69,10 @@ impl Objects for Encrypted {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
         let sealed = seal(&self.key(name), pieces)
             .ok_or_else(|| Failure::new(Code::Internal, "an object cannot be encrypted"))?;
-        let (Traffic { rate, written_bytes, turn }, bytes) =
-            (&*self.traffic, sealed.iter().map(Bytes::len).sum::<usize>() as u64);
+        let BackupTraffic { rate, written_bytes } = &*self.traffic;
+        let bytes = sealed.iter().map(Bytes::len).sum::<usize>() as u64;
         if let Some(ms) = (bytes * 1000).checked_div(rate.load(Ordering::Relaxed)) {
-            let _turn = turn.lock().await;
+            let _turn = self.turn.lock().await;
             tokio::time::sleep(Duration::from_millis(ms)).await;
         }
         self.store.put(name, sealed, mode).await?;
@@ -89,6 +88,10 @@ impl Objects for Encrypted {
         let (key, hint) =
             (self.key(name), "the key is not that of this backup, or the object is damaged");
         blocking(move || unseal(&key, object.into()).map(Some).ok_or(failure.hint(hint))).await
+    }
+
+    async fn contains(&self, name: &str) -> Result<bool, Failure> {
+        self.store.contains(name).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {

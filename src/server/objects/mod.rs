@@ -8,7 +8,7 @@ use ratoon_core::types::{Code, Failure};
 
 pub use cache::Cache;
 pub use directory::PackDirectory;
-pub use encrypted::{Encrypted, Traffic};
+pub use encrypted::Encrypted;
 pub use ratoon_stores::Store;
 
 /// Runs work on the blocking pool.

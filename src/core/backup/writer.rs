@@ -1,0 +1,461 @@
+//! One leader's work on a destination. It changes its copy of the timeline in small steps, each of which
+//! leaves the timeline valid. So a round may fail anywhere, and the next one continues.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::BackupError;
+use super::store::{DATA, ObjectSnapshotStore, data_id, data_name, manifest_name};
+use super::timeline::{Point, Timeline, restore_points};
+use super::uploader::Uploader;
+use crate::fault;
+use crate::files::PackId;
+use crate::host::{Host, Route};
+use crate::kv::View;
+use crate::limits::MIB;
+use crate::manifest::Part;
+use crate::proto::internal::v1::{
+    BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
+};
+use crate::proto::v1::Backup;
+use crate::raft::{Answer, ClientRequest, logged_entry};
+use crate::snapshots::PartReader;
+use crate::state::{backups, files, read};
+use crate::types::{Code, Failure, Index};
+
+/// The parts of a snapshot are cut into objects of this many chunks.
+const PIECE_CHUNKS: usize = 8;
+/// A new snapshot is due when the log since the last is larger than this, and than half of that snapshot.
+const LOG_BYTES_MIN: u64 = 256 * MIB as u64;
+const SEGMENT_BYTES_MAX: u64 = 8 * MIB as u64;
+
+pub(super) struct Writer {
+    host: Arc<dyn Host>,
+    uploader: Uploader,
+    pub timeline: Timeline,
+    /// The last manifest, without its points.
+    pub manifest: BackupManifest,
+    pending: Option<PendingSnapshot>,
+    backlog: Option<Backlog>,
+    /// The packs were complete at this `changed_index` of the state.
+    packs_index: Option<Index>,
+    /// Objects that were unreferenced at the last inspection.
+    doomed: BTreeSet<String>,
+    /// A snapshot was completed since the last inspection.
+    pub has_new_snapshot: bool,
+}
+
+/// A snapshot that is being stored. Its parts stay readable, even if the node deletes it.
+struct PendingSnapshot {
+    index: Index,
+    parts: Vec<OpenPart>,
+    stored: BTreeMap<PieceKey, ObjectRef>,
+}
+
+struct OpenPart {
+    part: Part,
+    reader: Arc<dyn PartReader>,
+    chunk_bytes: u64,
+}
+
+/// See `StoredPart::id`, and the number of the piece.
+type PieceKey = (Bytes, usize);
+
+/// The packs that a point still lacks. Later points wait for it, so that restore points appear even while
+/// files arrive faster than they are backed up.
+struct Backlog {
+    index: Index,
+    changed_index: Index,
+    missing: Vec<(PackId, PackRow)>,
+}
+
+/// What a listing of the store shows.
+pub(super) enum Inspection {
+    /// Restores need this object, and the store lacks it.
+    Missing(String),
+    /// No later manifest can name these objects.
+    Complete { unreferenced: BTreeSet<String> },
+}
+
+fn unavailable(error: impl ToString) -> Failure {
+    Failure::new(Code::Unavailable, error.to_string())
+}
+
+/// The first applied entries after an index, up to `to`. None: the log no longer has them.
+pub(super) fn logged_entries(
+    host: &Arc<dyn Host>,
+    after: Index,
+    to: Index,
+) -> Result<Option<Vec<LoggedEntry>>, Failure> {
+    let log = host.disk().log();
+    let is_compacted = || log.start().index > after;
+    if is_compacted() {
+        return Ok(None);
+    }
+    let entries = log.entries(after + 1, to + 1, SEGMENT_BYTES_MAX);
+    // The log may also be compacted during the read.
+    if is_compacted() {
+        return Ok(None);
+    }
+    let entries = entries.map_err(unavailable)?;
+    entries.iter().map(|entry| logged_entry(entry).map(Some).map_err(unavailable)).collect()
+}
+
+impl OpenPart {
+    /// Equal parts share their pieces only if they are cut alike.
+    fn id(&self) -> Bytes {
+        [&self.part.digest.0[..], &self.chunk_bytes.to_be_bytes()].concat().into()
+    }
+
+    fn piece_keys(&self) -> impl Iterator<Item = PieceKey> {
+        (0..self.part.chunk_crc32c.len().div_ceil(PIECE_CHUNKS)).map(|piece| (self.id(), piece))
+    }
+
+    fn read_piece(&self, piece: usize) -> Result<Vec<Bytes>, Failure> {
+        let end = self.part.chunk_crc32c.len().min((piece + 1) * PIECE_CHUNKS);
+        (piece * PIECE_CHUNKS..end).map(|chunk| self.read_chunk(chunk)).collect()
+    }
+
+    fn read_chunk(&self, chunk: usize) -> Result<Bytes, Failure> {
+        let (part, offset) = (&self.part, chunk as u64 * self.chunk_bytes);
+        let mut bytes = vec![0; self.chunk_bytes.min(part.bytes - offset) as usize];
+        let problem = match self.reader.read_at(offset, &mut bytes) {
+            Ok(()) if crc32c::crc32c(&bytes) == part.chunk_crc32c[chunk] => return Ok(bytes.into()),
+            Ok(()) => "it is damaged".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let message = format!("the leader cannot read {} of its state: {problem}", part.name);
+        Err(Failure::new(Code::Corrupt, message))
+    }
+}
+
+impl PendingSnapshot {
+    /// Builds a snapshot of the present state. Pieces that the timeline has are not stored again.
+    async fn build(host: &Arc<dyn Host>, timeline: &Timeline) -> Result<PendingSnapshot, Failure> {
+        let applied = read::applied(&*host.state()?)?;
+        let index = loop {
+            match host.request(ClientRequest::BuildSnapshot, Route::AnyLeader).await? {
+                Answer::Snapshot(index) if index >= applied => break index,
+                // A build that was already running has an older state.
+                _ => {}
+            }
+        };
+        let store = host.disk().snapshots();
+        let built = store.list().into_iter().find(|snapshot| snapshot.index == index);
+        let id = built.ok_or_else(|| unavailable("the new snapshot is already deleted"))?.id;
+        let manifest = store.manifest(id).map_err(unavailable)?.manifest;
+        let mut parts = Vec::new();
+        for (part, number) in manifest.parts.iter().cloned().zip(0..) {
+            let reader = store.open_part(id, number).map_err(unavailable)?;
+            parts.push(OpenPart { part, reader, chunk_bytes: manifest.chunk_bytes.into() });
+        }
+        let mut stored = BTreeMap::new();
+        for part in timeline.points.iter().flat_map(|point| &point.contents.snapshot) {
+            let keys = (0..).map(|piece| (part.id.clone(), piece));
+            stored.extend(keys.zip(part.pieces.iter().cloned()));
+        }
+        Ok(PendingSnapshot { index, parts, stored })
+    }
+
+    async fn store_some(&mut self, uploader: &Uploader) -> Result<(), Failure> {
+        let mut missing = Vec::new();
+        for (position, part) in self.parts.iter().enumerate() {
+            let keys = part.piece_keys().filter(|key| !self.stored.contains_key(key));
+            missing.extend(keys.map(|key| (position, key)));
+        }
+        let parts = &self.parts;
+        let upload = |(position, key): (usize, PieceKey)| async move {
+            let object = uploader.put(parts[position].read_piece(key.1)?).await?;
+            Ok((key, object))
+        };
+        let results: Vec<Result<_, Failure>> = uploader.for_one_round(missing, upload).await;
+        self.stored.extend(results.iter().flatten().cloned());
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// None while pieces are missing.
+    fn stored_parts(&self) -> Option<Vec<StoredPart>> {
+        let stored_part = |open: &OpenPart| {
+            let pieces = open.piece_keys().map(|key| self.stored.get(&key).cloned());
+            let Part { name, bytes, .. } = open.part.clone();
+            Some(StoredPart { name, bytes, id: open.id(), pieces: pieces.collect::<Option<_>>()? })
+        };
+        self.parts.iter().map(stored_part).collect()
+    }
+}
+
+impl Writer {
+    /// Continues the backups in the store. `backup` must be from after the entry that began the session.
+    pub async fn open(
+        host: Arc<dyn Host>,
+        store: ObjectSnapshotStore,
+        backup: &Backup,
+        session: Index,
+    ) -> Result<Writer, BackupError> {
+        let cluster = Bytes::copy_from_slice(&read::cluster(&*host.state()?)?.0.0);
+        let known = backup.progress.as_ref().map_or(0, |progress| progress.manifest);
+        let mut manifest = match store.newest(known).await? {
+            Some(manifest) if manifest.cluster != cluster => {
+                let message = format!("{} has the backups of another cluster", backup.url);
+                let hint = "use another prefix; a restored cluster is a new one";
+                return Err(Failure::new(Code::WrongCluster, message).hint(hint).into());
+            }
+            Some(manifest) if manifest.job >= session => return Err(BackupError::Superseded),
+            Some(manifest) => manifest,
+            None if known == 0 => BackupManifest { cluster, ..BackupManifest::default() },
+            None => {
+                let (node, url) = (host.id(), &backup.url);
+                let message = format!("node {node} does not find the earlier backups at {url}");
+                let hint = "all nodes must see the same directory; if they were deleted, run \
+                            `ratoon backup forget`";
+                return Err(Failure::new(Code::BackupNotFound, message).hint(hint).into());
+            }
+        };
+        let timeline = store.load(std::mem::take(&mut manifest.points)).await?;
+        Ok(Writer {
+            uploader: Uploader::new(host.clone(), store, session),
+            host,
+            timeline,
+            manifest: BackupManifest { job: session, ..manifest },
+            pending: None,
+            backlog: None,
+            packs_index: None,
+            doomed: BTreeSet::new(),
+            has_new_snapshot: false,
+        })
+    }
+
+    pub fn is_storing_snapshot(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Begins a snapshot if one is due, and stores some of it.
+    pub async fn advance_snapshot(&mut self, keep_ms: u64) -> Result<(), Failure> {
+        // Only the first backup yields to clients. Later ones must keep up with their writes.
+        self.uploader.yields_to_clients =
+            self.host.is_busy() && restore_points(&self.timeline.summaries()).is_empty();
+        if self.pending.is_none() && self.needs_snapshot(keep_ms) {
+            let snapshot = PendingSnapshot::build(&self.host, &self.timeline).await?;
+            let (index, monotonic_ms) = (snapshot.index, self.host.now().monotonic_ms);
+            self.add_point(BackupPoint { index, monotonic_ms, ..BackupPoint::default() }).await?;
+            self.pending = Some(snapshot);
+        }
+        let Some(snapshot) = &mut self.pending else { return Ok(()) };
+        if let Err(failure) = snapshot.store_some(&self.uploader).await {
+            // A damaged snapshot can never be completed, so the next round builds another.
+            self.pending.take_if(|_| failure.code == Code::Corrupt);
+            return Err(failure);
+        }
+        if let Some(parts) = snapshot.stored_parts() {
+            let mut points = self.timeline.points.iter_mut();
+            let point = points.rfind(|point| point.summary.index == snapshot.index);
+            let point = point.expect("the point of a pending snapshot is kept");
+            point.edit().snapshot = parts;
+            point.summary.has_snapshot = true;
+            self.pending = None;
+            self.has_new_snapshot = true;
+        }
+        Ok(())
+    }
+
+    fn needs_snapshot(&self, keep_ms: u64) -> bool {
+        let [base, later @ ..] = self.timeline.since_snapshot() else { return true };
+        let segments = later.iter().flat_map(|point| &point.contents.log);
+        let log_bytes: u64 = segments.map(|segment| segment.bytes).sum();
+        let snapshot_bytes: u64 = base.contents.snapshot.iter().map(|part| part.bytes).sum();
+        // Deleted records leave the store only together with their snapshot and its log.
+        let is_expired = base.summary.monotonic_ms + keep_ms < self.host.now().monotonic_ms;
+        self.timeline.head().is_some()
+            && (is_expired || log_bytes > LOG_BYTES_MIN.max(snapshot_bytes / 2))
+    }
+
+    /// Adds a point for the present state, with its log, and stores some packs.
+    pub async fn advance(&mut self) -> Result<(), Failure> {
+        let view = self.host.state()?;
+        let time = read::time(&*view)?;
+        let summary = BackupPoint {
+            index: read::applied(&*view)?,
+            unix_ms: time.unix_ms,
+            monotonic_ms: time.monotonic_ms,
+            fingerprint: backups::fingerprint(&*view)?,
+            ..BackupPoint::default()
+        };
+        self.add_point(summary).await?;
+        self.store_packs(&*view).await
+    }
+
+    /// Stores the log up to a new point, unless its beginning was compacted.
+    async fn add_point(&mut self, summary: BackupPoint) -> Result<(), Failure> {
+        let mut point = Point { summary, ..Point::default() };
+        if let Some(previous) = self.timeline.points.last().map(|last| last.summary.index) {
+            if previous > point.summary.index {
+                let message = "the backup is newer than the state of the leader";
+                let hint = "if the cluster was started from old disks, use another URL";
+                return Err(Failure::new(Code::Diverged, message).hint(hint));
+            }
+            if let Some(log) = self.store_log(previous, point.summary.index).await? {
+                point.contents.log = log;
+                point.summary.has_log = true;
+            }
+        }
+        self.timeline.points.push(point);
+        Ok(())
+    }
+
+    /// None: the log no longer has all these entries.
+    async fn store_log(
+        &self,
+        mut after: Index,
+        to: Index,
+    ) -> Result<Option<Vec<ObjectRef>>, Failure> {
+        let mut segments = Vec::new();
+        while after < to {
+            let entries = logged_entries(&self.host, after, to)?.unwrap_or_default();
+            let Some(last) = entries.last() else { return Ok(None) };
+            after = last.index;
+            let segment = LogSegment { entries }.encode_to_vec();
+            segments.push(self.uploader.put(vec![segment.into()]).await?);
+        }
+        Ok(Some(segments))
+    }
+
+    /// `view` is the state of the last point.
+    fn plan_packs(&mut self, view: &dyn View) -> Result<Backlog, Failure> {
+        let changed_index = files::storage(view)?.changed_index;
+        let mut missing = Vec::new();
+        if self.packs_index.take() != Some(changed_index) {
+            let mut stored = self.timeline.packs();
+            missing = files::packs(view, |_, _| true)?;
+            // A damaged pack must not prevent the backup of everything else.
+            missing.retain(|(id, row)| stored.remove(&id.to_bytes()).is_none() && !row.is_damaged);
+            let last = self.timeline.points.last_mut().expect("the caller has added a point");
+            last.edit().removed_packs = stored.into_keys().collect();
+        }
+        Ok(Backlog { index: read::applied(view)?, changed_index, missing })
+    }
+
+    /// After a failure, or if a pack was deleted meanwhile, the next point takes over.
+    async fn store_packs(&mut self, view: &dyn View) -> Result<(), Failure> {
+        let mut backlog = match self.backlog.take() {
+            Some(backlog) => backlog,
+            None => self.plan_packs(view)?,
+        };
+        let upload = |(id, row)| self.uploader.put_pack(id, row);
+        let results = self.uploader.for_one_round(backlog.missing.clone(), upload).await;
+        backlog.missing.drain(..results.len());
+        // The point of a snapshot may have the same index, but has no fingerprint.
+        let point = self.timeline.points.iter_mut().rfind(|point| {
+            point.summary.index == backlog.index && !point.summary.fingerprint.is_empty()
+        });
+        let point = point.expect("the point of a backlog is kept");
+        point.edit().added_packs.extend(results.iter().flatten().flatten().cloned());
+        if results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&None) {
+            return Ok(());
+        }
+        if backlog.missing.is_empty() {
+            point.summary.has_packs = true;
+            self.packs_index = Some(backlog.changed_index);
+        } else {
+            self.backlog = Some(backlog);
+        }
+        Ok(())
+    }
+
+    /// See `Timeline::thin`.
+    pub fn thin(&mut self, now_ms: u64, keep_ms: u64) {
+        let snapshot = self.pending.iter().map(|snapshot| snapshot.index);
+        let packs = self.backlog.iter().map(|backlog| backlog.index);
+        self.timeline.thin(now_ms, keep_ms, &snapshot.chain(packs).collect::<Vec<_>>());
+    }
+
+    /// Stores the changed contents, and a manifest of the timeline.
+    ///
+    /// The previous manifest proves that the store is still the one with the earlier objects. It is looked
+    /// for before the new objects are, and again after the new manifest is written. So if the store is
+    /// replaced for any one span of time, the right store gets no manifest that names an object it lacks.
+    pub async fn publish(&mut self) -> Result<(), BackupError> {
+        for point in &mut self.timeline.points {
+            if point.summary.contents.is_none() {
+                point.contents.log = self.uploader.compact_log(&point.contents.log).await?;
+                let contents = point.contents.encode_to_vec();
+                point.summary.contents = Some(self.uploader.put(vec![contents.into()]).await?);
+            }
+        }
+        let previous = self.manifest.number;
+        self.require_manifest(previous).await?;
+        self.uploader.confirm().await?;
+        self.put_manifest().await?;
+        self.require_manifest(previous).await?;
+        self.require_manifest(self.manifest.number).await
+    }
+
+    /// Before the first manifest, the number is 0.
+    async fn require_manifest(&self, number: u64) -> Result<(), BackupError> {
+        match number {
+            0 => Ok(()),
+            _ => self.uploader.store.require(manifest_name(number)).await,
+        }
+    }
+
+    async fn put_manifest(&mut self) -> Result<(), BackupError> {
+        loop {
+            let manifest = BackupManifest {
+                number: self.manifest.number + 1,
+                points: self.timeline.summaries(),
+                ..self.manifest.clone()
+            };
+            let stored = self.uploader.store.publish(&manifest).await?;
+            if (stored.job, &stored.cluster) != (manifest.job, &manifest.cluster) {
+                return Err(BackupError::Superseded);
+            }
+            self.manifest.number += 1;
+            // Otherwise it is that of an earlier round, which has arrived late.
+            if stored == manifest {
+                fault::point(fault::Point::BackupManifestStored);
+                return Ok(());
+            }
+        }
+    }
+
+    /// The timeline must be published, and an entry must have confirmed that since.
+    pub async fn inspect(&self) -> Result<Inspection, Failure> {
+        let store = &self.uploader.store;
+        let listed: BTreeSet<_> =
+            store.0.list(DATA).await?.iter().filter_map(|name| data_id(name)).collect();
+        let mut needed: BTreeSet<_> = self.timeline.objects().iter().map(ObjectRef::id).collect();
+        let pieces = self.pending.iter().flat_map(|snapshot| snapshot.stored.values());
+        needed.extend(pieces.map(ObjectRef::id));
+        // A listing may be out of date.
+        for name in needed.difference(&listed).copied().map(data_name) {
+            if !store.contains(&name).await? {
+                return Ok(Inspection::Missing(name));
+            }
+        }
+        let manifests = store.manifest_numbers().await?.into_iter();
+        let manifests = manifests.filter(|number| *number < self.manifest.number);
+        // The objects of a later session are not ours to judge.
+        let data = listed.difference(&needed).filter(|(job, _)| *job <= self.manifest.job);
+        let unreferenced = manifests.map(manifest_name).chain(data.copied().map(data_name));
+        Ok(Inspection::Complete { unreferenced: unreferenced.collect() })
+    }
+
+    /// The objects to delete: those that were unreferenced at the last call too, or all if `at_once`.
+    pub fn doom(&mut self, unreferenced: BTreeSet<String>, at_once: bool) -> Vec<String> {
+        let earlier = std::mem::replace(&mut self.doomed, unreferenced);
+        self.doomed.iter().filter(|name| at_once || earlier.contains(*name)).cloned().collect()
+    }
+
+    /// Deletes the first objects, for the time of a round. The next inspection finds any that stay.
+    pub async fn delete(&self, names: &mut Vec<String>) -> Result<(), Failure> {
+        let delete = |name: String| async move {
+            fault::point(fault::Point::BackupObjectDoomed);
+            self.uploader.store.0.delete(&name).await
+        };
+        let results = self.uploader.for_one_round(names.clone(), delete).await;
+        names.drain(..results.len());
+        results.into_iter().collect()
+    }
+}
