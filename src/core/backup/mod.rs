@@ -1,45 +1,69 @@
 //! Backups: snapshots, the log entries after them, and packs, in an object store. docs/packs.md explains
-//! the design. Like `files`, this module does its IO through traits.
+//! the design.
+//!
+//! | to | see |
+//! |---|---|
+//! | decide when to write, prove and prune | `job.rs` |
+//! | write the next point, and publish it | `writer.rs`, `uploader.rs` |
+//! | know which points can be restored, and which are kept | `timeline.rs` |
+//! | find the objects of a destination | `store.rs` |
+//! | rebuild a state | `restore.rs` |
 
-mod chain;
 mod job;
 mod restore;
+mod retention;
 mod store;
-mod worker;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod uploader;
+mod writer;
 
-use std::sync::Arc;
+use thiserror::Error;
 
-use async_trait::async_trait;
+use crate::state::{RequestError, StateError};
+use crate::types::{Code, Failure};
 
-use crate::manifest::Part;
-use crate::objects::Objects;
-use crate::proto::internal::v1::LoggedEntry;
-use crate::snapshots::PartReader;
-use crate::types::{Failure, Index};
-
-pub use chain::restore_points;
+pub use job::BackupJob;
 pub use restore::{Restore, RestoredChunks};
+pub use retention::LogRetention;
 pub use store::ObjectSnapshotStore;
-pub use worker::BackupWorker;
+pub use timeline::restore_points;
 
-/// A snapshot of this node, which stays readable.
-pub struct OpenParts {
-    pub index: Index,
-    pub chunk_bytes: u64,
-    pub parts: Vec<(Part, Arc<dyn PartReader>)>,
+/// Why a round of a backup has failed.
+#[derive(Debug, Error, Clone, PartialEq)]
+enum BackupError {
+    /// Begin a new session: it continues after what the other one has written.
+    #[error("another job has written to this destination")]
+    Superseded,
+    /// Begin a new session: what this one remembers of the store is wrong.
+    #[error("the store no longer has {0}")]
+    Vanished(String),
+    /// Repeat the round.
+    #[error(transparent)]
+    Failed(#[from] Failure),
 }
 
-/// What the backups to one destination need of their node, besides `files::Host`.
-#[async_trait]
-pub trait BackupHost: Send + Sync {
-    /// The destination, where objects are compressed and encrypted with this key.
-    fn open(&self, url: &str, key: &[u8]) -> Result<Arc<dyn Objects>, Failure>;
-    /// Whether clients keep this node busy: see `LoadMeter`.
-    fn is_busy(&self) -> bool;
-    /// The bytes written to the destination since the last call.
-    fn take_written_bytes(&self) -> u64;
-    /// The first applied entries after an index, up to `to`. None: the log no longer has them.
-    fn entries(&self, after: Index, to: Index) -> Result<Option<Vec<LoggedEntry>>, Failure>;
-    /// Of the present state.
-    async fn snapshot(&self) -> Result<OpenParts, Failure>;
+impl From<StateError> for BackupError {
+    fn from(error: StateError) -> BackupError {
+        BackupError::Failed(error.into())
+    }
+}
+
+impl From<RequestError> for BackupError {
+    fn from(error: RequestError) -> BackupError {
+        BackupError::Failed(error.into())
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        match error {
+            BackupError::Superseded => Failure::new(Code::ConditionFailed, error.to_string()),
+            BackupError::Vanished(_) => Failure::new(Code::StoreFailed, error.to_string()).hint(
+                "if it is a volume, check that it is mounted; backups continue when it is back",
+            ),
+            BackupError::Failed(failure) => failure,
+        }
+    }
 }
