@@ -3,7 +3,7 @@
 include!("../../proto/compile.rs");
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 31] = [
+const JSON: [(&str, &[(&str, &str)]); 32] = [
     ("Addresses", &[]),
     ("AuditEntry", &[]),
     ("Awaited", &[]),
@@ -19,6 +19,7 @@ const JSON: [(&str, &[(&str, &str)]); 31] = [
     ("Failure", &[("retry", "skip")]),
     ("FileStorage", &[]),
     ("Integrity", &[]),
+    ("Job", &[("state", r#"serialize_with = "crate::proto::json::job_state""#)]),
     ("LayerSpace", &[]),
     ("Lease", &[("id", r#"rename = "lease""#)]),
     ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use parking_lot::Mutex;
 use ratoon_api::limits::API_LONG_REQUEST_MS_MAX;
 use ratoon_api::types::{Code, Consistency, Failure, NodeId};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -19,13 +18,12 @@ use super::global_flags::GlobalFlags;
 use super::node_commands::{self, NodeCommand, Runner};
 use super::output::Output;
 use super::text;
+use super::waiting::Waiting;
 
 /// Default timeout of each call in a long series, such as an import.
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Default time after which a command fails if the cluster is down. A node may just be starting.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// In a script, a short wait is not worth a line. After this time, it is the only sign of a problem.
-const UNWATCHED_PATIENCE: Duration = Duration::from_secs(3);
 /// Time in which an endpoint must tell which node it is.
 const ENDPOINT_ANSWERS_IN: Duration = Duration::from_secs(2);
 /// Default timeout of a call that reads the whole state. A silent node is detected much earlier.
@@ -40,6 +38,7 @@ pub struct Context {
     pub global: GlobalFlags,
     pub output: Output,
     pub(crate) runner: Runner,
+    pub(crate) began: Instant,
     /// The client of a command with `--stale`.
     pub(crate) stale_client: Arc<OnceLock<Client>>,
 }
@@ -61,7 +60,8 @@ pub struct Members {
 impl Context {
     pub fn new(global: GlobalFlags) -> Self {
         let output = Output::new(global.json);
-        Context { global, output, runner: node_commands::refuse, stale_client: Arc::default() }
+        let (runner, began) = (node_commands::refuse, Instant::now());
+        Context { global, output, runner, began, stale_client: Arc::default() }
     }
 
     pub(crate) async fn run(&self, command: NodeCommand) -> Result<(), CliError> {
@@ -94,9 +94,14 @@ impl Context {
             true => Consistency::Stale { min_index: 0 },
             false => Consistency::Linearizable,
         };
-        let options = ClientOptions { outage_timeout: OUTAGE_TIMEOUT, ..ClientOptions::default() };
+        let options = ClientOptions {
+            outage_timeout: OUTAGE_TIMEOUT,
+            follows_cluster: self.global.endpoints.is_empty(),
+            ..ClientOptions::default()
+        };
         let client = Client::connect_with(&profile, options)?.with_consistency(consistency);
-        let client = client.on_wait(self.waiting_notes());
+        let waiting = self.waiting();
+        let client = client.on_wait(move |reason| waiting.report(reason));
         if self.global.stale {
             // If there are several clients, the age of one is enough.
             let _first = self.stale_client.set(client.clone());
@@ -116,21 +121,9 @@ impl Context {
         }
     }
 
-    /// Prints why the command waits, whenever the reason changes.
-    fn waiting_notes(&self) -> impl Fn(&str) + Send + Sync + 'static {
-        let (output, last) = (self.output, Mutex::new(String::new()));
-        let patience = if output.is_watched() { Duration::ZERO } else { UNWATCHED_PATIENCE };
-        let first_wait = OnceLock::new();
-        move |reason| {
-            if first_wait.get_or_init(Instant::now).elapsed() < patience {
-                return;
-            }
-            let mut last = last.lock();
-            if *last != reason {
-                output.note(&format!("waiting: {reason}"));
-                *last = reason.to_owned();
-            }
-        }
+    /// Everything that waits for another machine reports it here.
+    pub fn waiting(&self) -> Waiting {
+        Waiting::new(self.output, self.began)
     }
 
     fn warn_if_exposed(&self, profile: &Path) {
@@ -164,9 +157,9 @@ impl Context {
         }
     }
 
-    /// Adds the cluster's endpoints to the profile, so that commands reach the cluster even if the
-    /// node used so far is gone. Existing endpoints stay first, because the user may have chosen
-    /// them. `removed` is the endpoint of a node that has left the cluster.
+    /// Adds the cluster's endpoints to the profile where the client does not follow the cluster by
+    /// itself: with --endpoint, or through a tunnel. Existing endpoints stay first, because the user may
+    /// have chosen them. `removed` is the endpoint of a node that has left the cluster.
     pub fn learn_endpoints(&self, endpoints: &[String], removed: Option<&str>) {
         let learn = |profile: &mut Profile| {
             let before = profile.endpoints.clone();

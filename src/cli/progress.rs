@@ -43,6 +43,10 @@ impl Progress {
         Progress(bar)
     }
 
+    pub fn position(&self) -> u64 {
+        self.0.position()
+    }
+
     pub fn add(&self, bytes: u64) {
         self.set(self.0.position().saturating_add(bytes));
     }

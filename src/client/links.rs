@@ -21,14 +21,23 @@ impl Profile {
     pub fn to_remote(&self, name: &Name) -> v1::Remote {
         let Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem, .. } = self.clone();
         let (name, endpoints) = (name.to_string(), endpoints.join(","));
-        v1::Remote { name, endpoints, server_name, ca_pem, certificate_pem, key_pem }
+        v1::Remote {
+            name,
+            endpoints,
+            server_name,
+            ca_pem,
+            certificate_pem,
+            key_pem,
+            is_suspended: false,
+        }
     }
 }
 
 impl Client {
-    /// The profile of this client, with its renewed certificates.
+    /// The profile of this client, with its renewed certificates and its present endpoints.
     pub fn profile(&self) -> Profile {
-        Profile::clone(&self.endpoints.credentials.profile())
+        let certified = Profile::clone(&self.endpoints.credentials.profile());
+        Profile { endpoints: self.endpoints(), ..certified }
     }
 
     /// Stores the profile of another cluster, with its private key, in this one. Returns the log index.
@@ -44,8 +53,11 @@ impl Client {
     ) -> Result<Index, Failure> {
         // Fails if the profile is unusable.
         Client::connect(profile)?;
-        let request =
-            v1::SetRemoteRequest { remote: Some(profile.to_remote(name)), replace, session: None };
+        let request = v1::SetRemoteRequest {
+            remote: Some(profile.to_remote(name)),
+            replace,
+            ..Default::default()
+        };
         Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
     }
 
@@ -53,6 +65,17 @@ impl Client {
     pub async fn drop_remote(&self, name: &Name) -> Result<Index, Failure> {
         let remote = Some(Profile::default().to_remote(name));
         let request = v1::SetRemoteRequest { remote, ..Default::default() };
+        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+    }
+
+    /// Lets a restored cluster call this remote again. Returns the log index.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::RemoteNotFound`](crate::Code::RemoteNotFound) if there is no such remote.
+    pub async fn resume_remote(&self, name: &Name) -> Result<Index, Failure> {
+        let remote = Some(v1::Remote { name: name.to_string(), ..Default::default() });
+        let request = v1::SetRemoteRequest { remote, resume: true, ..Default::default() };
         Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
     }
 

@@ -72,3 +72,13 @@ impl v1::peer_channel::State {
         self.as_str_name().trim_start_matches("STATE_").to_lowercase()
     }
 }
+
+pub fn job_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&v1::job::State::try_from(*state).unwrap_or_default().name())
+}
+
+impl v1::job::State {
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("STATE_").to_lowercase()
+    }
+}

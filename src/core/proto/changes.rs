@@ -40,6 +40,9 @@ pub(super) fn set_remote(request: v1::SetRemoteRequest) -> Result<Command, Failu
     }
     endpoints().try_for_each(check_address).map_err(|it| invalid(format!("endpoint {it}")))?;
     let name = Name::parse("remote", &remote.name)?;
+    if request.resume {
+        return Ok(Command::ResumeRemote(name));
+    }
     Ok(Command::SetRemote { name, remote: remote.into(), replace: request.replace })
 }
 

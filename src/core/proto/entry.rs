@@ -56,7 +56,12 @@ impl From<&Command> for wire::request::Command {
             Command::SetRemote { remote, replace, .. } => To::SetRemote(v1::SetRemoteRequest {
                 remote: Some(v1::Remote::clone(remote)),
                 replace: *replace,
-                session: None,
+                ..v1::SetRemoteRequest::default()
+            }),
+            Command::ResumeRemote(name) => To::SetRemote(v1::SetRemoteRequest {
+                remote: Some(v1::Remote { name: name.to_string(), ..v1::Remote::default() }),
+                resume: true,
+                ..v1::SetRemoteRequest::default()
             }),
             Command::File(it) => To::File(wire::FileCommand { kind: Some((**it).clone()) }),
             Command::Scrub(it) => To::Scrub(wire::ScrubCommand { kind: Some((**it).clone()) }),

@@ -168,12 +168,12 @@ impl Execution<'_> {
                 self.audit(command, &reply)?;
                 Ok(Ok(reply))
             }
-            Err(RequestError::Refused(failure)) => {
+            Err(RequestError::State(error)) => Err(error),
+            Err(refusal) => {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
-                Ok(Err(failure))
+                Ok(Err(refusal.into()))
             }
-            Err(RequestError::State(error)) => Err(error),
         }
     }
 
@@ -193,6 +193,7 @@ impl Execution<'_> {
             Command::Change(command) => self.change_command(command),
             Command::Link(scope, command) => self.link_command(scope, command),
             Command::SetRemote { name, remote, replace } => self.set_remote(name, remote, *replace),
+            Command::ResumeRemote(name) => self.resume_remote(name),
             Command::File(command) => self.file_command(command),
             Command::Backup(command) => self.backup_command(command),
             Command::Scrub(command) => self.scrub_command(command),

@@ -82,6 +82,7 @@ fn describe(command: &Command, reply: &Reply) -> Option<(&'static str, String)> 
             if remote.endpoints.is_empty() { "drop remote" } else { "set remote" },
             name.to_string(),
         ),
+        Command::ResumeRemote(name) => ("resume remote", name.to_string()),
         Command::Retention(RetentionCommand::CreateTag(tag)) => {
             ("create tag", format!("{}@{}", tag.collection, tag.tag))
         }

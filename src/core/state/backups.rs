@@ -15,7 +15,7 @@ use crate::limits::{
     BULK_RATE_MIN, TTL_MS_MAX,
 };
 use crate::proto::internal::v1::BackupRow;
-use crate::proto::v1::{Backup, BackupAction, FileStorage, SetBackupRequest};
+use crate::proto::v1::{Backup, BackupAction, FileStorage, Remote, SetBackupRequest};
 use crate::types::validate_store_url;
 use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, Reply, ShownTime};
 
@@ -76,7 +76,7 @@ pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
 /// The changes that give a restored state to the only node of a new cluster, which holds all packs. Unless
 /// `keeps_stores`, these include the packs that were in object stores.
 ///
-/// The old cluster may still run, so the new one continues none of its backups.
+/// The old cluster may still run, so the new one continues none of its backups, and calls no remote.
 pub fn refound(
     view: &dyn View,
     genesis: &Genesis,
@@ -101,6 +101,10 @@ pub fn refound(
         {
             transaction.put_bytes(Family::Meta, key.clone(), row.clone());
         }
+    }
+    for (name, row) in rows::remotes().all(view)? {
+        let suspended = Remote { is_suspended: true, ..rows::decode_message(row)? };
+        transaction.put_message(&Key::Remote(name), &suspended);
     }
     // No mirror follows the new cluster, so none could ever permit its writes.
     transaction.put(

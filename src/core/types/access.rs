@@ -149,6 +149,7 @@ impl RegisteredClient {
             Command::Collect(_)
             | Command::Backup(_)
             | Command::SetRemote { .. }
+            | Command::ResumeRemote(_)
             | Command::Client(_)
             | Command::CreateToken { .. }
             | Command::RevokeToken(_)

@@ -47,6 +47,8 @@ pub enum Command {
         remote: Box<crate::messages::v1::Remote>,
         replace: bool,
     },
+    /// Lets a restored cluster call a remote again.
+    ResumeRemote(Name),
     /// Deletes a range of keys.
     DeleteRange(DeleteRange),
     /// Writes records atomically.
@@ -136,6 +138,7 @@ impl Command {
                 matches!(&**command, FileCommand::Add(add) if add.replaces.is_empty() && (add.pack.is_some() || !add.lists.is_empty()))
             }
             Command::SetRemote { .. }
+            | Command::ResumeRemote(_)
             | Command::Backup(_)
             | Command::Scrub(_)
             | Command::DeleteRange(_)

@@ -31,6 +31,16 @@ impl Register {
         client.require_key(key)?;
         Ok(client)
     }
+
+    /// Fails if a client was disabled, or has other grants than when its request began.
+    pub fn confirm(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        if self.client(&client.name, &client.key)?.grants == client.grants {
+            return Ok(());
+        }
+        let message =
+            format!("the grants of the client {} changed during the request", client.name);
+        Err(Failure::new(Code::Unavailable, message).hint("try again"))
+    }
 }
 
 /// What the certificate of a node states: its id, and the hash of its public key.

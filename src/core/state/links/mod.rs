@@ -179,6 +179,13 @@ impl Execution<'_> {
         Ok(Reply::Started)
     }
 
+    pub fn resume_remote(&mut self, name: &Name) -> Result<Reply, RequestError> {
+        let resumed =
+            v1::Remote { is_suspended: false, ..remote(&self.transaction, name.as_str())? };
+        self.transaction.put_message(&Key::Remote(name.clone()), &resumed);
+        Ok(Reply::Started)
+    }
+
     pub fn link_command(
         &mut self,
         scope: &Scope,

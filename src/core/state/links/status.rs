@@ -34,8 +34,9 @@ pub fn remote(view: &dyn View, name: &str) -> Result<v1::Remote, RequestError> {
 /// Without their keys and certificates.
 pub fn list_remotes(view: &dyn View) -> Result<Vec<v1::Remote>, StateError> {
     let remotes = rows::remotes().rows(view).map(|row| {
-        let v1::Remote { name, endpoints, server_name, .. } = rows::decode_message(row?.1)?;
-        Ok(v1::Remote { name, endpoints, server_name, ..v1::Remote::default() })
+        let v1::Remote { name, endpoints, server_name, is_suspended, .. } =
+            rows::decode_message(row?.1)?;
+        Ok(v1::Remote { name, endpoints, server_name, is_suspended, ..v1::Remote::default() })
     });
     remotes.collect()
 }

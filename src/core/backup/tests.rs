@@ -1,0 +1,238 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+
+use super::*;
+use crate::host::Host;
+use crate::memory::testing::{Cluster, noise, shown_in};
+use crate::memory::{Machine, MemoryObjects};
+use crate::proto::v1::job::State;
+use crate::proto::v1::{BackupAction, BackupProgress, SetBackupRequest};
+use crate::raft::Input;
+use crate::state::testing::*;
+use crate::state::{backups, read};
+use crate::storage::StateStorage;
+use crate::storage::memory::MemoryState;
+
+const URL: &str = "file:///backups";
+const HOUR_MS: u64 = 3_600_000;
+
+fn request(action: BackupAction) -> SetBackupRequest {
+    let (url, key) = (URL.to_owned(), vec![1; 32].into());
+    SetBackupRequest { url, key, action: action.into(), ..SetBackupRequest::default() }
+}
+
+impl Cluster {
+    fn volume(&self) -> Arc<MemoryObjects> {
+        self.machine.store(URL)
+    }
+
+    fn progress(&self) -> BackupProgress {
+        let backup = backups::destination(&*self.view(), URL).unwrap().status.unwrap();
+        backup.progress.unwrap_or_default()
+    }
+
+    /// Returns the index of the newest restore point, or the code of the failure.
+    fn serve(&self, request: SetBackupRequest) -> Result<Index, String> {
+        let index = self.run(Command::Backup(BackupCommand::Set(request).into())).unwrap();
+        self.until(|| self.progress().served >= index);
+        let progress = self.progress();
+        progress.failure.map_or(Ok(progress.index), |failure| Err(failure.code))
+    }
+
+    fn back_up(&self) -> Result<Index, String> {
+        self.serve(request(BackupAction::Create))
+    }
+
+    fn schedule(&self, every_ms: u64, keep_ms: u64) {
+        let (every_ms, keep_ms) = (Some(every_ms), Some(keep_ms));
+        self.serve(SetBackupRequest { every_ms, keep_ms, ..request(BackupAction::Create) })
+            .unwrap();
+    }
+
+    fn restore(&self, moment: Moment) -> Result<(Restore, MemoryState), Failure> {
+        let store = ObjectSnapshotStore(self.volume());
+        self.machine.run(async {
+            let manifest = store.newest(0).await?.unwrap_or_default();
+            let plan = Restore::plan(&store, &manifest, &moment).await?;
+            let part: Vec<_> = plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
+            let db = self.nodes[0].state_of(&part.concat()).unwrap();
+            plan.replay(&db).await?;
+            plan.packs(&*db.view())?;
+            Ok((plan, db))
+        })
+    }
+
+    fn restored(&self, moment: Moment) -> Result<String, Failure> {
+        shown_in(&*self.restore(moment)?.1.view(), "c")
+    }
+}
+
+#[test]
+fn each_point_restores_the_records_and_files_of_its_time() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1");
+    cluster.write_file("f", &noise(1, 3_000));
+    let first = cluster.back_up().unwrap();
+    cluster.edit("a=2 f-");
+    cluster.until(|| cluster.packs().is_empty());
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), "a=2");
+    assert_eq!(cluster.restored(Moment::Index(first)).unwrap(), "a=1 f=file(3000)");
+    let (plan, db) = cluster.restore(Moment::Index(first)).unwrap();
+    let content = cluster.read_file_from(&*db.view(), &plan.chunks(db.view()), "f");
+    assert_eq!(content, Ok(noise(1, 3_000)));
+    assert_refused(cluster.restored(Moment::Index(1)), Code::BackupNotFound);
+}
+
+#[test]
+fn the_next_leader_continues_the_backups_and_stores_no_pack_again() {
+    let mut cluster = Cluster::of(1).with_jobs();
+    cluster.write_file("f", &noise(1, 50_000));
+    cluster.back_up().unwrap();
+    cluster.restart_jobs();
+    cluster.edit("a=1");
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), "a=1 f=file(50000)");
+    let stored: usize = cluster.volume().content().values().map(Bytes::len).sum();
+    assert!(stored < 75_000, "{stored}");
+}
+
+#[test]
+fn a_schedule_follows_the_writes_and_an_idle_cluster_adds_no_points() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.schedule(1_000, HOUR_MS);
+    cluster.edit("a=1");
+    assert!(cluster.until(|| cluster.restored(Moment::Now).unwrap() == "a=1") <= 2_000);
+    cluster.machine.pass(30_000);
+    let before = cluster.progress();
+    cluster.machine.pass(120_000);
+    assert_eq!(cluster.progress().manifest, before.manifest);
+    assert!(cluster.progress().current_ms > before.current_ms, "it does not look late");
+}
+
+#[test]
+fn a_volume_that_was_away_spoils_no_later_backup() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1");
+    cluster.schedule(1_000, HOUR_MS);
+    let unmounted = std::mem::take(&mut *cluster.volume().content());
+    cluster.edit("b=2");
+    cluster.write_file("f", &noise(1, 600));
+    cluster.until(|| cluster.progress().failure.is_some());
+    assert_eq!(cluster.jobs("backup")[0].state(), State::Failing);
+    *cluster.volume().content() = unmounted;
+    cluster.edit("c=3");
+    cluster.until(|| cluster.progress().failure.is_none());
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), "a=1 b=2 c=3 f=file(600)");
+    assert_eq!(cluster.progress().missing_object, "");
+}
+
+#[test]
+fn a_lost_or_changed_object_fails_the_restore_and_is_named_by_the_next_backup() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1");
+    cluster.back_up().unwrap();
+    let piece = cluster.restore(Moment::Now).unwrap().0.parts()[0].pieces[0].id();
+    let name = store::data_name(piece);
+    cluster.volume().content().insert(name.clone(), "other".into());
+    assert_refused(cluster.restored(Moment::Now), Code::Corrupt);
+    cluster.volume().content().remove(&name);
+    assert_refused(cluster.restored(Moment::Now), Code::Corrupt);
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.progress().missing_object, name);
+}
+
+#[test]
+fn pruning_leaves_exactly_what_the_remaining_points_need() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.write_file("f", &noise(1, 600));
+    let first = cluster.back_up().unwrap();
+    cluster.edit("f- a=1");
+    cluster.until(|| cluster.packs().is_empty());
+    cluster.serve(request(BackupAction::Prune)).unwrap();
+    assert_eq!(
+        cluster.restored(Moment::Index(first)).unwrap(),
+        "f=file(600)",
+        "it has not expired"
+    );
+    cluster.serve(SetBackupRequest { keep_ms: Some(0), ..request(BackupAction::Prune) }).unwrap();
+    assert_refused(cluster.restored(Moment::Index(first)), Code::BackupNotFound);
+    let (plan, db) = cluster.restore(Moment::Now).unwrap();
+    assert_eq!(shown_in(&*db.view(), "c").unwrap(), "a=1");
+    assert_eq!(cluster.volume().content().len(), plan.objects().len() + 1);
+}
+
+#[test]
+fn a_schedule_deletes_an_expired_object_no_sooner_than_an_hour_later() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1");
+    cluster.schedule(60_000, 600_000);
+    let first: BTreeMap<_, _> = cluster.volume().content().clone();
+    let kept =
+        || first.keys().filter(|name| cluster.volume().content().contains_key(*name)).count();
+    for minute in (0..140).step_by(10) {
+        assert!(minute > 60 || kept() == first.len(), "a restore that runs may need it");
+        cluster.edit(&format!("a={minute}"));
+        cluster.machine.pass(600_000);
+    }
+    assert_eq!(kept(), 0);
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), "a=130");
+}
+
+#[test]
+fn the_backups_of_another_cluster_are_left_alone() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.back_up().unwrap();
+    let before = cluster.volume().content().clone();
+    assert_eq!(cluster.neighbour().with_jobs().back_up(), Err("wrong_cluster".to_owned()));
+    assert_eq!(*cluster.volume().content(), before);
+}
+
+#[test]
+fn every_node_keeps_the_log_that_the_next_backup_needs() {
+    let cluster = Cluster::of(3).with_jobs();
+    cluster.schedule(HOUR_MS, HOUR_MS);
+    cluster.machine.pass(1_000);
+    let reports = cluster.nodes[2].reports.lock();
+    let kept = reports.iter().rev().find_map(|input| match input {
+        Input::KeepLog { after } => Some(*after),
+        _ => None,
+    });
+    assert_eq!(kept, Some(cluster.progress().logged_index));
+}
+
+#[test]
+fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
+    let mut cluster = Cluster::of(1).with_jobs();
+    let source = cluster.neighbour();
+    source.run(Command::create_collection(collection("m"))).unwrap();
+    cluster.connect("source", &source);
+    let (scope, remote) = ("default/m".to_owned(), "source".to_owned());
+    let mirror = crate::proto::v1::StartLinkRequest {
+        source: scope.clone(),
+        scope,
+        remote,
+        mirror: true,
+        ..Default::default()
+    };
+    cluster.run(Command::try_from(mirror).unwrap()).unwrap();
+    cluster.schedule(1_000, HOUR_MS);
+    cluster.stop_jobs();
+    cluster.machine.pass(10_000);
+    let (_, db) = cluster.restore(Moment::Now).unwrap();
+    db.write(&backups::refound(&*db.view(), &Machine::genesis(3), false).unwrap()).unwrap();
+    let traces = || (read::applied(&*source.view()).unwrap(), cluster.volume().content().clone());
+    let before = traces();
+    source.run(put_to("m", "k", "new")).unwrap();
+    let drill = cluster.resumed(cluster.machine.resume(db)).with_jobs();
+    drill.machine.pass(60_000);
+    assert_eq!(traces(), (before.0 + 1, before.1));
+    assert!(drill.jobs("link")[0].failure.as_ref().unwrap().message.contains("suspended"));
+    drill.run(Command::ResumeRemote(name("source"))).unwrap();
+    drill.until(|| shown_in(&*drill.view(), "m") == Ok("k=new".to_owned()));
+    assert_eq!(drill.nodes[0].nodes().len(), 1);
+}
