@@ -1,15 +1,18 @@
 //! How nodes keep the chunks of files in packs. It includes `ratoon_api::files`, which cuts files into
 //! chunks. docs/packs.md explains the design.
 
+mod local;
 mod replica;
 mod replication;
+#[cfg(test)]
+mod tests;
 mod upkeep;
 
 pub use ratoon_api::files::*;
 
 pub use crate::pack::{Pack, PackId, parse_index};
-pub use replica::{FileOptions, Host, Packs, Place, Suspects, User};
-pub use replication::Pipeline;
+pub use local::LocalChunks;
+pub use replica::{Packs, User};
 pub use upkeep::Upkeep;
 
 use crate::proto::internal::v1::Page;

@@ -9,19 +9,20 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 
-use super::{Chunk, ChunkRef, ChunkSource, Pipeline, first_chunks};
+use super::{Chunk, ChunkRef, ChunkSource, first_chunks};
 use crate::fault::{self, Point};
+use crate::host::{FileOptions, Host, Place};
 use crate::kv::View;
 use crate::limits::{CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
-use crate::objects::{Objects, PutMode};
+use crate::objects::PutMode;
 use crate::pack::{Pack, PackId, index_bytes, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack, PackRow};
+use crate::proto::v1::FileStorage;
 use crate::state::{files, read};
 use crate::types::{
-    Code, Command, CommitTime, Digest, Failure, FileCommand, Index, Name, NodeId, RegisteredClient,
-    Reply, Request,
+    Code, Command, Digest, Failure, FileCommand, Name, NodeId, RegisteredClient, Request,
 };
 
 /// Concurrent reads of the chunks of one pack, their attempts, and the pause between these.
@@ -30,46 +31,6 @@ const FETCH_ATTEMPTS: usize = 3;
 const FETCH_PAUSE_MS: u64 = 1_000;
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.
 const ADD_MS: u64 = 2_000;
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Place {
-    /// The packs on the disk of this node, or of another.
-    Node(NodeId),
-    /// Only for writes. Each of these other nodes passes a pack on to the next. A write succeeds if all have it.
-    Pipeline(Vec<NodeId>),
-    /// An object store, by its URL.
-    Store(String),
-    /// This node's copies of chunks from object stores. It may forget any.
-    Cache,
-}
-
-/// What the work on files and backups needs of its node.
-#[async_trait]
-pub trait Host: Send + Sync {
-    fn id(&self) -> NodeId;
-    fn leads(&self) -> bool;
-    /// The state of this node, which may be stale.
-    fn state(&self) -> Result<Arc<dyn View>, Failure>;
-    /// See `Live::doubt`.
-    fn is_doubted(&self) -> bool;
-    /// An estimate of the commit time.
-    fn now(&self) -> CommitTime;
-    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure>;
-    /// Returns once this node has applied the request.
-    async fn commit(&self, request: Request) -> Result<(Index, Reply), Failure>;
-    /// Returns once this node has applied everything that was committed before the call.
-    async fn catch_up(&self) -> Result<(), Failure>;
-    async fn sleep(&self, ms: u64);
-}
-
-/// How long chunks without references are kept.
-#[derive(Clone, Copy, Debug)]
-pub struct FileOptions {
-    /// After they were uploaded.
-    pub upload_ms: u64,
-    /// After their last reference was removed.
-    pub grace_ms: u64,
-}
 
 /// The client and the namespace that store or read chunks.
 #[derive(Clone, Debug)]
@@ -99,6 +60,15 @@ fn reusable(view: &dyn View, chunk: &ChunkRef, store: &str) -> Result<Option<Chu
     Ok(files::is_reusable(view, &row, store)?.then_some(row))
 }
 
+/// Whether some chunk below a known list may have to be stored again, so that a copy must look at them all.
+fn may_lack_content(storage: &FileStorage, voters: &[u64], store: &str) -> bool {
+    let complete = voters.iter().filter(|voter| storage.lacking(NodeId(**voter)) == 0);
+    let complete: Vec<u64> = complete.copied().collect();
+    storage.damaged_packs > 0
+        || (store.is_empty() && storage.store_packs > 0)
+        || !files::is_majority(voters, &complete)
+}
+
 /// The time to allow for another attempt, if storing a pack has used up the time until its deadline. The
 /// deadline is part of its name, so it must be stored again. Without more time, no pack would ever cross
 /// a slow link.
@@ -107,31 +77,32 @@ fn longer_time_ms(allowed_ms: u64, took_ms: u64) -> Option<u64> {
     (took_ms + ADD_MS > allowed_ms && longer_ms > allowed_ms).then_some(longer_ms)
 }
 
+#[derive(Clone)]
 pub struct Packs {
     pub host: Arc<dyn Host>,
-    pub options: FileOptions,
-    pub suspects: Suspects,
-    pub pipeline: Arc<Pipeline>,
 }
-
-/// Packs that this node could not read from its own disk, or from anywhere.
-pub type Suspects = Arc<Mutex<BTreeSet<PackId>>>;
 
 /// Chunks that follow each other in a pack, with their offsets.
 type Run = [(u64, ChunkRef)];
 
 impl Packs {
+    pub fn new(host: Arc<dyn Host>) -> Packs {
+        Packs { host }
+    }
+
+    pub(super) fn options(&self) -> FileOptions {
+        self.host.options().files
+    }
+
     pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<PackId>> {
-        self.suspects.lock()
+        self.host.jobs().suspect_packs.lock()
     }
 
     /// See `ChunkSink::missing`.
     pub async fn missing(&self, user: &User, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
         let (view, mut known, mut missing) = (self.host.state()?, Vec::new(), Vec::new());
         let (store, storage) = (user.store(&*view)?, files::storage(&*view)?);
-        // Then a copy must look at the chunks below each list.
-        let opens_lists =
-            storage.damaged_packs > 0 || (store.is_empty() && storage.store_packs > 0);
+        let opens_lists = may_lack_content(&storage, &read::conf_state(&*view)?.voters, &store);
         for chunk in chunks {
             let row = reusable(&*view, chunk, &store)?.filter(|row| user.has(row));
             missing.push(row.is_none() || (opens_lists && chunk.is_list()));
@@ -141,7 +112,7 @@ impl Packs {
     }
 
     fn is_expiring(&self, row: &ChunkRow) -> bool {
-        let is_recent = row.since_ms + self.options.upload_ms / 4 > self.host.now().monotonic_ms;
+        let is_recent = row.since_ms + self.options().upload_ms / 4 > self.host.now().monotonic_ms;
         row.references == 0 && !(row.is_uploaded && is_recent)
     }
 
@@ -202,7 +173,7 @@ impl Packs {
         store: String,
         chunks: Vec<Chunk>,
     ) -> Result<NewPack, Failure> {
-        let mut allowed_ms = self.options.grace_ms.max(PACK_ADD_MS_MIN);
+        let mut allowed_ms = self.options().grace_ms.max(PACK_ADD_MS_MIN);
         loop {
             let began = self.host.now();
             let deadline_ms = began.monotonic_ms + allowed_ms;

@@ -3,19 +3,24 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use async_trait::async_trait;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
 
-use super::{ChunkRef, PackId, Packs, Place};
+use super::{ChunkRef, PackId, Packs};
+use crate::backoff::Backoff;
 use crate::fault::{self, Point};
+use crate::host::{Host, Job, JobStep, Place};
 use crate::limits::{CHUNKS_PER_CALL_MAX, MIB, PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
 use crate::proto::internal::v1::{AddChunks, HoldPacks, PackRow, SweepChunks};
 use crate::state::{files, read};
 use crate::types::{Code, Command, Failure, FileCommand, Reply};
 
+const PAUSE_MS: u64 = 1_000;
 /// Fetched packs that one entry reports.
 const REPORTED_MAX: usize = 256;
 /// The live chunks of sparse packs are gathered up to this size.
@@ -26,15 +31,16 @@ const REPACK_MS_MAX: u64 = 10_000;
 const STORE_LISTING_GRACES: u64 = 6;
 
 pub struct Upkeep {
-    packs: Arc<Packs>,
+    packs: Packs,
     /// When the disk, the chunks, and the object stores are inspected next.
     disk_due_ms: u64,
     sweep_due_ms: u64,
     stores_due_ms: u64,
     /// Packs of which no intact copy was found. They are tried again when the disk is inspected.
     lost: BTreeSet<PackId>,
-    /// Own copies that were damaged or missing, and were replaced.
-    pub repaired: u64,
+    /// A node that starts with a state needs a moment to find the others. A new node has found them by the
+    /// time it gets one.
+    is_starting: bool,
 }
 
 type Fetched = (PackId, Result<(), Failure>);
@@ -48,21 +54,51 @@ fn is_due(due_ms: &mut u64, now_ms: u64, every_ms: u64) -> bool {
     is_due
 }
 
+#[async_trait]
+impl Job for Upkeep {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        if std::mem::take(&mut self.is_starting) {
+            return Ok(JobStep::Idle { pause_ms: PAUSE_MS });
+        }
+        let host = self.packs.host.clone();
+        let note_join = || {
+            let view = host.state()?;
+            Ok::<_, Failure>(host.jobs().join.lock().update(
+                &*view,
+                host.id(),
+                host.local_time(),
+            )?)
+        };
+        note_join()?;
+        let result = self.do_what_is_due().await;
+        if let Err(failure) = &result {
+            host.jobs().join.lock().handle_failure(failure.message.clone());
+        }
+        note_join().and(result).map(|()| JobStep::Idle { pause_ms: PAUSE_MS })
+    }
+
+    /// A part that keeps failing must not delay the others.
+    fn backoff(&self) -> Backoff {
+        Backoff::new(PAUSE_MS, PAUSE_MS)
+    }
+}
+
 impl Upkeep {
-    pub fn new(packs: Arc<Packs>) -> Upkeep {
+    pub fn new(host: Arc<dyn Host>) -> Upkeep {
         Upkeep {
-            packs,
+            is_starting: host.live().generation().is_some(),
+            packs: Packs::new(host),
             disk_due_ms: 0,
             sweep_due_ms: 0,
             stores_due_ms: 0,
             lost: BTreeSet::new(),
-            repaired: 0,
         }
     }
 
-    /// Call it about once a second. A failure of one part does not stop the others.
-    pub async fn step(&mut self) -> Result<(), Failure> {
-        let (now_ms, grace_ms) = (self.packs.host.now().monotonic_ms, self.packs.options.grace_ms);
+    /// A failure of one part does not stop the others.
+    async fn do_what_is_due(&mut self) -> Result<(), Failure> {
+        let (now_ms, grace_ms) =
+            (self.packs.host.now().monotonic_ms, self.packs.options().grace_ms);
         let mut result = Ok(());
         if is_due(&mut self.disk_due_ms, now_ms, grace_ms / 4) {
             result = self.inspect_disk().await;
@@ -83,19 +119,19 @@ impl Upkeep {
     }
 
     async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
-        Ok(self.packs.host.commit(Command::File(command.into()).into()).await?.1)
+        Ok(self.packs.host.commit(Command::File(command.into())).await?.1)
     }
 
     /// Returns the packs that were there.
     async fn delete_unused(&self, place: Place) -> Result<BTreeSet<PackId>, Failure> {
         let objects = self.packs.host.objects(&place)?;
         let found: BTreeSet<_> =
-            objects.list("").await?.iter().filter_map(|it| PackId::from_name(it)).collect();
+            objects.list("").await?.iter().filter_map(|name| PackId::from_name(name)).collect();
         let view = self.packs.host.state()?;
         let applied_ms = read::time(&*view)?.monotonic_ms;
         let (now_ms, mut is_idle) = (self.packs.host.now().monotonic_ms, false);
         for id in &found {
-            if files::pack(&*view, *id)?.is_some() || self.packs.host.is_doubted() {
+            if files::pack(&*view, *id)?.is_some() || self.packs.host.live().doubt().is_some() {
                 continue;
             }
             is_idle |= (applied_ms..now_ms).contains(&id.deadline_ms);
@@ -129,7 +165,7 @@ impl Upkeep {
         let packs = self.packs.clone();
         let (node, view, suspects) =
             (packs.host.id(), packs.host.state()?, packs.suspects().clone());
-        let is_joining = read::nodes(&*view)?.iter().any(|it| it.id == node && it.lacks_packs);
+        let is_joining = read::nodes(&*view)?.iter().any(|own| own.id == node && own.lacks_packs);
         let storage = files::storage(&*view)?;
         if suspects.is_empty() && !is_joining && storage.lacking(node) + storage.damaged_packs == 0
         {
@@ -166,7 +202,11 @@ impl Upkeep {
             let mut hold = HoldPacks { node: node.0, ..HoldPacks::default() };
             for (id, outcome) in results {
                 let Err(failure) = outcome else {
-                    self.repaired += u64::from(suspects.contains(&id));
+                    if suspects.contains(&id) {
+                        packs.host.jobs().repaired_packs.fetch_add(1, Ordering::Relaxed);
+                        slog::warn!(packs.host.logger(), "replaced a damaged or missing pack: check the disk";
+                            "pack" => %id);
+                    }
                     hold.held.push(id.to_bytes());
                     continue;
                 };
@@ -204,7 +244,7 @@ impl Upkeep {
     }
 
     async fn sweep(&self) -> Result<(), Failure> {
-        let Packs { host, options, .. } = &*self.packs;
+        let (host, options) = (&self.packs.host, self.packs.options());
         let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
         while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty() {
             let began = host.now();
@@ -220,11 +260,12 @@ impl Upkeep {
     /// Rewrites a pack at once if it is damaged or a quarter of it is dead, else after the time of an upload.
     async fn repack(&mut self) -> Result<(), Failure> {
         let (view, began) = (self.packs.host.state()?, self.packs.host.now());
-        if files::storage(&*view).map(|it| it.dead_bytes + it.damaged_packs)? == 0 {
+        let storage = files::storage(&*view)?;
+        if storage.dead_bytes == 0 && storage.damaged_packs == 0 {
             return Ok(());
         }
         let mut sparse = files::packs(&*view, |_, row| {
-            let is_old = row.sparse_ms + self.packs.options.upload_ms <= began.monotonic_ms;
+            let is_old = row.sparse_ms + self.packs.options().upload_ms <= began.monotonic_ms;
             row.is_damaged
                 || (row.live_bytes < row.bytes && (is_old || 4 * row.live_bytes <= 3 * row.bytes))
         })?;
@@ -243,15 +284,18 @@ impl Upkeep {
 
     /// Moves the live chunks of the last packs into a new one. A pack that cannot be read is skipped.
     async fn rewrite_last(&self, sparse: &mut Vec<(PackId, PackRow)>) -> Result<(), Failure> {
-        let (view, store) = (self.packs.host.state()?, sparse[sparse.len() - 1].1.store.clone());
-        let (mut chunks, mut replaces, mut bytes, mut result) = (Vec::new(), Vec::new(), 0, Ok(()));
+        let view = self.packs.host.state()?;
+        let store = sparse[sparse.len() - 1].1.store.clone();
+        let (mut chunks, mut replaces) = (Vec::new(), Vec::new());
+        let mut bytes = 0;
+        let mut result = Ok(());
         while let Some((id, row)) = sparse.pop_if(|(_, row)| {
             let fits = bytes + row.live_bytes <= REPACKED_BYTES
                 && chunks.len() + row.chunks as usize <= CHUNKS_PER_CALL_MAX;
             row.store == store && (fits || bytes == 0)
         }) {
             // A chunk whose row cannot be read stays where it is.
-            let is_live = |it: &ChunkRef| matches!(files::chunk(&*view, it), Ok(Some(it)) if it.pack == id.to_bytes());
+            let is_live = |chunk: &ChunkRef| matches!(files::chunk(&*view, chunk), Ok(Some(row)) if row.pack == id.to_bytes());
             let live = match row.is_damaged {
                 true => Ok(self.packs.salvage(id, &row, is_live).await),
                 false => self.packs.fetch_chunks(id, &row, is_live).await,

@@ -108,18 +108,18 @@ pub fn chunk(view: &dyn View, wanted: &ChunkRef) -> Result<Option<ChunkRow>, Sta
 }
 
 /// Whether an upload to `store` may use a stored chunk instead of replacing it. Another upload repairs all
-/// files with a damaged chunk, and a namespace on the nodes does not depend on the object store of another.
+/// files with a damaged chunk, it is acknowledged only with a majority of copies, and a namespace on the
+/// nodes does not depend on the object store of another.
 pub fn is_reusable(view: &dyn View, chunk: &ChunkRow, store: &str) -> Result<bool, StateError> {
     if chunk.level > 0 {
         return Ok(true);
     }
     let (_, pack) = pack_of(view, chunk)?;
-    Ok(!pack.is_damaged
-        && match pack.store.is_empty() {
-            true => read::conf_state(view)
-                .map(|members| pack.holders.iter().any(|it| members.contains(NodeId(*it))))?,
-            false => !store.is_empty(),
-        })
+    let is_durable = match pack.store.is_empty() {
+        true => is_majority(&read::conf_state(view)?.voters, &pack.holders),
+        false => !store.is_empty(),
+    };
+    Ok(is_durable && !pack.is_damaged)
 }
 
 fn chunk_missing() -> RequestError {
