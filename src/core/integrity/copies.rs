@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
+use crate::backoff::Backoff;
 use crate::health::{Findings, VIEW_IDLE_MS};
 use crate::kv::View;
 use crate::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
@@ -22,12 +23,13 @@ pub(super) type Sums = BTreeMap<NodeId, RowSum>;
 
 /// Calls any node, and repeats the call while that may help.
 pub async fn ask(
-    host: &impl Host,
+    host: &Arc<dyn Host>,
     node: NodeId,
     call: &ScrubCall,
     patience_ms: u64,
 ) -> Result<ScrubAnswer, Failure> {
-    let (ends_ms, mut pause_ms) = (host.elapsed_ms() + patience_ms, 1);
+    let ends_ms = host.elapsed_ms() + patience_ms;
+    let mut backoff = Backoff::new(2, PAUSE_MS_MAX);
     loop {
         let result = match node == host.id() {
             true => answer(host, call.clone()).await,
@@ -38,8 +40,7 @@ pub async fn ask(
         {
             return result;
         }
-        host.sleep(pause_ms).await;
-        pause_ms = PAUSE_MS_MAX.min(4 * pause_ms);
+        host.sleep(backoff.next_ms()).await;
     }
 }
 
@@ -55,8 +56,8 @@ pub(super) struct Tally {
     pub work_ms: u64,
 }
 
-pub(super) struct Copies<'a, H> {
-    pub host: &'a H,
+pub(super) struct Copies<'a> {
+    pub host: &'a Arc<dyn Host>,
     pub nodes: Vec<NodeId>,
     pub quorum: Quorum,
     pub opened: OpenedView,
@@ -67,21 +68,29 @@ pub(super) struct Copies<'a, H> {
     tally: Mutex<Tally>,
 }
 
-impl<'a, H: Host> Copies<'a, H> {
-    fn new(host: &'a H, index: Index, nodes: Vec<NodeId>, patience_ms: u64) -> Self {
-        let (quorum, opened, stale_views, tally) = Default::default();
-        Copies { host, nodes, quorum, opened, patience_ms, index, stale_views, tally }
+impl<'a> Copies<'a> {
+    fn new(host: &'a Arc<dyn Host>, index: Index, nodes: Vec<NodeId>, patience_ms: u64) -> Self {
+        Copies {
+            host,
+            nodes,
+            quorum: Quorum::default(),
+            opened: OpenedView::default(),
+            patience_ms,
+            index,
+            stale_views: BTreeSet::new(),
+            tally: Mutex::default(),
+        }
     }
 
     /// Commits an entry, and waits until the nodes have applied it.
     pub async fn open(
-        host: &'a H,
+        host: &'a Arc<dyn Host>,
         nodes: Vec<NodeId>,
         refreshes: bool,
         patience_ms: u64,
     ) -> Result<Self, Failure> {
         let mut copies =
-            Self::new(host, host.propose(Command::ComputeDigest).await?, nodes, patience_ms);
+            Self::new(host, host.propose(Command::ComputeDigest).await?.0, nodes, patience_ms);
         let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
         let views: Vec<_> = answers.into_values().filter_map(|it| it.opened).collect();
         let most = views.iter().max_by_key(|one| views.iter().filter(|it| it == one).count());
@@ -92,7 +101,7 @@ impl<'a, H: Host> Copies<'a, H> {
     }
 
     /// The newest state of one node, which alone decides. This needs no leader.
-    pub async fn open_trusted(host: &'a H, trusted: NodeId) -> Result<Self, Failure> {
+    pub async fn open_trusted(host: &'a Arc<dyn Host>, trusted: NodeId) -> Result<Self, Failure> {
         let nodes = vec![trusted, host.id()];
         let mut copies = Self::new(host, host.now().monotonic_ms, nodes, SHORT_PATIENCE_MS);
         copies.stale_views.extend(&copies.nodes);
@@ -110,7 +119,7 @@ impl<'a, H: Host> Copies<'a, H> {
     /// Call it after a failure. A damaged node may need the votes of those that trust it.
     pub fn end_trust_if_damaged(&self, trusted: NodeId) {
         if self.tally().damaged.contains(&trusted) {
-            self.host.live().health.update(Findings::end_trust);
+            self.host.live().health().update(Findings::end_trust);
         }
     }
 
@@ -130,7 +139,11 @@ impl<'a, H: Host> Copies<'a, H> {
     }
 
     pub fn own_view(&self) -> Result<Arc<dyn View>, Failure> {
-        self.host.live().health.lock().view(self.index, self.stale_views.contains(&self.host.id()))
+        self.host
+            .live()
+            .health()
+            .lock()
+            .view(self.index, self.stale_views.contains(&self.host.id()))
     }
 
     pub fn too_few(&self) -> Failure {

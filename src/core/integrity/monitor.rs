@@ -3,17 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::StreamExt;
-use futures::future::{join, select};
+use futures::future::select;
 use futures::stream::FuturesUnordered;
 use slog::{error, info};
 
 use super::copies::ask;
-use super::{CallKind, Cause, Host, ScrubCall, listed, own_view};
+use super::{CallKind, Cause, Damage, Host, ScrubCall, listed, own_view};
+use crate::backoff::Backoff;
 use crate::health::VIEW_IDLE_MS;
+use crate::host::{Job, JobStep};
+use crate::kv::KvError;
+use crate::raft::{Condition, Input};
 use crate::state::read;
-use crate::storage::{Generations, Storage};
 use crate::types::{Failure, Index, NodeId};
 
 const POLL_MS: u64 = 250;
@@ -22,67 +27,109 @@ const VOTE_MS: u64 = 1_000;
 /// The wrong entry is searched among this many.
 const HISTORY: u32 = 2_048;
 
-/// Runs as long as the node. It reads little, and must not wait behind other work.
-pub async fn monitor(host: &impl Host) {
-    join(publish(host), judge_mismatches(host)).await;
+/// Tells the raft core whether this node may serve, and keeps known damage on the disk.
+pub struct HealthReport {
+    host: Arc<dyn Host>,
+    /// The condition, and whether the state is doubted.
+    reported: Option<(Condition, bool)>,
+    logged: Option<Damage>,
+    saved: Option<Damage>,
 }
 
-async fn publish(host: &impl Host) {
-    let (health, mut reported, mut logged, mut is_saved) = (&host.live().health, None, None, true);
-    loop {
-        let is_doubted = host.live().doubt().is_some();
+impl HealthReport {
+    pub fn new(host: Arc<dyn Host>) -> HealthReport {
+        HealthReport { host, reported: None, logged: None, saved: None }
+    }
+
+    fn save(&mut self, damage: Option<Damage>) -> Result<(), Failure> {
+        let is_new = std::mem::replace(&mut self.logged, damage.clone()) != damage;
+        if let Some(new) = damage.as_ref().filter(|_| self.saved != damage) {
+            if is_new {
+                error!(self.host.logger(), "the state of this node is damaged"; "damage" => &new.reason);
+            }
+            self.host.disk().save_damage(new).map_err(KvError::from)?;
+        }
+        self.saved = damage;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Job for HealthReport {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let host = self.host.clone();
+        let (health, is_doubted) = (host.live().health(), host.live().doubt().is_some());
         host.live().note_failed_reads();
         let (condition, began_ms) = (health.condition(), host.elapsed_ms());
-        if reported.replace((condition, is_doubted)) != Some((condition, is_doubted)) {
-            host.report(condition, is_doubted);
+        if self.reported.replace((condition, is_doubted)) != Some((condition, is_doubted)) {
+            host.report(Input::Health { condition, is_doubted });
         }
         let damage = health.lock().damage.clone();
-        let is_new = std::mem::replace(&mut logged, damage.clone()) != damage;
-        if let Some(damage) = damage.filter(|_| is_new || !is_saved) {
-            // It is repeated after a failure, such as a full disk.
-            is_saved = host.storage().directory().save_damage(&damage).is_ok();
-            if is_new {
-                error!(host.logger(), "the state of this node is damaged"; "damage" => damage.reason);
-            }
-        }
-        select(pin!(health.until(|it| it.condition() != condition)), host.sleep(POLL_MS)).await;
+        let saved = self.save(damage);
+        // The job waits here, because a new condition must end its pause at once.
+        let changed = health.until(|findings| findings.condition() != condition);
+        select(pin!(changed), host.sleep(POLL_MS)).await;
         let passed_ms = host.elapsed_ms() - began_ms;
         health.lock().views.retain(|_, (_, idle_ms)| {
             *idle_ms += passed_ms;
             *idle_ms < VIEW_IDLE_MS
         });
+        saved.map(|()| JobStep::Idle { pause_ms: 0 })
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(1, 1)
     }
 }
 
-async fn judge_mismatches(host: &impl Host) {
-    let (health, mut dissenters) = (&host.live().health, BTreeSet::new());
-    loop {
-        health.until(|it| it.chain.mismatch.is_some() || !it.alarm.is_empty()).await;
-        let index = {
-            let chain = &mut health.lock().chain;
-            chain.mismatch.take().unwrap_or(chain.last)
+/// Asks the voters when this node's chain differs from that of a peer, and as long as there is an alarm.
+pub struct ChainVote {
+    host: Arc<dyn Host>,
+    /// The voters that have differed from this node in votes without a majority.
+    dissenters: BTreeSet<NodeId>,
+}
+
+impl ChainVote {
+    pub fn new(host: Arc<dyn Host>) -> ChainVote {
+        ChainVote { host, dissenters: BTreeSet::new() }
+    }
+
+    /// The index to vote on, if a vote is due.
+    fn disputed_index(&self) -> Option<Index> {
+        let mut findings = self.host.live().health().lock();
+        let last = (!findings.alarm.is_empty()).then_some(findings.chain.last);
+        findings.chain.mismatch.take().or(last)
+    }
+}
+
+#[async_trait]
+impl Job for ChainVote {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let Some(index) = self.disputed_index() else {
+            return Ok(JobStep::Idle { pause_ms: POLL_MS });
         };
+        let host = &self.host;
         // Without a readable state, a repair is already under way.
-        if let Ok(Some(alarm)) = judge(host, index, &mut dissenters).await {
-            let before = std::mem::replace(&mut health.lock().alarm, alarm.clone());
+        if let Ok(Some(alarm)) = judge(host, index, &mut self.dissenters).await {
+            let before = std::mem::replace(&mut host.live().health().lock().alarm, alarm.clone());
             match (before.is_empty(), alarm.is_empty()) {
                 (true, false) => error!(host.logger(), "replicas differ"; "alarm" => alarm),
                 (false, true) => info!(host.logger(), "the alarm has ended"),
                 _ => {}
             }
         }
-        host.sleep(VOTE_MS).await;
+        Ok(JobStep::Worked { pause_ms: VOTE_MS })
     }
 }
 
 /// Returns the alarm, which is empty if a majority agrees, or if all `dissenters` of earlier votes do. None:
 /// too few voters have answered.
 async fn judge(
-    host: &impl Host,
+    host: &Arc<dyn Host>,
     index: Index,
     dissenters: &mut BTreeSet<NodeId>,
 ) -> Result<Option<String>, Failure> {
-    let (health, voters) = (&host.live().health, read::conf_state(&*own_view(host)?)?.voters);
+    let (health, voters) = (host.live().health(), read::conf_state(&*own_view(host)?)?.voters);
     let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
     let history = async |node| (node, ask(host, node, &call, VOTE_MS).await.map(|it| it.chain));
     let own = history(host.id()).await.1?;

@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 
 use super::copies::{Copies, Sums};
 use super::ranges::{PARTS, hash_of};
-use super::{CallKind, Host, listed};
+use super::{CallKind, listed};
 use crate::proto::internal::v1::{RowRange, RowSum, SplitRange, StoredRow};
 use crate::state::scrub::describe;
 use crate::types::{Code, Failure, NodeId};
@@ -23,7 +23,7 @@ enum Outcome {
     Parts(Vec<(RowRange, Sums)>),
 }
 
-impl<H: Host> Copies<'_, H> {
+impl Copies<'_> {
     /// Notes who is outvoted, and returns the right rows if they are wanted, in any order. Fails with
     /// `diverged` at a row on which no majority agrees.
     pub async fn reconcile(
@@ -57,7 +57,7 @@ impl<H: Host> Copies<'_, H> {
         let current = || sums.iter().filter(|(node, _)| !self.quorum.stale.contains(node));
         let verdict = self.quorum.verdict(&sums);
         let may_blame = verdict.is_some_and(|right| self.is_independent(&sums, right));
-        let is_trusted = wants_rows && self.host.live().health.lock().is_trusted;
+        let is_trusted = wants_rows && self.host.live().health().lock().is_trusted;
         let own =
             current().find(|(node, sum)| is_trusted && **node == self.host.id() && sum.is_whole());
         let Some(right) = verdict.filter(|_| may_blame || wants_rows).or(own.map(|it| it.1)) else {
@@ -82,7 +82,7 @@ impl<H: Host> Copies<'_, H> {
         }
         drop(rows);
         let divisor = if own.rows == 0 { LACKING_DIVISOR } else { MIXED_DIVISOR };
-        let fetched_max = self.host.options().range_bytes / divisor;
+        let fetched_max = self.host.options().scrub.range_bytes / divisor;
         let sources: Vec<_> = sums.iter().filter(|it| it.1 == right).map(|it| *it.0).collect();
         for source in sources {
             let outcome = match right.rows == 1 || right.bytes <= fetched_max {
@@ -114,10 +114,10 @@ impl<H: Host> Copies<'_, H> {
 
     /// A damaged block hides the rows of other files, too. Without its file, they can be read.
     fn own_rows(&self, range: &RowRange) -> Result<(RowSum, Vec<StoredRow>), Failure> {
-        let bytes_max = self.host.options().range_bytes;
+        let bytes_max = self.host.options().scrub.range_bytes;
         let Ok(view) = self.own_view() else { return Ok(Default::default()) };
         let read = range.rows(&*view, bytes_max)?;
-        match read.0.is_unreadable.then(|| self.host.salvage()).flatten() {
+        match read.0.is_unreadable.then(|| self.host.disk().salvage()).flatten() {
             Some(salvaged) => Ok(range.rows(&*salvaged, bytes_max)?),
             None => Ok(read),
         }

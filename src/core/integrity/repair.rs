@@ -1,6 +1,9 @@
 //! Builds a new state from the rows on which the majority agrees. The damaged state is only read, and stays
 //! until the new one is durable and verified.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
@@ -8,78 +11,110 @@ use super::ranges::{Sweep, hash_of};
 use super::scrub::name_outvoted;
 use super::{Host, own_view};
 use crate::fault::{self, Point};
+use crate::host::{Job, JobStep, Rebuild};
 use crate::kv::{Batch, Family};
 use crate::proto::internal::v1::{OpenedView, RowRange};
-use crate::proto::v1::Repair;
-use crate::raft::LogStore;
+use crate::proto::v1;
 use crate::state::State;
-use crate::storage::{Generations, StateStorage, Storage};
 use crate::types::REPAIR_COMPLETED;
 use crate::types::{Code, Command, Failure, ScrubCommand};
 
 const POLL_MS: u64 = 250;
-const RETRY_MS_MAX: u64 = 10_000;
+const REPLACED: &str = "a snapshot has replaced the state";
 const EVENT_ATTEMPTS: usize = 3;
 
-/// Waits for damage, and repairs it. Ends with the restart of the node.
-pub async fn repair(host: &impl Host) {
-    loop {
-        host.sleep(POLL_MS).await;
-        let Some(damage) = host.live().health.lock().damage.clone() else { continue };
-        let mut job = Job { host, wire_bytes: 0, obstacle: None };
-        job.publish("started", damage.reason).await;
-        if job.run().await {
-            info!(host.logger(), "the state is rebuilt: restarting"; "wire_bytes" => job.wire_bytes);
-            job.publish(REPAIR_COMPLETED, host.live().health.status().damage).await;
-            return host.restart();
-        }
-        job.publish(REPAIR_COMPLETED, "a snapshot has replaced the state".to_owned()).await;
-    }
+/// Waits for damage, and repairs it. It finishes with the restart of the node.
+pub struct Repair {
+    host: Arc<dyn Host>,
+    running: Option<Running>,
 }
 
-struct Job<'a, H> {
-    host: &'a H,
+/// The attempts to repair one damage.
+struct Running {
+    host: Arc<dyn Host>,
     wire_bytes: u64,
     /// Where the last attempt failed. The next one copies nothing until this part can be decided.
     obstacle: Option<RowRange>,
+    /// The failures that the audit has got.
+    published: Vec<Code>,
+    /// By `Clock::elapsed_ms`.
+    next_attempt_ms: u64,
 }
 
-impl<H: Host> Job<'_, H> {
-    /// False: a snapshot has replaced the state.
-    async fn run(&mut self) -> bool {
-        let (host, health) = (self.host, &self.host.live().health);
-        let (mut pause_ms, mut published) = (POLL_MS, Vec::new());
-        while health.lock().damage.is_some() {
-            let began_ms = host.elapsed_ms();
-            let Err(failure) = self.attempt().await else { return true };
-            if health.lock().rebuilt_bytes > 0
-                && !matches!(failure.code, Code::Diverged | Code::Unavailable)
-            {
-                // A failing disk must not be filled over and over.
-                pause_ms = LONG_PATIENCE_MS + host.elapsed_ms() - began_ms;
+impl Repair {
+    pub fn new(host: Arc<dyn Host>) -> Repair {
+        Repair { host, running: None }
+    }
+}
+
+#[async_trait]
+impl Job for Repair {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let (host, health) = (&self.host, self.host.live().health());
+        let Some(damage) = health.lock().damage.clone() else {
+            if let Some(ended) = self.running.take() {
+                ended.publish(REPAIR_COMPLETED, REPLACED.to_owned()).await;
             }
-            if let Err(error) = host.storage().directory().discard_rebuilt() {
-                warn!(host.logger(), "an unfinished state stays on the disk"; "error" => %error);
-            }
-            health.update(|it| {
-                it.repair_failure = it.damage.iter().map(|_| &*failure.message).collect();
-                it.rebuilt_bytes = 0;
-            });
-            if !published.contains(&failure.code) {
-                published.push(failure.code);
-                error!(host.logger(), "the state cannot be repaired yet"; "error" => &failure.message);
-                self.publish("failed", failure.message).await;
-            }
-            host.sleep(pause_ms).await;
-            pause_ms = RETRY_MS_MAX.min(2 * pause_ms);
+            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+        };
+        let running = match &mut self.running {
+            Some(running) => running,
+            none => none.insert(Running::start(host.clone(), damage.reason).await),
+        };
+        host.sleep(running.next_attempt_ms.saturating_sub(host.elapsed_ms())).await;
+        let began_ms = host.elapsed_ms();
+        if let Err(failure) = running.attempt().await {
+            running.failed(&failure, began_ms).await;
+            // A repair waits for other nodes, also for one that is not ready.
+            return Err(Failure { code: Code::Unavailable, ..failure });
         }
-        false
+        info!(host.logger(), "the state is rebuilt: restarting"; "wire_bytes" => running.wire_bytes);
+        running.publish(REPAIR_COMPLETED, health.status().damage).await;
+        host.restart();
+        Ok(JobStep::Finished)
+    }
+}
+
+impl Running {
+    async fn start(host: Arc<dyn Host>, reason: String) -> Running {
+        let running = Running {
+            host,
+            wire_bytes: 0,
+            obstacle: None,
+            published: Vec::new(),
+            next_attempt_ms: 0,
+        };
+        running.publish("started", reason).await;
+        running
+    }
+
+    async fn failed(&mut self, failure: &Failure, began_ms: u64) {
+        let (host, health) = (&self.host, self.host.live().health());
+        let has_written = health.lock().rebuilt_bytes > 0;
+        if has_written && !matches!(failure.code, Code::Diverged | Code::Unavailable) {
+            // A failing disk must not be filled over and over.
+            let now_ms = host.elapsed_ms();
+            self.next_attempt_ms = now_ms + LONG_PATIENCE_MS + (now_ms - began_ms);
+        }
+        if let Err(error) = host.disk().discard_rebuild() {
+            warn!(host.logger(), "an unfinished state stays on the disk"; "error" => %error);
+        }
+        health.update(|findings| {
+            findings.repair_failure = findings.damage.iter().map(|_| &*failure.message).collect();
+            findings.rebuilt_bytes = 0;
+        });
+        if !self.published.contains(&failure.code) {
+            self.published.push(failure.code);
+            error!(host.logger(), "the state cannot be repaired yet"; "error" => &failure.message);
+            self.publish("failed", failure.message.clone()).await;
+        }
     }
 
     /// The repair continues without its events, because there may be no leader.
     async fn publish(&self, event: &str, reason: String) {
         let (node, event, wire_bytes) = (self.host.id().0, event.to_owned(), self.wire_bytes);
-        let event = ScrubCommand::Repair(Repair { node, event, reason, wire_bytes, unix_ms: 0 });
+        let event =
+            ScrubCommand::Repair(v1::Repair { node, event, reason, wire_bytes, unix_ms: 0 });
         for _ in 0..EVENT_ATTEMPTS {
             if self.host.propose(Command::Scrub(event.clone().into())).await.is_ok() {
                 return;
@@ -89,7 +124,8 @@ impl<H: Host> Job<'_, H> {
     }
 
     async fn attempt(&mut self) -> Result<(), Failure> {
-        let (host, health) = (self.host, &self.host.live().health);
+        let host = &self.host.clone();
+        let health = host.live().health();
         let trusted = health.lock().trusted();
         if host.nodes().len() < 2 && self.obstacle.is_none() {
             // The node cannot expect a repair, so it serves its clients during the search.
@@ -111,12 +147,12 @@ impl<H: Host> Job<'_, H> {
         }
         let rebuilt = rebuilt?;
         self.await_log(&copies.opened).await?;
-        host.finish_rebuild(rebuilt, copies.opened.index)
+        rebuilt.finish(copies.opened.index)
     }
 
     async fn first_unreadable(&self) -> Result<Option<RowRange>, Failure> {
-        let (view, mut sweep) = (own_view(self.host)?, Sweep::new());
-        while let Some((range, sum)) = sweep.next(&*view, self.host.options().range_bytes)? {
+        let (view, mut sweep) = (own_view(&self.host)?, Sweep::new());
+        while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
             if sum.is_unreadable {
                 return Ok(Some(range.rest_after(sum.rest).unwrap_or(range)));
             }
@@ -125,22 +161,19 @@ impl<H: Host> Job<'_, H> {
         Ok(None)
     }
 
-    async fn rebuild(&mut self, copies: &Copies<'_, H>) -> Result<H::State, Failure> {
+    async fn rebuild(&mut self, copies: &Copies<'_>) -> Result<Box<dyn Rebuild>, Failure> {
         if let Some(range) = &self.obstacle {
             let (part, sums) = copies.first_part(range).await;
             copies.reconcile(part, sums, true).await?;
         }
-        let (health, db) = (&self.host.live().health, self.host.begin_rebuild()?);
+        let (health, db) = (copies.host.live().health(), copies.host.disk().begin_rebuild()?);
         health.update(|it| it.repair_failure.clear());
         let mut hashes = Vec::new();
         for family in Family::ALL {
             let (mut rest, mut hash) = (Some(RowRange::whole(family)), 0_u128);
             while let Some(range) = rest {
                 if health.lock().damage.is_none() {
-                    return Err(Failure::new(
-                        Code::Unavailable,
-                        "a snapshot has replaced the state",
-                    ));
+                    return Err(Failure::new(Code::Unavailable, REPLACED));
                 }
                 let (part, sums) = copies.first_part(&range).await;
                 (rest, self.obstacle) = (range.rest_after(part.end.clone()), Some(part.clone()));
@@ -158,14 +191,13 @@ impl<H: Host> Job<'_, H> {
             hashes.push(hash);
         }
         self.obstacle = None;
-        self.verify(&db, hashes).await.map(|()| db)
+        self.verify(&*db, hashes).await.map(|()| db)
     }
 
     /// Reads the new state back from its files.
-    async fn verify(&self, db: &H::State, mut hashes: Vec<u128>) -> Result<(), Failure> {
-        db.flush()?;
-        let (view, mut sweep) = (db.view_for_sweep(), Sweep::new());
-        while let Some((range, sum)) = sweep.next(&*view, self.host.options().range_bytes)? {
+    async fn verify(&self, db: &dyn Rebuild, mut hashes: Vec<u128>) -> Result<(), Failure> {
+        let (view, mut sweep) = (db.read_back()?, Sweep::new());
+        while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
             let hash = &mut hashes[range.family as usize];
             *hash = hash.wrapping_sub(sum.number());
             self.host.sleep(0).await;
@@ -178,7 +210,7 @@ impl<H: Host> Job<'_, H> {
 
     /// A node can start only with a state whose last entry is in its log. Waits as long as the log grows.
     async fn await_log(&self, opened: &OpenedView) -> Result<(), Failure> {
-        let (log, mut last, mut ends_ms) = (|| self.host.storage().log(), None, 0);
+        let (log, mut last, mut ends_ms) = (|| self.host.disk().log(), None, 0);
         while log().term(opened.index) != Ok(Some(opened.term)) {
             if last != Some(log().last_index()) {
                 last = Some(log().last_index());

@@ -2,13 +2,17 @@
 //! its packs. The position is replicated, so the next leader continues there.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use slog::{debug, error, info, warn};
+use async_trait::async_trait;
+use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
 use super::ranges::{Sweep, after};
 use super::{CallKind, Host, own_view};
-use crate::files::PackId;
+use crate::backoff::Backoff;
+use crate::files::{PackId, Packs};
+use crate::host::{Job, JobStep};
 use crate::kv::{Family, View};
 use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, Verdict};
 use crate::proto::v1::{Scrub, ScrubRequest};
@@ -28,37 +32,48 @@ const REPEAT_DIVISOR: u64 = 7;
 /// The `family` of a position among the packs.
 const PACKS: u32 = Family::ALL.len() as u32;
 
-async fn pace(host: &impl Host, bytes: u64, work_ms: u64) {
-    let by_rate = (bytes * 1000 / host.options().bytes_per_second).saturating_sub(work_ms);
+async fn pace(host: &Arc<dyn Host>, bytes: u64, work_ms: u64) {
+    let by_rate = (bytes * 1000 / host.options().scrub.bytes_per_second).saturating_sub(work_ms);
     host.sleep(by_rate.max(PAUSE_FACTOR * work_ms).min(PAUSE_MS_MAX)).await;
 }
 
 /// After a crash or an install, a node reads its own rows and packs without waiting for a cycle. That
-/// verifies their checksums; the chain compares what it has applied. Runs as long as the node.
-pub async fn check_own(host: &impl Host) {
-    let (health, generation) = (&host.live().health, || host.live().current().map(|it| it.0));
-    loop {
-        host.sleep(2 * POLL_MS).await;
-        let checked = generation();
-        if health.is_checked() || health.mark().is_none() {
-            continue;
-        }
-        match read_own(host).await {
-            Ok(bytes) if checked == generation() => {
-                info!(host.logger(), "has read all data of this node"; "bytes" => bytes);
-                health.note_checked(true);
-            }
-            Ok(_) => {}
-            Err(failure) => debug!(host.logger(), "the data is read again"; "error" => %failure),
-        }
+/// verifies their checksums; the chain compares what it has applied.
+pub struct SelfCheck {
+    host: Arc<dyn Host>,
+    /// The first step only waits, so that the start of the node has the disk to itself.
+    is_starting: bool,
+}
+
+impl SelfCheck {
+    pub fn new(host: Arc<dyn Host>) -> SelfCheck {
+        SelfCheck { host, is_starting: true }
     }
 }
 
-async fn read_own(host: &impl Host) -> Result<u64, Failure> {
+#[async_trait]
+impl Job for SelfCheck {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let (live, pause_ms) = (self.host.live(), 2 * POLL_MS);
+        let generation = live.generation();
+        let is_due = !live.health().is_checked() && live.health().mark().is_some();
+        if std::mem::take(&mut self.is_starting) || !is_due {
+            return Ok(JobStep::Idle { pause_ms });
+        }
+        let bytes = read_own(&self.host).await?;
+        if generation == live.generation() {
+            info!(self.host.logger(), "has read all data of this node"; "bytes" => bytes);
+            live.health().note_checked(true);
+        }
+        Ok(JobStep::Worked { pause_ms })
+    }
+}
+
+async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
     let (mut sweep, mut total) = (Sweep::new(), 0);
     loop {
         let began_ms = host.elapsed_ms();
-        let next = sweep.next(&*own_view(host)?, host.options().range_bytes)?;
+        let next = sweep.next(&*own_view(host)?, host.options().scrub.range_bytes)?;
         let Some((_, sum)) = next else { break };
         total += sum.bytes;
         pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
@@ -67,27 +82,15 @@ async fn read_own(host: &impl Host) -> Result<u64, Failure> {
     // The newest packs were the last to be written.
     for (id, row) in packs.into_iter().rev() {
         let began_ms = host.elapsed_ms();
-        host.verify_pack(id).await?;
+        Packs::new(host.clone()).verify(id).await?;
         total += row.bytes;
         pace(host, row.bytes, host.elapsed_ms() - began_ms).await;
     }
     Ok(total)
 }
 
-/// Runs as long as the node.
-pub async fn scrub(host: &impl Host) {
-    let mut scrubber = Scrubber { host, packs: None };
-    loop {
-        let stepped = scrubber.step().await;
-        if let Err(failure) = &stepped {
-            debug!(host.logger(), "a step of the scrub is repeated"; "error" => %failure);
-        }
-        host.sleep(if stepped == Ok(true) { 0 } else { POLL_MS }).await;
-    }
-}
-
 /// Quarantines the nodes that have differed from the majority.
-pub(super) async fn name_outvoted(copies: &Copies<'_, impl Host>) {
+pub(super) async fn name_outvoted(copies: &Copies<'_>) {
     let outvoted = std::mem::take(&mut copies.tally().outvoted);
     for (node, (range, sum)) in outvoted {
         let (place, index) = (copies.describe(&range), copies.opened.index);
@@ -101,15 +104,34 @@ pub(super) async fn name_outvoted(copies: &Copies<'_, impl Host>) {
     }
 }
 
-struct Scrubber<'a, H> {
-    host: &'a H,
+/// The leader's job. It begins cycles when they are due, and advances the running scrubs.
+pub struct Scrubber {
+    host: Arc<dyn Host>,
     /// The packs of the scrub that began at this index, in order.
     packs: Option<(Index, Vec<PackId>)>,
 }
 
-impl<H: Host> Scrubber<'_, H> {
+#[async_trait]
+impl Job for Scrubber {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        Ok(match self.advance().await? {
+            true => JobStep::Worked { pause_ms: 0 },
+            false => JobStep::Idle { pause_ms: POLL_MS },
+        })
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(POLL_MS, 4 * POLL_MS)
+    }
+}
+
+impl Scrubber {
+    pub fn new(host: Arc<dyn Host>) -> Scrubber {
+        Scrubber { host, packs: None }
+    }
+
     fn is_in_charge(&self) -> bool {
-        self.host.leads() && self.host.live().health.condition() < Condition::Quarantined
+        self.host.leads() && self.host.live().health().condition() < Condition::Quarantined
     }
 
     async fn commit(&self, command: ScrubCommand) -> Result<bool, Failure> {
@@ -117,11 +139,12 @@ impl<H: Host> Scrubber<'_, H> {
     }
 
     /// Returns whether there was work.
-    async fn step(&mut self) -> Result<bool, Failure> {
+    async fn advance(&mut self) -> Result<bool, Failure> {
         if !self.is_in_charge() {
             return Ok(false);
         }
-        let (host, view) = (self.host, own_view(self.host)?);
+        let host = &self.host.clone();
+        let view = own_view(host)?;
         let (row, members) = (stored::row(&*view)?, read::conf_state(&*view)?);
         let running = row.running.into_iter().filter_map(|it| it.scrub.zip(it.position));
         let Some((mut scrub, position)) =
@@ -130,7 +153,7 @@ impl<H: Host> Scrubber<'_, H> {
             let last = row.status.and_then(|it| it.last_cycle);
             let is_settled = last.is_none_or(|it| it.is_conclusive()) && row.uncompared.is_empty();
             let divisor = if is_settled { 1 } else { REPEAT_DIVISOR };
-            let every_ms = host.options().every_ms / divisor;
+            let every_ms = host.options().scrub.every_ms / divisor;
             self.packs = None;
             if every_ms == 0 || host.now().monotonic_ms < row.cycle_ms + every_ms {
                 return Ok(false);
@@ -149,7 +172,7 @@ impl<H: Host> Scrubber<'_, H> {
         copies.add_stale().await;
         let position = match self.read_from(&copies, &mut scrub, position).await {
             // This node cannot tell what to read, and no other can lead.
-            Err(_) if host.live().health.condition() == Condition::Damaged => {
+            Err(_) if host.live().health().condition() == Condition::Damaged => {
                 add_nodes(&mut scrub.missed_nodes, copies.nodes.iter().map(|node| node.0));
                 None
             }
@@ -166,7 +189,7 @@ impl<H: Host> Scrubber<'_, H> {
 
     async fn read_from(
         &mut self,
-        copies: &Copies<'_, H>,
+        copies: &Copies<'_>,
         scrub: &mut Scrub,
         mut position: ScrubPosition,
     ) -> Result<Option<ScrubPosition>, Failure> {
@@ -194,7 +217,7 @@ impl<H: Host> Scrubber<'_, H> {
             let missed = lost.into_iter().filter(|it| !scrub.damaged_nodes.contains(it));
             add_nodes(&mut scrub.missed_nodes, missed);
             if !scrub.now {
-                pace(self.host, scrub.bytes - before, work_ms).await;
+                pace(&self.host, scrub.bytes - before, work_ms).await;
             }
             match next {
                 Some(next) if self.host.elapsed_ms() < ends_ms && self.is_in_charge() => {
@@ -207,7 +230,7 @@ impl<H: Host> Scrubber<'_, H> {
 
     async fn verify_next_pack(
         &mut self,
-        copies: &Copies<'_, H>,
+        copies: &Copies<'_>,
         view: &dyn View,
         position: &ScrubPosition,
         scrub: &mut Scrub,
@@ -240,11 +263,7 @@ fn remaining(ranges: &[RowRange], at: &ScrubPosition) -> Option<RowRange> {
 }
 
 /// Compares the first part of a range, and returns the position after it.
-async fn compare(
-    copies: &Copies<'_, impl Host>,
-    range: &RowRange,
-    scrub: &mut Scrub,
-) -> ScrubPosition {
+async fn compare(copies: &Copies<'_>, range: &RowRange, scrub: &mut Scrub) -> ScrubPosition {
     let (part, sums) = copies.first_part(range).await;
     let next = ScrubPosition {
         family: part.family + u32::from(part.end.is_empty()),

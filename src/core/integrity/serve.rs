@@ -1,27 +1,29 @@
 //! Answers the calls of scrubs and repairs.
 
+use std::sync::Arc;
+
 use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
-use crate::files::PackId;
+use crate::files::{PackId, Packs};
 use crate::kv::StoreFault;
 use crate::proto::internal::v1::Verdict;
 use crate::state::scrub::opened;
 use crate::types::{Code, Failure, Index};
 
-pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
     let ScrubCall { index, is_stale, kind } = call;
-    let (health, bytes_max) = (&host.live().health, host.options().range_bytes);
+    let (health, bytes_max) = (host.live().health(), host.options().scrub.range_bytes);
     let (began_ms, mut answer) = (host.elapsed_ms(), ScrubAnswer::default());
     let view = || health.lock().view(index, is_stale);
     match kind.ok_or_else(malformed)? {
         CallKind::Open(refreshes) => {
             if is_stale {
-                let view = own_view(host).ok().or_else(|| host.remains());
+                let view = own_view(host).ok().or_else(|| host.disk().remains());
                 let view = view.ok_or_else(|| health.lock().not_at(Index::MAX))?;
                 health.lock().keep_view((index, true), view);
             }
             // The next read reports the damage.
             answer.opened = opened(&*view()?).ok();
-            match refreshes.then(|| host.refresh()) {
+            match refreshes.then(|| host.disk().refresh()) {
                 Some(Err(error)) if error.fault == StoreFault::Corrupt => {
                     health.note_damage(Cause::Unreadable, error);
                 }
@@ -40,7 +42,7 @@ pub async fn answer(host: &impl Host, call: ScrubCall) -> Result<ScrubAnswer, Fa
         CallKind::Rows(range) => answer.rows = range.rows(&*view()?, bytes_max)?.1,
         CallKind::VerifyPack(id) => {
             let id = PackId::from_bytes(&id).ok_or_else(malformed)?;
-            answer.is_pack_damaged = !host.verify_pack(id).await?;
+            answer.is_pack_damaged = !Packs::new(host.clone()).verify(id).await?;
         }
         CallKind::Outvoted(Verdict { range, sum, reason }) => {
             // The node may have been repaired since, and have applied the entry again.

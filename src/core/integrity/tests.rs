@@ -1,0 +1,185 @@
+use super::*;
+use crate::kv::Family;
+use crate::memory::MemoryHost;
+use crate::memory::testing::{Cluster, noise, shown_in};
+use crate::proto::internal::v1::ChainMark;
+use crate::proto::v1::{Scrub, ScrubRequest};
+use crate::raft::{Condition, Input};
+use crate::state::scrub as stored;
+use crate::state::testing::*;
+use crate::storage::StateStorage;
+use crate::storage::memory::Flip;
+
+/// Three voters with enough records for several ranges, whose self-checks are over.
+fn filled() -> Cluster {
+    let cluster = Cluster::of(3).with_jobs();
+    for number in 0..60 {
+        cluster.edit(&format!("{number:02}={}", "v".repeat(200)));
+    }
+    cluster.until(|| cluster.nodes.iter().all(|node| node.live().health().is_checked()));
+    cluster
+}
+
+impl Cluster {
+    fn damage(&self, position: usize, row: usize, flip: Flip) {
+        let rows =
+            rows_of(&*self.nodes[(position + 1) % self.nodes.len()].db.inspect(), Family::Records);
+        self.nodes[position].db.flip(Family::Records, rows.keys().nth(row).unwrap(), flip);
+    }
+
+    fn scrub(&self) -> Scrub {
+        let request = ScrubRequest { collection: String::new(), now: true };
+        let index = self.run(Command::Scrub(ScrubCommand::Start(request).into())).unwrap();
+        let finished = || stored::status(&*self.view()).unwrap().finished.pop();
+        self.until(|| finished().is_some_and(|scrub| scrub.index == index));
+        finished().unwrap()
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        self.nodes.iter().map(|node| node.live().health().condition()).collect()
+    }
+
+    /// Waits for the repair of a node, and returns the records of its new state.
+    #[track_caller]
+    fn repaired(&self, position: usize) -> String {
+        let rebuilt = &self.nodes[position].rebuilt;
+        self.until(|| rebuilt.lock().is_some());
+        shown_in(&*rebuilt.lock().as_ref().unwrap().view(), "c").unwrap()
+    }
+}
+
+fn repair_failure(node: &MemoryHost) -> String {
+    node.live().health().status().repair_failure
+}
+
+#[test]
+fn a_scrub_of_equal_nodes_reads_everything_and_blames_none() {
+    let cluster = filled();
+    let scrub = cluster.scrub();
+    assert!(scrub.is_conclusive() && scrub.bytes > 12_000, "{scrub:?}");
+    assert_eq!(cluster.conditions(), [Condition::Intact; 3]);
+}
+
+#[test]
+fn each_kind_of_damage_is_found_and_repaired_from_the_majority() {
+    for flip in [Flip::Unreadable, Flip::Value(0), Flip::Key(7), Flip::Lost] {
+        let cluster = filled();
+        cluster.damage(2, 31, flip);
+        assert_eq!(cluster.scrub().damaged_nodes, [3], "{flip:?}");
+        assert_eq!(cluster.repaired(2), cluster.shown(), "{flip:?}");
+        let quarantine = |input: &Input| {
+            matches!(input, Input::Health { condition: Condition::Quarantined, .. })
+        };
+        assert!(cluster.nodes[2].reports.lock().iter().any(quarantine));
+        cluster.until(|| stored::status(&*cluster.view()).unwrap().completed_repairs == 1);
+    }
+}
+
+#[test]
+fn nodes_that_are_damaged_at_different_rows_repair_each_other() {
+    let cluster = filled();
+    let intact = cluster.shown();
+    let keys = Vec::from_iter(rows_of(&*cluster.view(), Family::Records).into_keys());
+    for (position, node) in cluster.nodes.iter().enumerate() {
+        node.db.flip(Family::Records, &keys[10 + position], Flip::Unreadable);
+        node.live().health().note_damage(Cause::Unreadable, "planted");
+    }
+    for position in 0..3 {
+        assert_eq!(cluster.repaired(position), intact);
+    }
+}
+
+#[test]
+fn without_a_majority_a_scrub_raises_an_alarm_and_a_trusted_node_ends_it() {
+    let cluster = filled();
+    let intact = cluster.shown();
+    cluster.damage(1, 5, Flip::Value(0));
+    cluster.damage(2, 5, Flip::Value(1));
+    assert!(cluster.scrub().disputed.starts_with("no majority agrees"));
+    assert_eq!(cluster.conditions(), [Condition::Intact; 3]);
+    assert!(cluster.nodes.iter().all(|node| node.live().doubt().is_some()));
+    let trust = CallKind::Trust(Trust { node: 1, client: "admin".into() });
+    let call = ScrubCall { kind: Some(trust), ..ScrubCall::default() };
+    for position in [1, 2] {
+        let node = cluster.nodes[position].id();
+        cluster.machine.run(ask(&cluster.host(), node, &call, 0)).unwrap();
+        assert_eq!(cluster.repaired(position), intact);
+    }
+}
+
+#[test]
+fn a_scrub_names_the_node_that_it_has_missed_and_a_damaged_pack() {
+    let cluster = filled();
+    cluster.write_file("f", &noise(1, 600));
+    cluster.cut_off(2, true);
+    cluster.nodes[1].packs.content().values_mut().for_each(|pack| pack.truncate(pack.len() - 1));
+    let scrub = cluster.scrub();
+    assert_eq!((&scrub.missed_nodes[..], scrub.damaged_packs), (&[3][..], 1));
+    assert!(!scrub.is_conclusive());
+}
+
+#[test]
+fn a_repair_says_what_it_waits_for_and_continues_when_that_is_there() {
+    let cluster = filled();
+    cluster.damage(0, 5, Flip::Unreadable);
+    (1..3).for_each(|position| cluster.cut_off(position, true));
+    assert!(shown_in(&*cluster.nodes[0].db.view(), "c").is_err());
+    cluster.until(|| !repair_failure(&cluster.nodes[0]).is_empty());
+    assert!(repair_failure(&cluster.nodes[0]).contains("no answer"));
+    assert_eq!(cluster.conditions()[0], Condition::Damaged, "it serves its other rows");
+    (1..3).for_each(|position| cluster.cut_off(position, false));
+    assert_eq!(cluster.repaired(0), shown_in(&*cluster.nodes[1].db.view(), "c").unwrap());
+}
+
+#[test]
+fn a_single_node_finds_its_damage_after_a_start_and_guesses_nothing() {
+    let cluster = Cluster::of(1);
+    cluster.edit("a=1 b=2");
+    cluster.damage(0, 1, Flip::Unreadable);
+    let cluster = cluster.with_jobs();
+    cluster.until(|| cluster.conditions() == [Condition::Damaged]);
+    cluster.machine.pass(60_000);
+    assert!(cluster.nodes[0].rebuilt.lock().is_none());
+}
+
+/// Gives a node another chain value for the next entry, and lets all nodes hear of the others.
+fn fork(cluster: &Cluster, values: [u64; 3]) {
+    let index = cluster.host().live().health().mark().unwrap().index + 1;
+    let marks = values.map(|chain| ChainMark { index, chain });
+    for (node, own) in cluster.nodes.iter().zip(marks) {
+        node.live().health().note_applied(&[own]);
+        for (peer, mark) in (1..).map(NodeId).zip(marks) {
+            node.live().health().note_peer(peer, mark);
+        }
+    }
+}
+
+fn vote(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let mut job = ChainVote::new(node.host());
+        cluster.machine.run(crate::host::Job::step(&mut job)).unwrap();
+    }
+}
+
+#[test]
+fn a_node_whose_chain_differs_from_the_majority_quarantines_itself() {
+    let cluster = Cluster::of(3);
+    fork(&cluster, [7, 8, 7]);
+    vote(&cluster);
+    assert_eq!(
+        cluster.conditions(),
+        [Condition::Intact, Condition::Quarantined, Condition::Intact]
+    );
+    assert!(
+        cluster.nodes[1].live().health().status().damage.contains("differently than nodes 1, 3")
+    );
+}
+
+#[test]
+fn three_different_chains_raise_an_alarm_and_quarantine_none() {
+    let cluster = Cluster::of(3);
+    fork(&cluster, [7, 8, 9]);
+    vote(&cluster);
+    assert_eq!(cluster.conditions(), [Condition::Intact; 3]);
+    assert!(cluster.host().live().health().status().alarm.ends_with("no majority agrees"));
+}
