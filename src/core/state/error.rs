@@ -51,6 +51,9 @@ pub enum RequestError {
     /// Reject: the request is invalid, or names something that does not exist.
     #[error(transparent)]
     Refused(#[from] Failure),
+    /// Reject: this replica has not applied an index that the request names. Another one may have.
+    #[error("the read is at index {index}, this node has applied {applied}")]
+    NotReached { index: Index, applied: Index },
     /// Halt.
     #[error(transparent)]
     State(#[from] StateError),
@@ -95,6 +98,8 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Failure {
         match error {
             RequestError::Refused(failure) => failure,
+            RequestError::NotReached { .. } => Failure::new(Code::Unavailable, error.to_string())
+                .hint("try again, or use another node"),
             RequestError::State(error) => error.into(),
         }
     }

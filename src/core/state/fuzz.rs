@@ -54,7 +54,7 @@ fn cursors() {
                 }
                 // An invalid cursor must not look like damage of the state.
                 Err(RequestError::State(error)) => panic!("{error}"),
-                Err(RequestError::Refused(_)) => {}
+                Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {}
             }
             verdict = verdict.or(Verdict::of(&result));
         }

@@ -188,11 +188,7 @@ pub fn moment_collected(
 pub fn require_applied(view: &dyn View, index: Index) -> Result<Applied, RequestError> {
     let applied: Applied = rows::required(view, &Key::Applied)?;
     if index > applied.index {
-        let message =
-            format!("the read is at index {index}, this node has applied {}", applied.index);
-        return Err(Failure::new(Code::Unavailable, message)
-            .hint("try again, or use another node")
-            .into());
+        return Err(RequestError::NotReached { index, applied: applied.index });
     }
     Ok(applied)
 }

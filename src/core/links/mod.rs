@@ -1,0 +1,35 @@
+//! Carries pages between clusters. `state::links` decides what is requested, sent and applied, and
+//! docs/links.md explains the protocol.
+//!
+//! | to | see |
+//! |---|---|
+//! | receive a fetch or a mirror, on the leader | `fetch.rs` |
+//! | send a push, from any node or from a backup | `push.rs` |
+//! | answer a cluster that fetches | `source.rs` |
+//! | apply pages, whoever has brought them | `receiver.rs` |
+//! | reach a remote | `connection.rs`, and `direct.rs` within one process |
+
+mod connection;
+mod direct;
+mod fetch;
+mod pacer;
+mod pages;
+mod push;
+mod receiver;
+mod reports;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub use connection::drop_remote_slot;
+pub use direct::{Call, Direct, Wire};
+pub use fetch::Fetch;
+pub use pages::pack;
+pub use push::{NodeSource, Push, PushSource};
+pub use receiver::{link_request, note_push_progress, push_state, receive_pushed};
+pub use source::{prepare_pages, read_pages};
+
+use crate::backoff::Backoff;
+
+const BACKOFF_MS_MIN: u64 = 100;
+const BACKOFF: Backoff = Backoff::new(BACKOFF_MS_MIN, 5_000);

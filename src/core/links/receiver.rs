@@ -1,0 +1,122 @@
+//! Applies the pages of another cluster, and tells that cluster what to send next.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::pages::Arrived;
+use crate::host::{Host, PackedPages};
+use crate::limits::KIB;
+use crate::proto::internal::v1::PageRequest;
+use crate::proto::v1;
+use crate::state::links;
+use crate::types::{
+    Code, Command, Consistency, Failure, Index, LinkCommand, Principal, Request, Scope,
+};
+
+/// Applied in about the time that a client's write takes.
+const BUSY_PAGE_BYTES: usize = 16 * KIB;
+
+/// The state of a link, and its next request. Pages are small while this cluster has clients of its own.
+pub async fn link_request(
+    host: &Arc<dyn Host>,
+    scope: &Scope,
+    consistency: Consistency,
+) -> Result<(v1::Link, Option<PageRequest>), Failure> {
+    let state = host.view(consistency).await?;
+    let (link, request) = links::next_request(&*state.view, scope, state.now)?;
+    let options = host.options().links;
+    let page_bytes = match host.is_busy() {
+        true => options.page_bytes.min(BUSY_PAGE_BYTES),
+        false => options.page_bytes,
+    };
+    let (page_bytes, total_bytes) = (page_bytes as u32, options.answer_bytes as u32);
+    Ok((link, request.map(|request| PageRequest { page_bytes, total_bytes, ..request })))
+}
+
+/// Applies pages one after the other. Each moves `step`.
+pub(super) async fn apply_pages(
+    host: &Arc<dyn Host>,
+    client: Option<Principal>,
+    scope: &Scope,
+    step: &mut Index,
+    arrived: Arrived,
+) -> Result<(), Failure> {
+    let Arrived { pages, mut wire_bytes, transfer_ms, arrived_ms } = arrived;
+    let mut last_took_ms = 0;
+    for page in pages {
+        if last_took_ms > 0 && host.is_busy() {
+            // Half of the time belongs to the clients of this cluster.
+            host.sleep(last_took_ms).await;
+        }
+        let began_ms = host.elapsed_ms();
+        let receive = LinkCommand::Receive {
+            step: *step,
+            page,
+            age_ms: transfer_ms + began_ms.saturating_sub(arrived_ms),
+            wire_bytes: std::mem::take(&mut wire_bytes),
+        };
+        let command = Command::Link(scope.clone(), receive);
+        host.jobs().load.lock().note_page();
+        (*step, _) =
+            host.commit(Request { session: None, client: client.clone(), command }).await?;
+        last_took_ms = (host.elapsed_ms() - began_ms).max(1);
+    }
+    Ok(())
+}
+
+/// Records a failure in the link, unless the link has changed since this step. Returns the new step.
+pub(super) async fn record_failure(
+    host: &Arc<dyn Host>,
+    scope: &Scope,
+    step: Index,
+    failure: Failure,
+) -> Option<Index> {
+    let command = Command::Link(scope.clone(), LinkCommand::Fail { step, failure });
+    // If this fails, the next round meets the failure again.
+    host.commit(command).await.ok().map(|(step, _)| step)
+}
+
+/// What the receiver of a push needs next.
+pub async fn push_state(
+    host: &Arc<dyn Host>,
+    scope: &Scope,
+    consistency: Consistency,
+) -> Result<v1::PushState, Failure> {
+    let (link, request) = link_request(host, scope, consistency).await?;
+    let request = request.unwrap_or_default();
+    let (step, request) = (request.step, request.encode_to_vec().into());
+    Ok(v1::PushState { link: Some(link), request, step, offset: 0 })
+}
+
+pub async fn note_push_progress(
+    host: &Arc<dyn Host>,
+    client: Principal,
+    scope: &Scope,
+    progress: v1::PushProgress,
+) -> Result<(), Failure> {
+    let v1::PushProgress { step, awaited, new_bytes } = progress;
+    let progress = LinkCommand::Progress { step, awaited: awaited.unwrap_or_default(), new_bytes };
+    let command = Command::Link(scope.clone(), progress);
+    host.propose(Request { session: None, client: Some(client), command }).await.map(drop)
+}
+
+/// Applies the answer to the request of a step.
+pub async fn receive_pushed(
+    host: &Arc<dyn Host>,
+    client: Principal,
+    scope: &Scope,
+    mut step: Index,
+    packed: Bytes,
+) -> Result<v1::PushState, Failure> {
+    let arrived = Arrived::unpack(PackedPages { bytes: packed, age_ms: 0 }, host.elapsed_ms())?;
+    if let Err(failure) = apply_pages(host, Some(client), scope, &mut step, arrived).await {
+        if matches!(failure.code, Code::Diverged | Code::LimitReached | Code::HasDependants) {
+            // No other pages could succeed, so the target becomes writable again.
+            record_failure(host, scope, step, failure.clone()).await;
+        }
+        return Err(failure);
+    }
+    push_state(host, scope, Consistency::Stale { min_index: step }).await
+}

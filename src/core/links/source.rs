@@ -1,0 +1,64 @@
+//! Answers a cluster that fetches. Any node can, because a source keeps nothing between requests.
+
+use std::sync::Arc;
+
+use crate::host::Host;
+use crate::proto::internal::v1::{Page, PageRequest};
+use crate::proto::moment_from;
+use crate::replica::StateView;
+use crate::state::{RequestError, links};
+use crate::types::{Code, Consistency, Failure, RegisteredClient, Request};
+
+/// Sets the slot and the fence that a request needs, and limits its size. Afterwards, the state of this
+/// node is newer than the request.
+pub async fn prepare_pages(
+    host: &Arc<dyn Host>,
+    client: &RegisteredClient,
+    request: &mut PageRequest,
+) -> Result<(), Failure> {
+    let state = host.view(Consistency::Linearizable).await?;
+    let commands = links::prepare(&*state.view, request, state.now.monotonic_ms);
+    for (command, is_needed) in commands.map_err(for_receiver)? {
+        let executing = async {
+            client.permit(&command)?;
+            let client = Some(client.principal());
+            host.commit(Request { session: None, client, command }).await
+        };
+        match executing.await {
+            Err(failure) if is_needed => return Err(failure),
+            // Without its slot, a receiver that falls behind the history compares everything.
+            Ok(_) | Err(_) => {}
+        }
+    }
+    if let Ok(rate @ 1..) = u32::try_from(host.bulk_rate()) {
+        request.total_bytes = request.total_bytes.min(rate / 4);
+        request.page_bytes = request.page_bytes.min(request.total_bytes);
+    }
+    Ok(())
+}
+
+/// Answers a request. The view must be newer than the request.
+pub fn read_pages(state: &StateView, request: &PageRequest) -> Result<Vec<Page>, Failure> {
+    let mut request = request.clone();
+    if request.moment.is_some() {
+        request.moment = (&state.resolve(moment_from(request.moment)?)).into();
+    }
+    links::read_pages(&*state.view, &request, state.now.monotonic_ms).map_err(for_receiver)
+}
+
+/// A receiver gives up after a final failure, so only the history of the source may cause one. What is
+/// wrong with this node's disk will pass, and another node can answer meanwhile.
+fn for_receiver(error: RequestError) -> Failure {
+    match error {
+        RequestError::Refused(failure) => failure,
+        RequestError::NotReached { .. } => {
+            let message = format!("the source has not reached the requested index: {error}");
+            Failure::new(Code::Diverged, message)
+                .hint("if it was restored from an old disk, the target has newer data")
+        }
+        RequestError::State(error) => {
+            Failure::new(Code::Unavailable, format!("a node cannot read its state: {error}"))
+                .hint("`ratoon status` at the source shows its repair")
+        }
+    }
+}
