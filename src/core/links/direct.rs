@@ -1,0 +1,227 @@
+//! A remote in the same process, for unit tests and the simulation. It calls the functions that the API of
+//! the other cluster would call.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+
+use super::{note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed};
+use crate::files::{
+    Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Packs, Upload, User, chunks_of_pages,
+};
+use crate::host::{Host, PackedPages, PageStream, Priority, Remote, TransferOptions};
+use crate::limits::LINK_HEARTBEAT_MS;
+use crate::proto::internal::v1::PageRequest;
+use crate::proto::{decode_bounded, v1};
+use crate::state::links;
+use crate::types::{
+    ChangeCommand, Code, Command, Consistency, Failure, Index, LinkAction, LinkCommand, Name,
+    RegisteredClient, Request, Scope,
+};
+
+/// How often an idle source looks for changes until its heartbeat is due.
+const POLL_MS: u64 = LINK_HEARTBEAT_MS / 4;
+
+/// Work for a node of the other cluster.
+pub type Call = Box<dyn FnOnce(Arc<dyn Host>) -> BoxFuture<'static, ()> + Send>;
+
+/// The way to another cluster.
+#[async_trait]
+pub trait Wire: Send + Sync {
+    /// Runs the call on some node. If it is dropped instead, the caller learns that the connection broke.
+    fn deliver(&self, call: Call);
+
+    /// Carries an answer back. False: it was lost.
+    async fn carry_back(&self) -> bool {
+        true
+    }
+}
+
+/// A perfect connection to one node.
+impl Wire for Arc<dyn Host> {
+    fn deliver(&self, call: Call) {
+        self.start(Priority::Normal, call(self.clone()));
+    }
+}
+
+/// It calls with the rights of the first administrator.
+#[derive(Clone)]
+pub struct Direct {
+    wire: Arc<dyn Wire>,
+    /// The calling node.
+    own: Arc<dyn Host>,
+    profile: v1::Remote,
+}
+
+struct DirectChunks {
+    remote: Direct,
+    user: User,
+    meter: Meter,
+}
+
+fn administrator() -> RegisteredClient {
+    RegisteredClient::first([0; 32])
+}
+
+impl Direct {
+    pub fn new(own: Arc<dyn Host>, wire: Arc<dyn Wire>, profile: v1::Remote) -> Direct {
+        Direct { wire, own, profile }
+    }
+
+    /// The call is sent at once, and runs whether or not the result is awaited.
+    fn call<T: Send + 'static, Work: Future<Output = Result<T, Failure>> + Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<dyn Host>) -> Work + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Failure>> {
+        let (sender, answer) = oneshot::channel();
+        // The caller may have gone.
+        let call = move |host| work(host).map(|result| drop(sender.send(result))).boxed();
+        self.wire.deliver(Box::new(call));
+        let wire = self.wire.clone();
+        Box::pin(async move {
+            let broken = || Failure::new(Code::Unavailable, "the connection has broken");
+            let result = answer.await.map_err(|_| broken())?;
+            if wire.carry_back().await { result } else { Err(broken()) }
+        })
+    }
+
+    async fn execute(&self, command: Command) -> Result<(), Failure> {
+        let request = Request { session: None, client: Some(administrator().principal()), command };
+        self.call(async |host| host.propose(request).await.map(drop)).await
+    }
+
+    fn chunks_of(&self, namespace: &Name, meter: Meter) -> Arc<DirectChunks> {
+        let user = User { namespace: namespace.clone(), client: Some(administrator().into()) };
+        Arc::new(DirectChunks { remote: self.clone(), user, meter })
+    }
+}
+
+/// Waits for a change if the answer would only be a heartbeat. Returns the pages, and the wait in ms.
+async fn answer(host: Arc<dyn Host>, mut request: PageRequest) -> Result<(Bytes, u64), Failure> {
+    let began_ms = host.elapsed_ms();
+    prepare_pages(&host, &administrator(), &mut request).await?;
+    let (mut consistency, mut waited_ms) = (Consistency::Stale { min_index: 0 }, 0);
+    loop {
+        let pages = read_pages(&host.view(consistency).await?, &request)?;
+        if waited_ms >= LINK_HEARTBEAT_MS || !links::is_idle(&request, &pages) {
+            let namespace = request.scope.parse::<Scope>()?.namespace;
+            let user = User { namespace, client: Some(administrator().into()) };
+            Packs::new(host).share(&user, &chunks_of_pages(&pages)?).await?;
+            return Ok((pack(&pages)?, waited_ms));
+        }
+        host.sleep(POLL_MS).await;
+        (consistency, waited_ms) = (Consistency::Linearizable, host.elapsed_ms() - began_ms);
+    }
+}
+
+#[async_trait]
+impl Remote for Direct {
+    fn profile(&self) -> v1::Remote {
+        self.profile.clone()
+    }
+
+    fn pages(&self, _: Meter) -> Box<dyn PageStream> {
+        Box::new(self.clone())
+    }
+
+    fn chunks(&self, namespace: &Name, options: TransferOptions) -> Arc<dyn ChunkSource> {
+        self.chunks_of(namespace, options.meter)
+    }
+
+    async fn drop_slot(&self, namespace: &Name, slot: &Name) -> Result<(), Failure> {
+        let (namespace, name) = (namespace.clone(), slot.clone());
+        self.execute(ChangeCommand::DropSlot { namespace, name }.into()).await
+    }
+
+    async fn start_link(&self, options: v1::StartLinkRequest) -> Result<(), Failure> {
+        self.execute(options.try_into()?).await
+    }
+
+    async fn drop_link(&self, scope: &Scope) -> Result<(), Failure> {
+        self.execute(Command::Link(scope.clone(), LinkCommand::Change(LinkAction::Drop))).await
+    }
+
+    async fn poll_push(
+        &self,
+        scope: &Scope,
+        progress: Option<v1::PushProgress>,
+    ) -> Result<v1::PushState, Failure> {
+        let scope = scope.clone();
+        let polling = self.call(move |host| async move {
+            if let Some(progress) = progress {
+                note_push_progress(&host, administrator().principal(), &scope, progress).await?;
+            }
+            push_state(&host, &scope, Consistency::Linearizable).await
+        });
+        polling.await
+    }
+
+    fn upload(&self, namespace: &Name, options: TransferOptions) -> Upload {
+        let mut upload = Upload::new(self.chunks_of(namespace, options.meter.clone()), 2);
+        upload.meter = options.meter;
+        upload
+    }
+
+    async fn write_pages(
+        &self,
+        scope: &Scope,
+        step: Index,
+        packed: Bytes,
+        _: bool,
+        _: TransferOptions,
+    ) -> Result<v1::PushState, Failure> {
+        let (scope, client) = (scope.clone(), administrator().principal());
+        self.call(
+            move |host| async move { receive_pushed(&host, client, &scope, step, packed).await },
+        )
+        .await
+    }
+}
+
+#[async_trait]
+impl PageStream for Direct {
+    async fn read(&mut self, call: v1::ReadPagesRequest) -> Result<PackedPages, Failure> {
+        let request = decode_bounded("request", call.request)?;
+        let began_ms = self.own.elapsed_ms();
+        let (bytes, waited_ms) = self.call(|host| answer(host, request)).await?;
+        let age_ms = (self.own.elapsed_ms() - began_ms).saturating_sub(waited_ms);
+        Ok(PackedPages { bytes, age_ms })
+    }
+
+    fn close(&mut self) {}
+}
+
+#[async_trait]
+impl ChunkSource for DirectChunks {
+    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
+        let (user, wanted) = (self.user.clone(), wanted.to_vec());
+        let reading = |host| async move { Packs::new(host).read_for(&user, &wanted).await };
+        let chunks = self.remote.call(reading).await?;
+        self.meter.count(chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum());
+        Ok(chunks)
+    }
+}
+
+#[async_trait]
+impl ChunkSink for DirectChunks {
+    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
+        let (user, chunks) = (self.user.clone(), chunks.to_vec());
+        self.remote.call(|host| async move { Packs::new(host).missing(&user, &chunks).await }).await
+    }
+
+    fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
+        let (user, meter) = (self.user.clone(), self.meter.clone());
+        self.remote.call(|host| async move {
+            let bytes = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
+            Packs::new(host).store(&user, chunks).await.inspect(|()| meter.count(bytes))
+        })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.remote.own.elapsed_ms()
+    }
+}

@@ -1,0 +1,353 @@
+//! Sends a scope to another cluster. The receiver has all the state of a push, and says what it needs.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::connection::{Connection, of_remote};
+use super::pacer::{LinkPacer, Setback, is_interruption};
+use super::pages::pack;
+use super::reports::with_reports;
+use super::source::{prepare_pages, read_pages};
+use super::{BACKOFF, BACKOFF_MS_MIN};
+use crate::backoff::Backoff;
+use crate::files::{ChunkRef, ChunkSource, Meter, Packs, Progress, chunks_of_pages, content_bytes};
+use crate::host::{Clock, Host, Job, JobId, JobStep, Remote, Supervised, TransferOptions};
+use crate::proto::internal::v1::{Page, PageRequest};
+use crate::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
+use crate::state::links;
+use crate::types::{
+    Code, Command, Consistency, Failure, Index, Moment, RegisteredClient, Retry, Scope,
+};
+
+/// What a push sends, and where to: the state of a node, or a restored backup.
+#[async_trait]
+pub trait PushSource: Send + Sync {
+    fn clock(&self) -> &dyn Clock;
+    /// Called before each round.
+    async fn receiver(&mut self) -> Result<Arc<dyn Remote>, Failure>;
+    async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure>;
+    fn chunks(&self) -> &dyn ChunkSource;
+
+    /// The sender's own limit, bytes per second; 0: none.
+    fn rate(&self) -> u64 {
+        0
+    }
+
+    /// Waits until these bytes are within that limit.
+    async fn throttle(&self, _bytes: usize) {}
+
+    /// Says whose failure it is, if the reader could not know.
+    fn of_receiver(&self, failure: Failure) -> Failure {
+        failure
+    }
+}
+
+pub struct Push<S> {
+    source: S,
+    options: v1::StartLinkRequest,
+    /// At the receiver.
+    scope: Scope,
+    pacer: LinkPacer,
+    meter: Meter,
+    /// The receiver's link as it was last seen, with the failure that the push waits out.
+    shown: Arc<Mutex<v1::Link>>,
+    next: Next,
+    /// The receiver names its slot only once.
+    slot: Option<String>,
+}
+
+enum Next {
+    /// Ask the receiver for its request.
+    Poll,
+    Answer(Box<PageRequest>),
+    /// Continue after an interruption.
+    Resume(Outgoing),
+}
+
+/// An answer on its way to the receiver.
+struct Outgoing {
+    step: Index,
+    pages: Bytes,
+    /// The files, which cross first.
+    roots: Vec<ChunkRef>,
+    /// Whether the files have crossed, so that the receiver may have a part of the pages.
+    has_begun: bool,
+}
+
+/// A failure of a step is final if its advice is `Retry::Never`.
+#[async_trait]
+impl<S: PushSource> Job for Push<S> {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let (began_ms, crossed_bytes) = (self.elapsed_ms(), self.meter.crossed_bytes());
+        let failure = match self.round().await {
+            Ok((state, wire_bytes)) => return self.accept(state, wire_bytes, began_ms),
+            Err(failure) => failure,
+        };
+        let has_advanced =
+            links::is_disconnection(failure.code) && self.meter.crossed_bytes() > crossed_bytes;
+        match self.pacer.failed(&failure) {
+            Setback::Repeat { pause_ms } => Ok(JobStep::Worked { pause_ms }),
+            Setback::Failed(failure) => {
+                self.shown.lock().failure = Some(failure_to_proto(&failure));
+                match has_advanced {
+                    true => Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN }),
+                    false => Err(failure),
+                }
+            }
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        BACKOFF
+    }
+}
+
+impl<S: PushSource> Push<S> {
+    /// Starts or resumes the link at the receiver.
+    pub async fn start(mut source: S, options: v1::StartLinkRequest) -> Result<Self, Failure> {
+        let scope = options.scope.parse()?;
+        let started = source.receiver().await?.start_link(options.clone()).await;
+        started.map_err(|failure| source.of_receiver(failure))?;
+        Ok(Push {
+            source,
+            options,
+            scope,
+            pacer: LinkPacer::default(),
+            meter: Meter::default(),
+            shown: Arc::default(),
+            next: Next::Poll,
+            slot: None,
+        })
+    }
+
+    /// Returns the receiver's link at any time, also during a step.
+    pub fn observer(&self) -> impl Fn() -> v1::Link + Send + Sync + use<S> {
+        let shown = self.shown.clone();
+        move || shown.lock().clone()
+    }
+
+    pub fn meter(&self) -> Meter {
+        self.meter.clone()
+    }
+
+    /// Runs a push that no node supervises. It gives up after more than `failures_max` failures in a row.
+    pub async fn run_alone(mut self, failures_max: u32) -> Result<(), Failure> {
+        let (mut backoff, mut failures) = (BACKOFF, 0);
+        loop {
+            let pause_ms = match self.step().await {
+                Ok(JobStep::Finished) => return Ok(()),
+                Ok(JobStep::Worked { pause_ms } | JobStep::Idle { pause_ms }) => {
+                    backoff.reset();
+                    failures = 0;
+                    pause_ms
+                }
+                Err(failure) if failure.retry == Retry::Never || failures == failures_max => {
+                    return Err(failure);
+                }
+                Err(_) => {
+                    failures += 1;
+                    backoff.next_ms()
+                }
+            };
+            self.source.clock().sleep(pause_ms).await;
+        }
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.source.clock().elapsed_ms()
+    }
+
+    /// Returns the state of the receiver afterwards, and the bytes of pages that were sent.
+    async fn round(&mut self) -> Result<(v1::PushState, u64), Failure> {
+        let receiver = self.source.receiver().await?;
+        let mut outgoing = match std::mem::replace(&mut self.next, Next::Poll) {
+            Next::Poll => {
+                let state = receiver.poll_push(&self.scope, None).await;
+                return Ok((state.map_err(|failure| self.source.of_receiver(failure))?, 0));
+            }
+            Next::Answer(request) => match self.read(*request).await {
+                Ok(outgoing) => outgoing,
+                Err(failure) => return Err(self.drop_if_hopeless(&*receiver, failure).await),
+            },
+            Next::Resume(outgoing) => outgoing,
+        };
+        match self.send(&*receiver, &mut outgoing).await {
+            Ok(state) => Ok((state, outgoing.pages.len() as u64)),
+            Err(failure) => {
+                if is_interruption(&failure) {
+                    self.next = Next::Resume(outgoing);
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    fn accept(
+        &mut self,
+        state: v1::PushState,
+        wire_bytes: u64,
+        began_ms: u64,
+    ) -> Result<JobStep, Failure> {
+        let link = state.link.unwrap_or_default();
+        *self.shown.lock() = link.clone();
+        if state.request.is_empty() {
+            return match link.failure {
+                Some(failure) => {
+                    Err(Failure { retry: Retry::Never, ..failure_from_proto(failure) })
+                }
+                None if link.state() == v1::LinkState::Copied => Ok(JobStep::Finished),
+                None => Err(Failure::new(Code::LinkRefused, "another link has replaced the push")),
+            };
+        }
+        self.next = Next::Answer(Box::new(decode_bounded("request", state.request)?));
+        let round_ms = self.elapsed_ms() - began_ms;
+        let pause_ms = self.pacer.answered(wire_bytes, round_ms, round_ms, self.options.rate);
+        Ok(JobStep::Worked { pause_ms })
+    }
+
+    async fn read(&mut self, request: PageRequest) -> Result<Outgoing, Failure> {
+        let mut request = links::restrict_to_push(request, &self.options);
+        request.slot = self.slot.get_or_insert(request.slot).clone();
+        self.pacer.size(&mut request, self.options.rate);
+        let step = request.step;
+        let pages = self.source.pages(request).await?;
+        let roots = chunks_of_pages(&pages)?;
+        Ok(Outgoing { step, pages: pack(&pages)?, roots, has_begun: false })
+    }
+
+    async fn send(
+        &self,
+        receiver: &dyn Remote,
+        outgoing: &mut Outgoing,
+    ) -> Result<v1::PushState, Failure> {
+        let (clock, step) = (self.source.clock(), outgoing.step);
+        let rates = [self.options.rate, self.source.rate()];
+        let rate = rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0);
+        let options = TransferOptions { rate, meter: self.meter.clone() };
+        if !outgoing.has_begun && !outgoing.roots.is_empty() {
+            let upload = receiver.upload(&self.scope.namespace, options.clone());
+            let copying = upload.copy(self.source.chunks(), &outgoing.roots);
+            let report = |progress| self.report(receiver, step, progress);
+            if let Err(failure) = with_reports(clock, &self.meter, copying, report).await {
+                return Err(self.drop_if_hopeless(receiver, failure).await);
+            }
+        }
+        let is_repeated = std::mem::replace(&mut outgoing.has_begun, true);
+        if !is_repeated {
+            self.source.throttle(outgoing.pages.len()).await;
+        }
+        let pages = outgoing.pages.clone();
+        let writing = receiver.write_pages(&self.scope, step, pages, is_repeated, options);
+        let file_bytes = content_bytes(&outgoing.roots);
+        let report = |mut progress: Progress| {
+            progress.awaited.waiting_file_bytes = file_bytes;
+            self.report(receiver, step, progress)
+        };
+        let written = with_reports(clock, &self.meter, writing, report).await;
+        written.map_err(|failure| self.source.of_receiver(failure))
+    }
+
+    async fn report(&self, receiver: &dyn Remote, step: Index, progress: Progress) {
+        let Progress { awaited, new_bytes } = progress;
+        let progress = v1::PushProgress { step, awaited: Some(awaited), new_bytes };
+        // The transfer meets the same failure.
+        if let Ok(state) = receiver.poll_push(&self.scope, Some(progress)).await {
+            *self.shown.lock() = state.link.unwrap_or_default();
+        }
+    }
+
+    /// The target of a push that cannot succeed must not stay read-only.
+    async fn drop_if_hopeless(&self, receiver: &dyn Remote, failure: Failure) -> Failure {
+        if failure.retry == Retry::Never && failure.code != Code::ChunkMissing {
+            // The first failure is the one to report.
+            let _dropped = receiver.drop_link(&self.scope).await;
+        }
+        failure
+    }
+}
+
+/// The state of a node, which an administrator pushes to a remote.
+pub struct NodeSource {
+    packs: Packs,
+    client: RegisteredClient,
+    remote: String,
+    connection: Connection,
+}
+
+impl Push<NodeSource> {
+    pub async fn start_on(
+        host: Arc<dyn Host>,
+        client: RegisteredClient,
+        request: v1::PushRequest,
+    ) -> Result<Self, Failure> {
+        let options =
+            v1::StartLinkRequest { remote: String::new(), ..request.link.unwrap_or_default() };
+        Command::try_from(options.clone())?;
+        // A source that does not exist must not make the target read-only.
+        let (scope, moment) = (options.source.clone(), options.moment.clone());
+        let probe = PageRequest { scope, moment, ..PageRequest::default() };
+        let index = read_pages(&host.view(Consistency::Linearizable).await?, &probe)?[0].index;
+        let source = NodeSource {
+            packs: Packs::new(host),
+            client,
+            remote: request.remote,
+            connection: Connection::default(),
+        };
+        let mut push = Push::start(source, options).await?;
+        // A moment such as "ten minutes ago" must not move while the push runs.
+        push.options.moment = push.options.moment.and((&Moment::Index(index)).into());
+        Ok(push)
+    }
+
+    /// Runs the push as a job of its node, until it is complete or cannot succeed.
+    pub async fn run(self) -> Result<(), Failure> {
+        let id = JobId::Push { target: format!("{}:{}", self.source.remote, self.scope) };
+        let mut job = Supervised::new(self.source.packs.host.clone(), id, self);
+        loop {
+            match job.step().await {
+                Ok(JobStep::Finished) => return Ok(()),
+                Err(failure) if failure.retry == Retry::Never => return Err(failure),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl PushSource for NodeSource {
+    fn clock(&self) -> &dyn Clock {
+        &*self.packs.host
+    }
+
+    async fn receiver(&mut self) -> Result<Arc<dyn Remote>, Failure> {
+        // A client whose grants have changed must ask again.
+        let confirmed = self.packs.host.live().register().confirm(&self.client);
+        confirmed.map_err(|failure| Failure { retry: Retry::Never, ..failure })?;
+        self.connection.remote(&self.packs.host, &self.remote).await
+    }
+
+    async fn pages(&self, mut request: PageRequest) -> Result<Vec<Page>, Failure> {
+        let host = &self.packs.host;
+        prepare_pages(host, &self.client, &mut request).await?;
+        read_pages(&host.view(Consistency::Stale { min_index: 0 }).await?, &request)
+    }
+
+    fn chunks(&self) -> &dyn ChunkSource {
+        &self.packs
+    }
+
+    fn rate(&self) -> u64 {
+        self.packs.host.bulk_rate()
+    }
+
+    async fn throttle(&self, bytes: usize) {
+        self.packs.host.throttle(bytes).await;
+    }
+
+    fn of_receiver(&self, failure: Failure) -> Failure {
+        of_remote(&self.remote)(failure)
+    }
+}
