@@ -1,0 +1,39 @@
+//! The threads of work that blocks, which must not be those of raft messages or the API.
+
+use std::sync::LazyLock;
+
+use futures::future::BoxFuture;
+use ratoon_core::types::Failure;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::objects::ended;
+
+/// Such threads get about a tenth of a processor for which they compete.
+const NICENESS: i32 = 10;
+
+/// For `Priority::Normal`: files, links, S3 and garbage collection.
+pub(super) static NORMAL: LazyLock<Runtime> =
+    LazyLock::new(|| build(Builder::new_multi_thread().thread_name("jobs")));
+
+/// For `Priority::Low`: backups, scrubs and repairs.
+pub(super) static LOW: LazyLock<Runtime> = LazyLock::new(|| {
+    let lower = || {
+        // On Linux, this concerns only the thread. It fails if the priority is already lower.
+        let _lowered = rustix::process::setpriority_process(None, NICENESS);
+    };
+    let mut builder = Builder::new_multi_thread();
+    build(builder.worker_threads(2).thread_name("background").on_thread_start(lower))
+});
+
+fn build(builder: &mut Builder) -> Runtime {
+    builder.enable_all().build().expect("the node could start its other threads")
+}
+
+/// Starts work of a client that may block. It ends if the result is dropped.
+pub fn spawn<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> BoxFuture<'static, Result<T, Failure>> {
+    let task = AbortOnDropHandle::new(NORMAL.spawn(work));
+    Box::pin(async { task.await.map_err(ended)? })
+}
