@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
 use super::listener::{ConnectionInfo, STREAM_WINDOW_BYTES};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use ratoon_core::limits;

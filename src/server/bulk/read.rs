@@ -134,6 +134,6 @@ impl Drop for Resumable<'_> {
         let Transport { node, partials, clock, .. } = self.transport;
         let piece = Piece { digest: self.key, size, offset: 0, bytes: bytes.freeze() };
         // If it is refused, the next read starts at the beginning.
-        let _kept = lock(partials).add(node, piece, clock.now().monotonic_ms);
+        let _kept = partials.lock().add(node, piece, clock.now().monotonic_ms);
     }
 }

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
 use serde_json::json;
 
 use crate::config::Config;
-use crate::node::{pack, with_reports};
+use crate::node::ClientRemote;
 use crate::service::{BackupReader, InitOptions, Initialized};
 use crate::storage;
 use ratoon_cli::address::Scoped;
@@ -19,22 +19,23 @@ use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, RestoreArguments};
 use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
-use ratoon_client::{Client, PageWriter, RemoteChunks};
+use ratoon_client::Client;
 use ratoon_core::backup::{Restore, RestoredChunks, restore_points};
-use ratoon_core::files::{Meter, chunks_of_pages};
+use ratoon_core::files::ChunkSource;
+use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::{BackupPoint, PageRequest};
+use ratoon_core::links::{Push, PushSource};
+use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
 use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
-use ratoon_core::proto::{decode_bounded, failure_from_proto};
-use ratoon_core::replica::LinkPacer;
 use ratoon_core::state::{files, links, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Code, CollectionName, CreateTag, Failure, LinkAction, Moment, Name, Retry, Scope,
+    Code, CollectionName, CreateTag, Failure, LinkAction, Moment, Name, Now, Retry, Scope,
 };
 
-/// Rounds of a restore into a cluster that may fail.
+/// Rounds in a row that may fail during a restore into a cluster.
 const FAILURES_MAX: u32 = 30;
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// Gives a new node its data from a backup, if the flags name one. Returns what has happened, for people.
 pub async fn bootstrap(
@@ -80,7 +81,7 @@ pub async fn restore_cluster(
     let bar = Progress::unbounded(context.output, "restoring");
     let progress = |bytes| bar.add(bytes);
     let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
-    let plan = reader.plan(&absolute(at)).await?;
+    let plan = context.waiting().for_answer(url, reader.plan(&absolute(at))).await?;
     let (created, lost) = reader.restore_cluster(&plan, config, options, keeps_stores).await?;
     if lost > 0 {
         context.output.note(&format!(
@@ -102,11 +103,12 @@ async fn with_state(
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory =
         tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
-    let directory = directory.map_err(CliError::file("could not create a temporary directory"))?;
+    let directory = directory.map_err(CliError::temporary)?;
     let working = async {
         let progress = |bytes| bar.add(bytes);
         let reader = BackupReader::open(&source.url, &key, &progress)?;
-        let plan = reader.plan(&absolute(source.at.clone())).await?;
+        let at = absolute(source.at.clone());
+        let plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
         let db = reader
             .state(&plan, &directory.path().join("state"), &storage::Options::default())
             .await?;
@@ -171,6 +173,8 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
     let existing =
         client.list_namespaces().await?.into_iter().find(|it| it.name == target.namespace.as_str());
     let client = context.patient(&client);
+    let reports = context.client_of(prefix.as_deref())?;
+    let remote = Arc::new(ClientRemote::of(target.namespace.clone(), client.clone(), reports));
     let restore = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
         let names = match source.collection() {
             Some(name) => read::describe(&*view, &name).map(|_| vec![name]),
@@ -182,7 +186,14 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
         if existing.is_none() {
             client.create_namespace(&target.namespace).await?;
         }
-        let sender = Sender { client: &client, chunks: plan.chunks(view.clone()), view, bar };
+        let sender = Sender {
+            client: &client,
+            remote: remote.clone(),
+            chunks: plan.chunks(view.clone()),
+            view,
+            bar,
+            began: Instant::now(),
+        };
         let Some(id) = overwrite else {
             return sender.create(names, &target).await.map_err(|failure| {
                 match (failure.code, &target.name, existing) {
@@ -212,7 +223,9 @@ struct Sender<'a> {
     client: &'a Client,
     view: Arc<dyn View>,
     chunks: RestoredChunks,
+    remote: Arc<ClientRemote>,
     bar: &'a Progress,
+    began: Instant,
 }
 
 impl Sender<'_> {
@@ -264,67 +277,60 @@ impl Sender<'_> {
             overwrite,
             ..Default::default()
         };
-        self.client.start_link(options.clone()).await?;
-        let (mut pacer, mut request, mut failures) = (LinkPacer::default(), None, 0);
+        let push = Push::start(self, options).await?;
+        let (meter, before) = (push.meter(), self.bar.position());
+        let mut running = std::pin::pin!(push.run_alone(FAILURES_MAX));
         loop {
-            match self.round(target, &mut pacer, request.take()).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(next)) => request = Some(links::restrict_to_push(next, &options)),
-                Err(failure) => {
-                    let (pause_ms, news) = pacer.failed(&failure, &Default::default());
-                    failures += u32::from(news.is_some());
-                    if news.is_some_and(|it| it.retry == Retry::Never) {
-                        // The target must not stay read-only. The first failure is the one to report.
-                        let _dropped = self.client.change_link(target, LinkAction::Drop).await;
-                        return Err(failure);
-                    }
-                    if failures > FAILURES_MAX {
-                        return Err(failure);
-                    }
-                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            let ended = tokio::time::timeout(PROGRESS_EVERY, &mut running).await;
+            self.bar.set(before + meter.crossed_bytes());
+            match ended {
+                Ok(Err(failure)) if failure.retry == Retry::Never => {
+                    // The target must not stay read-only. The first failure is the one to report.
+                    let _dropped = self.client.change_link(target, LinkAction::Drop).await;
+                    return Err(failure);
                 }
+                Ok(result) => return result,
+                Err(_) => {}
             }
-        }
-    }
-
-    /// Answers a request of the cluster, and returns its next one. Without a request, it only asks for that.
-    async fn round(
-        &self,
-        target: &Scope,
-        pacer: &mut LinkPacer,
-        request: Option<PageRequest>,
-    ) -> Result<Option<PageRequest>, Failure> {
-        let answer = match request {
-            None => self.client.poll_push(target, None).await?,
-            Some(mut request) => {
-                pacer.size(&mut request, 0);
-                let pages = links::read_pages(&*self.view, &request, 0)?;
-                let (roots, packed) = (chunks_of_pages(&pages)?, pack(&pages)?);
-                let meter = Meter::default();
-                let sink = RemoteChunks::new(self.client, &target.namespace, 0, meter.clone());
-                let copying = sink.upload().copy(&self.chunks, &roots);
-                with_reports(&meter, copying, |progress| async move {
-                    self.bar.add(progress.new_bytes)
-                })
-                .await?;
-                let (began, bytes) = (std::time::Instant::now(), packed.len() as u64);
-                let writer = PageWriter::new(self.client, target, 0, meter);
-                let answer = writer.write(request.step, packed, false).await?;
-                pacer.answered(bytes, parse::milliseconds(began.elapsed()), 0, 0);
-                self.bar.add(bytes);
-                answer
-            }
-        };
-        match answer.link.and_then(|link| link.failure) {
-            _ if !answer.request.is_empty() => decode_bounded("request", answer.request).map(Some),
-            Some(failure) => Err(failure_from_proto(failure)),
-            None => Ok(None),
         }
     }
 }
 
+#[tonic::async_trait]
+impl Clock for Sender<'_> {
+    fn local_time(&self) -> Now {
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let [monotonic_ms, unix_ms] = [self.began.elapsed(), unix].map(parse::milliseconds);
+        Now { monotonic_ms, unix_ms }
+    }
+
+    async fn sleep(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
+#[tonic::async_trait]
+impl PushSource for &Sender<'_> {
+    fn clock(&self) -> &dyn Clock {
+        *self
+    }
+
+    async fn receiver(&mut self) -> Result<Arc<dyn Remote>, Failure> {
+        Ok(self.remote.clone())
+    }
+
+    async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
+        Ok(links::read_pages(&*self.view, &request, 0)?)
+    }
+
+    fn chunks(&self) -> &dyn ChunkSource {
+        &self.chunks
+    }
+}
+
 pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Result<(), CliError> {
-    let manifest = BackupReader::open(url, &read_key(key_file)?, &drop)?.manifest().await?;
+    let reader = BackupReader::open(url, &read_key(key_file)?, &drop)?;
+    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
     let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
         let kind = if it.is_manual { "requested" } else { "scheduled" };
         (

@@ -3,10 +3,10 @@
 //! Each incoming handshake runs in its own task, so that a slow one does not delay others. Their
 //! number and duration are limited. `accept` returns only connections of authenticated nodes.
 
+use parking_lot::Mutex as SyncMutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc};
-use parking_lot::Mutex as SyncMutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -196,8 +196,7 @@ impl Endpoint {
     /// Resolves a name; returns the last known addresses if resolution fails, so that a DNS outage
     /// does not disconnect the cluster. This is safe because the peer must authenticate itself.
     pub async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, NetError> {
-        let names =
-            || self.shared.resolved.lock();
+        let names = || self.shared.resolved.lock();
         match self.look_up(address).await {
             Ok(found) => {
                 // Only addresses of nodes are resolved.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 

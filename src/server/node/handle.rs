@@ -3,7 +3,6 @@
 //! Cheap to clone. Every method is cancellation safe: a dropped future stops waiting, but a command
 //! already proposed may still be applied.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,15 +10,18 @@ use super::calls::{self, ask_core, shutting_down};
 use super::pending::Outcome;
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
+use crate::objects::blocking;
+use ratoon_core::host::{Host, Priority, lags_behind};
+use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
-use ratoon_core::replica::Readiness;
+use ratoon_core::replica::{LiveState, Readiness, StateView};
 use ratoon_core::state::{backups, files, links, read, scrub};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, MembershipChange, Moment,
+    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, MembershipChange, Name,
     NodeId, RegisteredClient, Reply, Request,
 };
 
@@ -31,39 +33,6 @@ pub struct Handle {
     pub(super) shared: Arc<Shared>,
 }
 
-/// An immutable view of the state at one applied index.
-#[derive(Clone)]
-pub struct StateView {
-    /// Input of the functions in `state::read`.
-    pub view: Arc<dyn View>,
-    /// The last applied index in the view.
-    pub index: Index,
-    /// Times of day (Unix ms) at which the state equals this view: from its last entry until now. If
-    /// the view may be stale, only the time of its last entry.
-    quiet: RangeInclusive<u64>,
-    /// The present time by the clocks of the cluster.
-    pub now: CommitTime,
-}
-
-impl StateView {
-    /// Resolves a time after the last entry to the index of this view. The state alone cannot do
-    /// this, because it only knows the times of its entries.
-    pub fn resolve(&self, moment: Moment) -> Moment {
-        match moment {
-            Moment::Time(time) if self.quiet.contains(&time) => Moment::Index(self.index),
-            Moment::Ago(ms) => match self.now.unix_ms.saturating_sub(ms) {
-                // A stale view shows the newest state that it has.
-                time if time >= *self.quiet.start() => Moment::Index(self.index),
-                time => Moment::Time(time),
-            },
-            Moment::Within(ms) => Moment::Within(
-                ms.saturating_sub(self.now.unix_ms.saturating_sub(*self.quiet.start())),
-            ),
-            other => other,
-        }
-    }
-}
-
 /// Health of the node for a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
@@ -72,6 +41,46 @@ pub struct Health {
 }
 
 impl Handle {
+    /// This node, for the functions of the core.
+    pub fn host(&self) -> Arc<dyn Host> {
+        Arc::new(self.clone())
+    }
+
+    /// An estimate of the commit time.
+    pub fn now(&self) -> CommitTime {
+        self.shared.commit_clock.now(self.shared.clock.now())
+    }
+
+    /// The state of this node, which may be stale.
+    pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
+        self.shared.live.admitted_view()
+    }
+
+    /// Reads a view on the blocking pool.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        reading: impl FnOnce(&StateView) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let state = self.view(consistency).await?;
+        blocking(move || reading(&state)).await
+    }
+
+    pub(super) async fn answer_scrub(self, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        let host = self.host();
+        if matches!(call.kind, Some(CallKind::Chain(_))) {
+            return integrity::answer(&host, call).await;
+        }
+        self.host().spawn(Priority::Low, async move { integrity::answer(&host, call).await }).await
+    }
+
+    /// See `integrity::end_dispute`.
+    pub async fn trust(&self, client: &Name, trusted: NodeId) -> Result<Vec<u64>, Failure> {
+        // This node may not know that the caller has lost its rights.
+        self.shared.live.health.condition().admit_client()?;
+        integrity::end_dispute(&self.host(), &self.status(false).await?, client, trusted).await
+    }
+
     /// Executes a command through the log, wherever the leader is, and returns once the leader has
     /// applied it. This node may apply it later.
     ///
@@ -84,10 +93,7 @@ impl Handle {
     /// Like `execute`, but also waits until this node has applied the command.
     pub async fn execute_here(&self, request: Request) -> Result<(Index, Reply), Failure> {
         let (index, reply) = self.execute(request).await?;
-        self.await_applied(index).await.map_err(|_| {
-            let message = format!("the command was executed at index {index}, but this node lags");
-            Failure::new(Code::OutcomeUnknown, message).hint("`ratoon audit` shows the command")
-        })?;
+        self.await_applied(index).await.map_err(|_| lags_behind(index))?;
         Ok((index, reply))
     }
 
@@ -108,17 +114,7 @@ impl Handle {
 
     /// The view after `wait_for`.
     pub fn current_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
-        self.shared.live.health.condition().admit_client()?;
-        let (_, db) = self.shared.live.current().ok_or_else(not_ready)?;
-        let view = db.view();
-        let index = read::applied(&*view)?;
-        let last_unix_ms = read::time(&*view)?.unix_ms;
-        let now = self.shared.commit_clock.now(self.shared.clock.now());
-        let quiet_until = match consistency {
-            Consistency::Linearizable => now.unix_ms,
-            Consistency::Stale { .. } => last_unix_ms,
-        };
-        Ok(StateView { view, index, quiet: last_unix_ms..=quiet_until, now })
+        StateView::new(self.state()?, self.now(), consistency)
     }
 
     async fn await_read_index(&self) -> Result<(), Failure> {
@@ -134,7 +130,7 @@ impl Handle {
         }
     }
 
-    async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
+    pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
         let mut published = self.shared.published.subscribe();
         let reached = published.wait_for(|published| published.applied_index >= min_index);
         match tokio::time::timeout(STALE_WAIT, reached).await {
@@ -346,11 +342,16 @@ impl Handle {
         let links = state.as_ref().and_then(|it| links::list_links(&*it.view, it.now).ok());
         let (files, backups) = self.files_and_backups();
         metrics::render(&metrics::Sources {
+            lost_log_lines: super::LOST_LOG_LINES.load(std::sync::atomic::Ordering::Relaxed),
             scrub: self.scrub_status().unwrap_or_default(),
             files,
             backups,
             now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),
-            repaired_packs: self.shared.files.repaired.load(std::sync::atomic::Ordering::Relaxed),
+            repaired_packs: self
+                .shared
+                .jobs
+                .repaired_packs
+                .load(std::sync::atomic::Ordering::Relaxed),
             links: links.into_iter().flatten().map(|(_, link)| link).collect(),
             slots: state
                 .and_then(|it| read::list_slots(&*it.view, |_| true).ok())
@@ -361,7 +362,7 @@ impl Handle {
             block_cache_bytes: self.shared.databases.block_cache_used_bytes(),
             memtable_bytes: self.shared.databases.memtable_used_bytes(),
             log_syncs: self.shared.storage.log.sync_count(),
-            collected: self.shared.collected.figures(),
+            collected: *self.shared.jobs.collected.lock(),
         })
     }
 }

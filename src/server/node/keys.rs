@@ -2,7 +2,7 @@
 //!
 //! Every node can issue certificates without a leader, because it can decrypt the authority's key.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Handle;
@@ -51,12 +51,7 @@ impl Handle {
     /// Fails if the client has changed since its request was authorized. Call it after a request has
     /// waited for a newer state.
     pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        if self.shared.live.register().client(&client.name, &client.key)?.grants == client.grants {
-            return Ok(());
-        }
-        let message =
-            format!("the grants of the client {} changed during the request", client.name);
-        Err(Failure::new(Code::Unavailable, message).hint("try again"))
+        self.shared.live.register().confirm(client)
     }
 
     /// Fails with an error that permits a retry if a request was denied only because this node lags.
@@ -81,8 +76,7 @@ impl Handle {
     /// The certificate for the next connection to the API. The node renews it when that is due, and
     /// keeps it only in memory.
     pub fn api_certificate(&self) -> Result<ApiCertificate, Failure> {
-        let mut current =
-            self.shared.api_certificate.lock();
+        let mut current = self.shared.api_certificate.lock();
         let (register, now_unix_ms) = (self.shared.live.register(), self.latest_unix_ms());
         match &*current {
             Some(it) if it.validity(&register.keyring, now_unix_ms) == Validity::Valid => {

@@ -11,9 +11,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 
-use super::collector::CollectedFigures;
 use ratoon_core::proto::v1;
 use ratoon_core::proto::v1::peer_channel::State;
+use ratoon_core::replica::Collected;
 
 /// Prefix of every metric.
 const PREFIX: &str = "ratoon";
@@ -33,12 +33,13 @@ pub(super) struct Sources {
     /// Syncs of the raft log since the start.
     pub log_syncs: u64,
     /// Rows deleted by garbage collection.
-    pub collected: CollectedFigures,
+    pub collected: Collected,
     pub links: Vec<v1::Link>,
     pub slots: Vec<v1::Slot>,
     pub files: v1::FileStorage,
     pub scrub: v1::ScrubStatus,
     pub repaired_packs: u64,
+    pub lost_log_lines: u64,
     pub backups: Vec<v1::Backup>,
     pub now_unix_ms: u64,
 }
@@ -182,6 +183,7 @@ fn sizes(sources: &Sources) -> Vec<Metric> {
         ("ratoon_block_cache_bytes", "Bytes used in the block cache.", sources.block_cache_bytes),
         ("ratoon_memtables_bytes", "Bytes of memtables.", sources.memtable_bytes),
         ("ratoon_resident_memory_bytes", "Resident memory.", status.resident_bytes),
+        ("ratoon_log_lines_lost_total", "Log lines that were not written.", sources.lost_log_lines),
     ]
 }
 
@@ -214,7 +216,7 @@ fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
     ]
 }
 
-fn collected(figures: &CollectedFigures) -> Vec<Metric> {
+fn collected(figures: &Collected) -> Vec<Metric> {
     vec![
         ("ratoon_collected_rows_total", "Rows deleted by garbage collection.", figures.rows),
         (
@@ -369,7 +371,7 @@ mod tests {
             log_syncs: 4,
             links: Vec::new(),
             slots: Vec::new(),
-            collected: CollectedFigures { rows: 6, bytes: 7, passes: 8, superseded: 9 },
+            collected: Collected { rows: 6, bytes: 7, passes: 8, superseded: 9 },
             ..Default::default()
         };
         let text = render(&sources);

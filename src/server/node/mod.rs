@@ -5,42 +5,44 @@
 
 mod addresses;
 mod administrators;
-mod background;
-mod backups;
 mod calls;
 mod channels;
-mod collector;
 mod digests;
 mod disk;
 mod dispatch;
 mod enroll;
-mod fetch;
 mod files;
 mod handle;
+mod host;
 mod inbound;
 mod inbox;
-mod integrity;
 mod keys;
-mod links;
 mod metrics;
 mod packs;
 mod peers;
 mod pending;
 mod process;
 mod raft_thread;
+mod remote;
 mod runner;
+mod runtimes;
+mod salvage;
 mod shared;
 mod snapshots;
 mod start;
 mod status;
 mod storage;
+mod upkeep;
 mod worker;
 
 pub use enroll::Joining;
-pub use files::{LocalChunks, spawn};
-pub use handle::{Handle, Health, StateView};
-pub use links::{Answer, Push, pack, with_reports};
+pub use files::Chunks;
+pub use handle::{Handle, Health};
 pub use peers::{CallError, Class, Inbound, Peers};
+pub use process::LOST_LOG_LINES;
+pub use ratoon_core::replica::StateView;
+pub use remote::ClientRemote;
+pub use runtimes::spawn;
 pub use snapshots::Options as SnapshotOptions;
 pub use start::{
     Node, NodeError, Options, RaftOptions, create_first, create_joiner, make_first, read_state,

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 
-use super::{Handle, files};
+use super::{Handle, spawn};
 use crate::bulk::Holder;
 use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::files::{Pack, PackId};
@@ -62,7 +62,7 @@ impl Objects for NodePacks {
         }
         let range = range.unwrap_or(0..BULK_CONTENT_BYTES_MAX as u64);
         let on_progress = |bytes: usize| {
-            shared.files.join.lock().handle_received(shared.clock.now(), bytes as u64);
+            shared.jobs.join.lock().handle_received(shared.clock.now(), bytes as u64);
         };
         shared.bulk.read(self.node, BulkFile::Pack(pack_id(name)), range, on_progress).await
     }
@@ -86,7 +86,7 @@ impl Holder for Handle {
 
     async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure> {
         let own = NodePacks::new(self, self.shared.id(), &[]);
-        files::spawn(async move {
+        spawn(async move {
             let pack = Pack::verify(id, &content).ok_or_else(|| {
                 Failure::new(Code::Unavailable, format!("node {} got a damaged pack", own.node))
             })?;

@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use slog::{Logger, debug, info, o, warn};
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -266,8 +266,7 @@ impl Peers {
         }
         let address = address.to_string();
         if *peer.address.borrow() != address {
-            let mut heard_at =
-                peer.heard_at.lock();
+            let mut heard_at = peer.heard_at.lock();
             *heard_at = Some(address);
         }
     }
@@ -275,8 +274,7 @@ impl Peers {
     /// Closes the link to a node that is not in the state, and stops dialling it.
     pub fn forget(&self, node: NodeId) {
         self.context.append_readers().remove(&node);
-        let mut peers =
-            self.context.peers.write();
+        let mut peers = self.context.peers.write();
         if let Some(peer) = peers.remove(&node) {
             peer.stop.cancel();
             // Wake callers that wait for the link; otherwise they would wait until they time out.
@@ -479,8 +477,7 @@ async fn report_all(context: Arc<Context>) {
         context.reports_changed.notified().await;
         loop {
             let next = {
-                let mut reports =
-                    context.reports.lock();
+                let mut reports = context.reports.lock();
                 reports.pop_first()
             };
             let Some(node) = next else { break };

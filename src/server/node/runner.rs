@@ -4,13 +4,12 @@
 //! is dropped when its last caller has left.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use parking_lot::{Mutex};
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
-
 
 type Waiting<K, T> = BTreeMap<K, WeakShared<BoxFuture<'static, T>>>;
 

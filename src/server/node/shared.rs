@@ -7,7 +7,6 @@ use slog::Logger;
 use tokio::sync::{mpsc, watch};
 
 use super::channels::Channels;
-use super::collector::Collected;
 use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
 use super::peers::Peers;
@@ -18,9 +17,12 @@ use super::{NodeError, Options};
 use crate::bulk::Transport;
 use crate::net::{ApiCertificate, Identity};
 use crate::storage::{self, StateDb};
+use ratoon_core::host::JobState;
 use ratoon_core::raft::{Core, RaftStatus};
 use ratoon_core::replica::{AddressBook, CommitClock, Live, Task};
-use ratoon_core::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
+use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
+
+pub(super) use ratoon_core::replica::not_ready;
 
 /// One per node, behind an `Arc`.
 pub(super) struct Shared {
@@ -32,12 +34,9 @@ pub(super) struct Shared {
     pub live: Arc<Live<StateDb>>,
     pub digests: Arc<Digests>,
     pub commit_clock: Arc<CommitClock>,
-    pub collected: Arc<Collected>,
+    pub jobs: JobState,
     pub files: super::files::Files,
-    pub salvage: super::integrity::Salvage,
-    pub links: super::links::Links,
-    /// Changes when an entry has given the leader new work in the background.
-    pub started: watch::Sender<()>,
+    pub salvage: super::salvage::Salvage,
     pub pending: PendingRequests,
     pub inbox: Inbox,
     pub peers: Peers,
@@ -130,10 +129,4 @@ impl Shared {
             // The node is already stopping.
         }
     }
-}
-
-/// Error for a node without state.
-pub(super) fn not_ready() -> Failure {
-    Failure::new(Code::NotReady, "this node waits for its first snapshot")
-        .hint("ask another node, or wait; `ratoon status` shows the progress")
 }

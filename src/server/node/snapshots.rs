@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -26,7 +26,6 @@ use crate::snapshot_store::{
     StagingOptions, build_manifest, link_parts,
 };
 use crate::storage::StateDb;
-use ratoon_core::backup::OpenParts;
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::integrity::Cause;
@@ -37,7 +36,6 @@ use ratoon_core::proto::internal::v1::Envelope;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Input, Offer};
 use ratoon_core::replica::{self, Live, PrepareError};
-use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{State, StateError};
 use ratoon_core::storage::{StateStorage, StorageError};
 use ratoon_core::transfer::receiver::{self, Event, ReceiverOptions};
@@ -263,18 +261,8 @@ impl Snapshots {
         self.store.list().iter().map(snapshot_to_proto).collect()
     }
 
-    pub fn open_parts(&self, id: SnapshotId) -> Result<OpenParts, StoreError> {
-        let manifest = self.store.manifest(id)?.manifest;
-        let parts = manifest
-            .parts
-            .iter()
-            .zip(0..)
-            .map(|(part, at)| self.store.open_part(id, at).map(|it| (part.clone(), it)));
-        Ok(OpenParts {
-            index: manifest.index,
-            chunk_bytes: manifest.chunk_bytes.into(),
-            parts: parts.collect::<Result<_, _>>()?,
-        })
+    pub fn store(&self) -> &dyn SnapshotStore {
+        &*self.store
     }
 
     /// Reads and verifies every byte of a stored snapshot.

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::channel;
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use slog::Logger;
 use thiserror::Error;
@@ -14,7 +15,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::collector::Collected;
 use super::digests::Digests;
 use super::dispatch::ServerRuntime;
 use super::handle::Handle;
@@ -25,12 +25,14 @@ use super::raft_thread::RaftThread;
 use super::shared::{Published, Shared};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
-use super::{addresses, administrators, calls, channels, collector, disk, inbound, worker};
+use super::{addresses, administrators, calls, channels, disk, inbound, upkeep, worker};
 use crate::bulk::Transport;
 use crate::net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
 use crate::storage::{self, DataDir, RaftLog, StateDb};
 use ratoon_core::fault::{self, Point};
-use ratoon_core::integrity::{OpenedState, ScrubOptions, open_state};
+use ratoon_core::host::{JobOptions, JobState, Priority};
+use ratoon_core::integrity::{OpenedState, open_state};
+use ratoon_core::jobs;
 use ratoon_core::kv::{KvError, StoreFault};
 use ratoon_core::limits::APPEND_WINDOW_BYTES;
 use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore};
@@ -42,7 +44,7 @@ use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
-    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Reply, Role, ShownDuration,
+    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Role, ShownDuration,
 };
 
 /// Queued inbound frames and calls.
@@ -68,10 +70,9 @@ pub struct Options {
     pub raft: RaftOptions,
     pub storage: storage::Options,
     pub snapshots: super::snapshots::Options,
-    pub files: ratoon_core::files::FileOptions,
+    pub jobs: JobOptions,
     /// Disk space for chunks from object stores.
     pub cache_bytes: u64,
-    pub scrub: ScrubOptions,
     /// See `Readiness::is_starting`.
     pub catch_up_ms: u64,
 }
@@ -136,7 +137,7 @@ pub enum NodeError {
     /// This node was removed from its cluster.
     #[error("this node was removed from the cluster")]
     Removed,
-    /// The other nodes cannot use this node's addresses: the operator must correct them.
+    /// The other nodes cannot use this node's addresses, or know it at others: the operator must act.
     #[error("{0}")]
     AddressRefused(Failure),
 }
@@ -303,9 +304,7 @@ impl Node {
             api_certificate: Mutex::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
             files: super::files::Files::open(&options)?,
-            links: super::links::Links::default(),
-            started: watch::Sender::new(()),
-            collected: Arc::new(Collected::default()),
+            jobs: JobState::default(),
             pending: PendingRequests::default(),
             published: watch::Sender::new(published),
             nodes: watch::Sender::new(nodes),
@@ -473,18 +472,18 @@ impl Node {
         until_stopped(Box::pin(watch_membership(shared.clone())));
         until_stopped(Box::pin(addresses::seek(shared.clone())));
         until_stopped(Box::pin(administrators::register(shared.clone())));
-        until_stopped(Box::pin(collector::collect(shared.clone(), shared.clock)));
-        until_stopped(Box::pin(super::links::supervise(shared.clone())));
         let serving =
             shared.bulk.clone().serve(shared.snapshots.sender.clone(), Arc::new(self.handle()));
         let serving = AbortOnDropHandle::new(bulk_runtime.spawn(serving));
         // It ends only together with the node.
         until_stopped(Box::pin(async { drop(serving.await) }));
         until_stopped(Box::pin(channels::watch(shared.clone())));
-        until_stopped(Box::pin(self.handle().keep_packs()));
-        until_stopped(Box::pin(self.handle().keep_integrity()));
-        until_stopped(Box::pin(super::backups::supervise(self.handle())));
-        until_stopped(Box::pin(collector::flush_deletions(shared.clone())));
+        until_stopped(Box::pin(upkeep::flush_deletions(shared.clone())));
+        until_stopped(Box::pin(upkeep::keep_seeds(shared.clone())));
+        let host = self.handle().host();
+        let jobs = host.spawn(Priority::Normal, jobs::supervise(host.clone()).map(Ok));
+        // It ends only together with the node.
+        until_stopped(Box::pin(jobs.map(drop)));
     }
 }
 
@@ -505,12 +504,7 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
             });
         }
     }
-    shared.collected.note_applied(&output.report);
-    if let Input::Applied { replies, .. } = &output.report
-        && replies.iter().any(|applied| matches!(applied.reply, Ok(Reply::Started)))
-    {
-        shared.started.send_replace(());
-    }
+    shared.jobs.note_applied(&output.report);
     if matches!(output.report, Input::Installed { .. }) {
         shared.salvage.close();
     }

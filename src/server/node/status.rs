@@ -11,6 +11,7 @@ use super::{calls, process};
 use ratoon_core::proto::v1;
 use ratoon_core::raft::Condition;
 use ratoon_core::replica;
+use ratoon_core::replica::LiveState;
 use ratoon_core::state::{files, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{ConfState, Index, Node, NodeId, Role};
@@ -54,19 +55,23 @@ pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
         clock_ahead_ms: clock_ahead_ms(shared),
         ca_rotations: shared.keyring.borrow().rotations,
         integrity: Some(v1::Integrity {
-            suspect_packs: shared.files.suspects.lock().len() as u64,
+            suspect_packs: shared.jobs.suspect_packs.lock().len() as u64,
             ..shared.live.health.status()
         }),
         channels: shared.channels.status(),
         pack_bytes: pack_bytes(shared),
+        jobs: shared.jobs.board.status(shared.clock.now()),
     }
 }
 
 fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
-    super::files::note_join(shared);
+    if let Ok(view) = shared.live.admitted_view() {
+        // The job for packs reports a state that cannot be read.
+        let _noted = shared.jobs.join.lock().update(&*view, shared.id(), shared.clock.now());
+    }
     let mut transfers = shared.snapshots.transfers();
     for transfer in &mut transfers {
-        shared.files.join.lock().add_to(shared.clock.now(), transfer);
+        shared.jobs.join.lock().add_to(shared.clock.now(), transfer);
     }
     transfers
 }

@@ -34,8 +34,10 @@ use crate::{api, http};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::codec::keys::decode_join_register;
 use ratoon_core::fault::{self, Point};
+use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, ScrubOptions};
 use ratoon_core::proto::v1;
 use ratoon_core::state::Genesis;
+use ratoon_core::state::StepSizes;
 use ratoon_core::storage::Generations;
 use ratoon_core::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
@@ -416,15 +418,19 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             promote: config.membership.promote,
         },
         storage: storage_options(config),
-        files: ratoon_core::files::FileOptions {
-            upload_ms: config.files.upload_ms,
-            grace_ms: config.files.grace_ms,
-        },
         cache_bytes: config.files.cache_bytes,
-        scrub: ratoon_core::integrity::ScrubOptions {
-            every_ms: config.scrub.every_ms,
-            bytes_per_second: config.scrub.bytes_per_second_max,
-            range_bytes: ratoon_core::limits::SCRUB_RANGE_BYTES,
+        jobs: JobOptions {
+            collect: StepSizes::default(),
+            files: FileOptions {
+                upload_ms: config.files.upload_ms,
+                grace_ms: config.files.grace_ms,
+            },
+            links: LinkOptions::default(),
+            scrub: ScrubOptions {
+                every_ms: config.scrub.every_ms,
+                bytes_per_second: config.scrub.bytes_per_second_max,
+                range_bytes: ratoon_core::limits::SCRUB_RANGE_BYTES,
+            },
         },
         catch_up_ms: raft.catch_up_ms,
         snapshots: SnapshotOptions {

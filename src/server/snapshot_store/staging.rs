@@ -10,11 +10,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc};
 
-use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::OFlags;
 use slog::{Logger, warn};
 

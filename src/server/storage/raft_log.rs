@@ -10,8 +10,8 @@
 //! torn tail.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rocksdb::{DB, DBRawIterator, Range, ReadOptions, WriteBatch, WriteOptions, properties};

@@ -6,7 +6,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::files::{
-    Chunk, ChunkSink, FILE_TYPE, FileReader, Host, chunks_of, first_chunks, pieces,
+    Chunk, ChunkSink, FILE_TYPE, FileReader, chunks_of, first_chunks, pieces,
 };
 use ratoon_core::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
@@ -29,7 +29,7 @@ use super::{client_of, refuse};
 use crate::api::grpc::backups_server::Backups;
 use crate::api::grpc::files_server::Files;
 use crate::api::middleware::Caller;
-use crate::node::{Handle, LocalChunks, StateView, spawn};
+use crate::node::{Chunks, Handle, StateView, spawn};
 use crate::objects::Store;
 
 #[derive(Clone)]
@@ -44,12 +44,7 @@ fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
 }
 
 impl FilesService {
-    fn chunks(
-        &self,
-        client: &Caller,
-        namespace: &str,
-        right: Right,
-    ) -> Result<LocalChunks, Failure> {
+    fn chunks(&self, client: &Caller, namespace: &str, right: Right) -> Result<Chunks, Failure> {
         let namespace = Name::parse("namespace", namespace)?;
         client.require(&namespace, right)?;
         Ok(self.handle.chunks(client.user(namespace)))
@@ -60,7 +55,7 @@ impl FilesService {
         client: &Caller,
         request: &ChunksRequest,
         right: Right,
-    ) -> Result<LocalChunks, Failure> {
+    ) -> Result<Chunks, Failure> {
         let chunks = self.chunks(client, &request.namespace, right)?;
         let is_small = request.chunks.len() <= CHUNKS_PER_CALL_MAX
             && request.chunks.iter().all(|it| it.digest.len() <= 32);
@@ -79,7 +74,7 @@ impl FilesService {
         &self,
         client: &Caller,
         request: GetRequest,
-    ) -> Result<(LocalChunks, Record, Index), Failure> {
+    ) -> Result<(Chunks, Record, Index), Failure> {
         let (name, consistency) =
             (collection_from(request.collection)?, consistency_from(request.consistency)?);
         let chunks = self.chunks(client, name.namespace.as_str(), Right::Read)?;
@@ -122,7 +117,7 @@ impl FilesService {
         let name = collection_from(collection.clone())?;
         let chunks = self.chunks(&client, name.namespace.as_str(), Right::Write)?;
         validate_key(&key)?;
-        self.handle.catch_up().await?;
+        self.handle.host().catch_up().await?;
         read::describe(&*self.handle.state()?, &name)?;
         let (bytes_max, budget) = (if last { data.len() as u64 } else { u64::MAX }, &client.budget);
         let rest = stream::try_unfold((messages, last), |(mut messages, has_ended)| async move {
@@ -147,12 +142,12 @@ impl FilesService {
 
     /// Chunks wait in memory for at most a second, so a client that returns need not send them again.
     async fn receive_chunks(
-        sink: LocalChunks,
+        sink: Chunks,
         mut incoming: Incoming,
         first: PutChunksRequest,
         mut messages: Streaming<PutChunksRequest>,
     ) -> Result<(), Failure> {
-        sink.handle.catch_up().await?;
+        sink.handle.host().catch_up().await?;
         let (mut waiting, mut due) = (Vec::new(), Instant::now());
         let receiving = async {
             let mut message = Some(first);
@@ -164,7 +159,7 @@ impl FilesService {
                     waiting.push(Chunk::received(digest, bytes, is_list)?);
                 }
                 if is_list && waiting.len() >= LISTS_PER_ENTRY_MAX {
-                    sink.store(std::mem::take(&mut waiting)).await?;
+                    sink.local().store(std::mem::take(&mut waiting)).await?;
                 }
                 let mut reading = std::pin::pin!(next(&mut messages));
                 if !waiting.is_empty() {
@@ -172,14 +167,14 @@ impl FilesService {
                         message = soon?;
                         continue;
                     }
-                    sink.store(std::mem::take(&mut waiting)).await?;
+                    sink.local().store(std::mem::take(&mut waiting)).await?;
                 }
                 message = reading.await?;
             }
             incoming.end()
         };
         let ended = receiving.await;
-        sink.store(waiting).await.and(ended)
+        sink.local().store(waiting).await.and(ended)
     }
 
     /// A stream of content holds the chunks of one read for as long as it is open.
@@ -255,8 +250,8 @@ impl Files for FilesService {
     ) -> Result<Response<FindChunksResponse>, Status> {
         let (client, request) = (client_of(&request)?, request.into_inner());
         let chunks = self.requested(&client, &request, Right::Write).map_err(refuse)?;
-        self.handle.catch_up().await.map_err(refuse)?;
-        let missing = chunks.missing(&request.chunks).await.map_err(refuse)?;
+        self.handle.host().catch_up().await.map_err(refuse)?;
+        let missing = chunks.local().missing(&request.chunks).await.map_err(refuse)?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&chunks.user.namespace));
         let offsets = request.chunks.iter().map(|chunk| partials.offset(&chunk.digest)).collect();
         Ok(Response::new(FindChunksResponse { missing, offsets }))
@@ -289,7 +284,7 @@ impl Files for FilesService {
             wanted.split_off(..count).filter(|it| !it.is_empty()).map(<[_]>::to_vec)
         });
         let reads = stream::iter(groups.collect::<Vec<_>>()).map(move |wanted| {
-            let LocalChunks { handle, user } = source.clone();
+            let Chunks { handle, user } = source.clone();
             spawn(async move {
                 user.client.iter().try_for_each(|client| handle.confirm_client(client))?;
                 let chunks = handle.packs().read_for(&user, &wanted).await?;

@@ -1,11 +1,14 @@
 //! Remotes, links, and whole collections as streams.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use prost::Message;
-use ratoon_core::limits::{API_REQUEST_MS_MAX, LINK_HEARTBEAT_MS};
+use ratoon_core::host::Priority;
+use ratoon_core::limits::API_REQUEST_MS_MAX;
+use ratoon_core::links::{Push, drop_remote_slot, link_request};
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, cursor_from, moment_from};
 use ratoon_core::state::{links, read};
@@ -20,9 +23,10 @@ use super::reads::Reads;
 use super::{client_of, commands, execute, refuse};
 use crate::api::grpc::links_server::Links;
 use crate::api::middleware::Caller;
-use crate::node::{Handle, Push, StateView};
+use crate::node::{Handle, StateView};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
+const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 pub(super) struct LinksService {
@@ -52,7 +56,7 @@ impl LinksService {
                 .run(LinkCommand::Receive { step: upload.step, page, age_ms: 0, wire_bytes })
                 .await?;
             if is_last {
-                return Ok(self.handle.link_request(&upload.scope, HERE).await?.0);
+                return Ok(link_request(&self.handle.host(), &upload.scope, HERE).await?.0);
             }
             upload.client.budget.release_request();
             upload.client.budget.reserve_window()?;
@@ -126,7 +130,7 @@ impl Links for LinksService {
         let scope: Scope = request.get_ref().scope.parse().map_err(refuse)?;
         let dropped = match request.get_ref().action() {
             LinkAction::Drop => {
-                self.handle.link_request(&scope, Consistency::Linearizable).await.ok()
+                link_request(&self.handle.host(), &scope, Consistency::Linearizable).await.ok()
             }
             _ => None,
         };
@@ -134,7 +138,7 @@ impl Links for LinksService {
             execute(&self.handle, request, |index, _| Ok(ChangeLinkResponse { index })).await?;
         if let Some((link, _)) = dropped {
             // The source may be gone for good, which is why the link is dropped.
-            let _removed = self.handle.drop_remote_slot(&link).await;
+            let _removed = drop_remote_slot(&self.handle.host(), &link).await;
         }
         Ok(response)
     }
@@ -181,20 +185,22 @@ impl Links for LinksService {
         request: Request<PushRequest>,
     ) -> Result<Response<Self::PushStream>, Status> {
         let client = RegisteredClient::clone(&*client_of(&request)?);
-        let push =
-            Push::start(self.handle.clone(), client, request.into_inner()).await.map_err(refuse)?;
-        let shown = push.watch();
-        let steps = stream::try_unfold(Some(push), async |push| {
-            let Some(mut push) = push else { return Ok(None) };
-            let link = push.step().await.map_err(refuse)?;
-            let push = (link.state() != LinkState::Copied).then_some(push);
-            Ok(Some((link, push)))
+        let host = self.handle.host();
+        let starting = Push::start_on(host.clone(), client, request.into_inner());
+        let push = host.spawn(Priority::Normal, starting).await.map_err(refuse)?;
+        let observer = Arc::new(push.observer());
+        let running = host.spawn(Priority::Normal, push.run());
+        let reports = stream::try_unfold(Some(running), move |running| {
+            let observer = observer.clone();
+            async move {
+                let Some(mut running) = running else { return Ok(None) };
+                match tokio::time::timeout(PUSH_REPORT_EVERY, &mut running).await {
+                    Ok(ended) => ended.map(|()| Some((observer(), None))).map_err(refuse),
+                    Err(_) => Ok(Some((observer(), Some(running)))),
+                }
+            }
         });
-        // A step with large files takes longer than a client waits for a message.
-        let heartbeats = tokio::time::interval(Duration::from_millis(LINK_HEARTBEAT_MS));
-        let steps = tokio_stream::StreamExt::timeout_repeating(steps, heartbeats)
-            .map(move |step| step.unwrap_or_else(|_| Ok(shown.borrow().clone())));
-        Ok(Response::new(self.reads.until_shutdown(steps)))
+        Ok(Response::new(self.reads.until_shutdown(reports)))
     }
 
     async fn pull_collection(

@@ -5,16 +5,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
-use prost::Message;
 use ratoon_core::files::{chunks_of_pages, damaged_content, digest_from, pieces};
+use ratoon_core::host::Priority;
 use ratoon_core::limits::{ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, LINK_HEARTBEAT_MS, PIECE_BYTES};
+use ratoon_core::links::{
+    note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
+};
 use ratoon_core::proto::decode_bounded;
 use ratoon_core::proto::internal::v1::PageRequest;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::links;
-use ratoon_core::types::{
-    self, Code, Command, Consistency, Digest, Failure, LinkCommand, RegisteredClient, Right, Scope,
-};
+use ratoon_core::types::{Consistency, Digest, Failure, RegisteredClient, Right, Scope};
 use tonic::{Status, Streaming};
 
 use super::links::LinksService;
@@ -23,7 +24,7 @@ use super::reads::Poll;
 use super::refuse;
 use crate::api::middleware::Caller;
 use crate::api::shares::Units;
-use crate::node::{Answer, StateView, pack};
+use crate::node::StateView;
 
 /// One call of `ReadPages`.
 #[derive(Clone)]
@@ -67,7 +68,7 @@ impl LinksService {
         let first = match source.resume(&call.begun).await? {
             Some(interrupted) => interrupted,
             None => {
-                self.handle.prepare_pages(&source.client, &mut request).await?;
+                prepare_pages(&self.handle.host(), &source.client, &mut request).await?;
                 let answers_ahead = call.answers_ahead.min(ANSWERS_AHEAD_MAX);
                 let prepared = Consistency::Stale { min_index: 0 };
                 source.read(Asked { request, answers_ahead }, prepared).await?
@@ -93,15 +94,12 @@ impl LinksService {
     ) -> Result<PushState, Failure> {
         let scope: Scope = request.scope.parse()?;
         client.require(&scope.namespace, Right::Own)?;
-        if let Some(PushProgress { step, awaited, new_bytes }) = request.progress {
-            let awaited = awaited.unwrap_or_default();
-            let command =
-                Command::Link(scope.clone(), LinkCommand::Progress { step, awaited, new_bytes });
-            let client = Some(client.principal());
-            self.handle.execute(types::Request { session: None, client, command }).await?;
+        let host = self.handle.host();
+        if let Some(progress) = request.progress {
+            note_push_progress(&host, client.principal(), &scope, progress).await?;
         }
         let partials = self.partials.of(&client.name, Purpose::WritePages(&scope));
-        let state = self.push_state(&scope, Consistency::Linearizable).await?;
+        let state = push_state(&host, &scope, Consistency::Linearizable).await?;
         Ok(PushState { offset: partials.offset(&request.digest), ..state })
     }
 
@@ -135,32 +133,14 @@ impl LinksService {
         &self,
         client: &Caller,
         scope: &Scope,
-        mut step: u64,
+        step: u64,
         packed: Bytes,
     ) -> Result<PushState, Failure> {
         // For the decompressed pages.
         let _memory = client.budget.take_answer_bytes().await;
-        let answer = Answer::unpack(packed, 0).await?;
-        let applied =
-            self.handle.apply_pages(Some(client.principal()), scope, &mut step, answer).await;
-        if let Err(failure) = &applied
-            && matches!(failure.code, Code::Diverged | Code::LimitReached | Code::HasDependants)
-        {
-            self.handle.fail_link(scope, step, failure.clone()).await;
-        }
-        applied?;
-        self.push_state(scope, Consistency::Stale { min_index: step }).await
-    }
-
-    async fn push_state(
-        &self,
-        scope: &Scope,
-        consistency: Consistency,
-    ) -> Result<PushState, Failure> {
-        let (link, request) = self.handle.link_request(scope, consistency).await?;
-        let request = request.unwrap_or_default();
-        let (step, request) = (request.step, request.encode_to_vec().into());
-        Ok(PushState { link: Some(link), request, step, offset: 0 })
+        let (host, client, scope) = (self.handle.host(), client.principal(), scope.clone());
+        let receiving = async move { receive_pushed(&host, client, &scope, step, packed).await };
+        self.handle.host().spawn(Priority::Normal, receiving).await
     }
 }
 
@@ -191,7 +171,7 @@ impl Source {
             };
             let Asked { request, answers_ahead } = asked.clone();
             let reading = move |state: &StateView, _: &RegisteredClient| {
-                let pages = state.read_pages(&request)?;
+                let pages = read_pages(state, &request)?;
                 if !is_due && links::is_idle(&request, &pages) {
                     return Ok(None);
                 }
@@ -223,13 +203,13 @@ impl Source {
         packed: Packed,
     ) -> impl Stream<Item = Result<ReadPagesResponse, Status>> + Send + use<> {
         let Packed { digest, bytes, offset, waited_ms, following, memory } = packed;
-        let (handle, answers) = (self.service.handle.clone(), self.answers.clone());
+        let (host, answers) = (self.service.handle.host(), self.answers.clone());
         let is_followed = following.is_some();
         stream::iter(pieces(digest.0.to_vec().into(), bytes, offset)).then(move |piece| {
-            let (handle, _held) = (handle.clone(), &memory);
+            let (host, _held) = (host.clone(), &memory);
             answers.renew(digest);
             async move {
-                handle.throttle(piece.data.len()).await;
+                host.throttle(piece.data.len()).await;
                 Ok(ReadPagesResponse { piece: Some(piece), waited_ms, is_followed })
             }
         })

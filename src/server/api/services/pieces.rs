@@ -1,13 +1,13 @@
 //! Content that clients send or fetch in pieces, and what this node keeps of it for an interrupted call.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use parking_lot::{Mutex, MutexGuard};
 use ratoon_client::status::failure_in_status;
 use ratoon_core::files::{Assembly, Partials, Piece, digest_from};
 use ratoon_core::limits::{
