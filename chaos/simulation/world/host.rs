@@ -1,0 +1,324 @@
+//! A simulated node as the `Host` of the core's jobs. It passes what they ask for to its cluster as effects.
+
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use futures::channel::oneshot::{self, Sender};
+use futures::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
+use ratoon_core::host::{
+    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Rebuild, Remote, Route,
+};
+use ratoon_core::integrity::{Damage, ScrubAnswer, ScrubCall};
+use ratoon_core::kv::{Batch, KvError, View};
+use ratoon_core::links::Direct;
+use ratoon_core::objects::Objects;
+use ratoon_core::proto::v1;
+use ratoon_core::raft::{Answer, ClientRequest, Input, LogStore};
+use ratoon_core::replica::{AddressBook, Live, LiveState};
+use ratoon_core::snapshots::{MemorySnapshotStore, SnapshotStore};
+use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
+use ratoon_core::storage::{Generations, StateStorage, Storage, StorageError};
+use ratoon_core::types::{Code, CommitTime, Failure, Index, NodeId, Now};
+use slog::Logger;
+
+use super::objects::{FaultyObjects, Location};
+use super::wire::FaultyWire;
+use super::{Environment, Owner};
+
+/// As in the server.
+const APPLY_WAIT_MS: u64 = 10_000;
+
+pub type Reply<T> = Sender<Result<T, Failure>>;
+
+pub enum Effect {
+    Call(NodeId, ScrubCall, Reply<ScrubAnswer>),
+    Request(ClientRequest, Route, Reply<Answer>),
+    CatchUp(Reply<Answer>),
+    /// The sender is dropped when the index is applied.
+    AwaitApplied(Index, Sender<()>),
+    /// Whether bulk data can reach a node now.
+    Reach(NodeId, Sender<bool>),
+    Report(Input),
+    Restart,
+}
+
+/// What the cluster tells a host before one of its tasks runs.
+#[derive(Clone, Copy)]
+pub struct Readings {
+    pub local_time: Now,
+    pub now: CommitTime,
+    pub leads: bool,
+    pub applied_index: Index,
+}
+
+/// What a host uses of its process.
+#[derive(Clone)]
+pub struct NodeParts {
+    pub options: JobOptions,
+    pub logger: Logger,
+    pub live: Arc<Live<MemoryState>>,
+    pub storage: MemoryStorage,
+    pub snapshots: Arc<MemorySnapshotStore>,
+    pub book: Arc<AddressBook>,
+    /// The state on the disk at the boot, whether or not it could be loaded.
+    pub remains: Option<MemoryState>,
+}
+
+pub struct NodeHost {
+    pub(super) environment: Arc<Environment>,
+    pub(super) owner: Owner,
+    own: Weak<NodeHost>,
+    parts: NodeParts,
+    jobs: Arc<JobState>,
+    readings: Arc<Mutex<Readings>>,
+    effects: Mutex<Vec<Effect>>,
+    /// Its disk answers at once, for a call that an event handles.
+    is_immediate: bool,
+}
+
+impl NodeHost {
+    pub fn boot(environment: Arc<Environment>, owner: Owner, parts: NodeParts) -> Arc<NodeHost> {
+        let readings = Readings {
+            local_time: Now { monotonic_ms: environment.executor.now_us() / 1_000, unix_ms: 0 },
+            now: CommitTime::default(),
+            leads: false,
+            applied_index: 0,
+        };
+        let host = Arc::new_cyclic(|own| NodeHost {
+            environment,
+            owner,
+            own: own.clone(),
+            parts,
+            jobs: Arc::default(),
+            readings: Arc::new(Mutex::new(readings)),
+            effects: Mutex::default(),
+            is_immediate: false,
+        });
+        host.environment.lock().hosts.insert((owner.site, owner.node), host.clone());
+        host
+    }
+
+    /// Ends all tasks of the process.
+    pub fn stop(&self) {
+        self.environment.lock().hosts.remove(&(self.owner.site, self.owner.node));
+        self.environment.executor.cancel(|owner| *owner == Some(self.owner));
+        self.effects.lock().clear();
+        let repaired = self.jobs.repaired_packs.load(std::sync::atomic::Ordering::Relaxed);
+        self.environment.lock().figures.repaired_packs += repaired;
+    }
+
+    /// The same node, for work that reads only its own disk and must not wait.
+    pub fn without_delays(&self) -> Arc<dyn Host> {
+        Arc::new(NodeHost {
+            environment: self.environment.clone(),
+            owner: self.owner,
+            own: self.own.clone(),
+            parts: self.parts.clone(),
+            jobs: self.jobs.clone(),
+            readings: self.readings.clone(),
+            effects: Mutex::default(),
+            is_immediate: true,
+        })
+    }
+
+    pub fn set_readings(&self, readings: Readings) {
+        *self.readings.lock() = readings;
+    }
+
+    pub fn take_effects(&self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects.lock())
+    }
+
+    /// The answer is missing only if the process has ended, and then so has the task.
+    pub(super) async fn ask<T>(&self, effect: impl FnOnce(Sender<T>) -> Effect) -> T {
+        let (reply, answer) = oneshot::channel();
+        self.effects.lock().push(effect(reply));
+        answer.await.expect("every request is answered")
+    }
+
+    fn this(&self) -> Arc<NodeHost> {
+        self.own.upgrade().expect("a caller has the host")
+    }
+
+    fn faulty(&self, location: Location) -> Arc<dyn Objects> {
+        Arc::new(FaultyObjects { host: self.this(), location })
+    }
+}
+
+#[async_trait]
+impl Clock for NodeHost {
+    fn local_time(&self) -> Now {
+        self.readings.lock().local_time
+    }
+
+    async fn sleep(&self, ms: u64) {
+        self.environment.executor.sleep(1 + ms * 1_000).await;
+    }
+}
+
+#[async_trait]
+impl Host for NodeHost {
+    fn id(&self) -> NodeId {
+        self.owner.node
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.parts.book.all().into_iter().map(|(node, _)| node).collect()
+    }
+
+    fn leads(&self) -> bool {
+        self.readings.lock().leads
+    }
+
+    fn now(&self) -> CommitTime {
+        self.readings.lock().now
+    }
+
+    fn options(&self) -> &JobOptions {
+        &self.parts.options
+    }
+
+    fn logger(&self) -> &Logger {
+        &self.parts.logger
+    }
+
+    fn jobs(&self) -> &JobState {
+        &self.jobs
+    }
+
+    fn live(&self) -> &dyn LiveState {
+        &*self.parts.live
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        self
+    }
+
+    fn start(&self, _: Priority, work: BoxFuture<'static, ()>) {
+        self.environment.executor.spawn(Some(self.owner), work);
+    }
+
+    fn restart(&self) {
+        self.effects.lock().push(Effect::Restart);
+    }
+
+    fn report(&self, input: Input) {
+        self.effects.lock().push(Effect::Report(input));
+    }
+
+    async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
+        self.ask(|reply| Effect::Request(request, route, reply)).await
+    }
+
+    async fn catch_up(&self) -> Result<(), Failure> {
+        self.ask(Effect::CatchUp).await.map(drop)
+    }
+
+    async fn wait_until_applied(&self, index: Index) -> Result<(), Failure> {
+        if self.readings.lock().applied_index >= index {
+            return Ok(());
+        }
+        let (waiting, applied) = oneshot::channel();
+        self.effects.lock().push(Effect::AwaitApplied(index, waiting));
+        match select(applied, self.sleep(APPLY_WAIT_MS)).await {
+            Either::Left(_) => Ok(()),
+            Either::Right(_) => Err(Failure::new(Code::Unavailable, "this node lags")),
+        }
+    }
+
+    /// Simulated clients are slow, so each entry counts for many.
+    fn activity(&self) -> u64 {
+        8 * self.readings.lock().applied_index
+    }
+
+    async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        self.ask(|reply| Effect::Call(node, call, reply)).await
+    }
+
+    fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
+        let wire = FaultyWire { environment: self.environment.clone(), to: 1 - self.owner.site };
+        Ok(Arc::new(Direct::new(self.this(), Arc::new(wire), profile.clone())))
+    }
+
+    fn bulk_rate(&self) -> u64 {
+        0
+    }
+
+    async fn throttle(&self, _: usize) {}
+
+    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure> {
+        Ok(match place {
+            Place::Node(node) if self.is_immediate => {
+                self.environment.packs(self.owner.site, *node)
+            }
+            Place::Node(node) => self.faulty(Location::Nodes(vec![*node])),
+            Place::Pipeline(nodes) => self.faulty(Location::Nodes(nodes.clone())),
+            Place::Store(url) => self.faulty(Location::Store(url.clone())),
+            Place::Cache => self.faulty(Location::Store(format!("cache of {:?}", self.owner))),
+        })
+    }
+
+    fn destination(
+        &self,
+        url: &str,
+        _: &[u8],
+        _: Arc<BackupTraffic>,
+    ) -> Result<Arc<dyn Objects>, Failure> {
+        Ok(self.faulty(Location::Volume(url.to_owned())))
+    }
+}
+
+impl Disk for NodeHost {
+    fn log(&self) -> &dyn LogStore {
+        self.parts.storage.log()
+    }
+
+    fn snapshots(&self) -> &dyn SnapshotStore {
+        &*self.parts.snapshots
+    }
+
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
+        self.parts.storage.directory().save_damage(damage)
+    }
+
+    fn refresh(&self) -> Result<(), KvError> {
+        Ok(())
+    }
+
+    fn remains(&self) -> Option<Arc<dyn View>> {
+        self.parts.remains.as_ref().map(MemoryState::view)
+    }
+
+    /// The worst that a salvaged state can be: it is readable, and lacks every row.
+    fn salvage(&self) -> Option<Arc<dyn View>> {
+        self.elapsed_ms().is_multiple_of(2).then(|| MemoryState::new().view())
+    }
+
+    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
+        Ok(Box::new(RebuiltState { db: MemoryState::new(), storage: self.parts.storage.clone() }))
+    }
+
+    fn discard_rebuild(&self) -> Result<(), StorageError> {
+        self.parts.storage.directory().discard_rebuilt()
+    }
+}
+
+struct RebuiltState {
+    db: MemoryState,
+    storage: MemoryStorage,
+}
+
+impl Rebuild for RebuiltState {
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
+        self.db.write(batch)
+    }
+
+    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
+        self.db.flush().map(|()| self.db.view())
+    }
+
+    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure> {
+        Ok(self.storage.directory().finish_rebuild(&self.db, index).map_err(KvError::from)?)
+    }
+}

@@ -1,0 +1,175 @@
+//! Requests for objects are lost, late or repeated, and object stores answer wrongly.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::channel::oneshot;
+use ratoon_core::memory::MemoryObjects;
+use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::types::{Code, Failure, NodeId};
+
+use super::{Effect, Environment, NodeHost, at_once};
+
+const LATE_MS_MAX: u64 = 15_000;
+
+#[derive(Clone)]
+pub enum Location {
+    /// A write goes to one after the other; a read to the first.
+    Nodes(Vec<NodeId>),
+    Store(String),
+    /// A store that may be unmounted.
+    Volume(String),
+}
+
+pub struct FaultyObjects {
+    pub host: Arc<NodeHost>,
+    pub location: Location,
+}
+
+/// How a store treats a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conduct {
+    Right,
+    Wrong,
+}
+
+fn no_answer() -> Failure {
+    Failure::new(Code::Unavailable, "no answer")
+}
+
+fn delay(environment: &Environment) -> impl Future<Output = ()> + use<> {
+    match environment.has_fault() {
+        true => environment.delay(500, LATE_MS_MAX),
+        false => environment.delay(1, 60),
+    }
+}
+
+impl FaultyObjects {
+    /// The objects at the time when a request takes effect.
+    fn open(&self) -> (Arc<MemoryObjects>, Conduct) {
+        let environment = &self.host.environment;
+        let is_unmounted = environment.lock().unmounted_until_us > environment.executor.now_us();
+        let store = match &self.location {
+            Location::Nodes(nodes) => {
+                return (environment.packs(self.host.owner.site, nodes[0]), Conduct::Right);
+            }
+            Location::Volume(url) if is_unmounted => environment.store(&format!("below {url}")),
+            Location::Store(url) | Location::Volume(url) => environment.store(url),
+        };
+        let is_wrong = environment.has_fault();
+        environment.lock().figures.wrong_answers += u64::from(is_wrong);
+        (store, if is_wrong { Conduct::Wrong } else { Conduct::Right })
+    }
+
+    /// Sends a request, which outlives its sender. Its answer may be lost, too.
+    async fn call<T: Send + 'static>(
+        &self,
+        effect: impl Fn(&MemoryObjects, Conduct) -> Result<T, Failure> + Send + Sync + 'static,
+    ) -> Result<T, Failure> {
+        if let Location::Nodes(nodes) = &self.location
+            && !self.host.ask(|reply| Effect::Reach(nodes[0], reply)).await
+        {
+            return Err(no_answer());
+        }
+        let (sender, answer) = oneshot::channel();
+        let target = FaultyObjects { host: self.host.clone(), location: self.location.clone() };
+        let environment = &self.host.environment;
+        environment.lock().requests_under_way += 1;
+        environment.spawn(async move {
+            let environment = &target.host.environment;
+            let execute = || {
+                let (objects, conduct) = target.open();
+                effect(&objects, conduct)
+            };
+            delay(environment).await;
+            if !environment.has_fault() {
+                // The sender may have gone.
+                let _unheard = sender.send(execute());
+            }
+            if environment.has_fault() {
+                environment.delay(1, LATE_MS_MAX).await;
+                let _unheard = execute();
+            }
+            environment.lock().requests_under_way -= 1;
+        });
+        if environment.has_fault() {
+            environment.delay(1, 200).await;
+            return Err(no_answer());
+        }
+        answer.await.unwrap_or(Err(no_answer()))
+    }
+
+    async fn put_through(
+        &self,
+        nodes: &[NodeId],
+        name: &str,
+        pieces: Vec<Bytes>,
+    ) -> Result<(), Failure> {
+        for node in nodes {
+            let location = Location::Nodes(vec![*node]);
+            let next = FaultyObjects { host: self.host.clone(), location };
+            if let Err(failure) = next.put(name, pieces.clone(), PutMode::Overwrite).await {
+                self.host.environment.lock().figures.broken_pipelines += 1;
+                return Err(failure);
+            }
+        }
+        self.host.environment.lock().figures.pipelines += 1;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Objects for FaultyObjects {
+    async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
+        if let Location::Nodes(nodes) = &self.location
+            && nodes.len() > 1
+        {
+            return self.put_through(nodes, name, pieces).await;
+        }
+        let name = name.to_owned();
+        let putting = self.call(move |objects, conduct| match (mode, conduct) {
+            (PutMode::Create, Conduct::Wrong) => {
+                Err(Failure::new(Code::AlreadyExists, "409 or 412"))
+            }
+            _ => at_once(objects.put(&name, pieces.clone(), mode)),
+        });
+        putting.await
+    }
+
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure> {
+        let name = name.to_owned();
+        let getting = self.call(move |objects, conduct| {
+            let Some(bytes) = at_once(objects.get(&name, range.clone()))? else { return Ok(None) };
+            Ok(match (conduct, bytes.len() % 3) {
+                (Conduct::Right, _) => Some(bytes),
+                (Conduct::Wrong, 0) => None,
+                (Conduct::Wrong, 1) => Some(bytes.slice(1..)),
+                (Conduct::Wrong, _) => Some([&[!bytes[0]], &bytes[1..]].concat().into()),
+            })
+        });
+        getting.await
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
+        let directory = directory.to_owned();
+        let listing = self.call(move |objects, conduct| {
+            let mut names = at_once(objects.list(&directory))?;
+            if conduct == Conduct::Wrong {
+                names.truncate(names.len() / 2);
+            }
+            Ok(names)
+        });
+        listing.await
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), Failure> {
+        let name = name.to_owned();
+        let deleting = self.call(move |objects, conduct| match conduct {
+            Conduct::Right => at_once(objects.delete(&name)),
+            Conduct::Wrong => Ok(()),
+        });
+        deleting.await
+    }
+}
