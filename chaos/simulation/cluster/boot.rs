@@ -11,8 +11,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use ratoon_core::integrity::{OpenedState, open_state};
 use ratoon_core::raft::{Config, Core, HardState, LogStart, LogStore};
 use ratoon_core::replica::{
-    AddressBook, Applier, ApplierOptions, Collector, CommitClock, Dispatcher, LogWriter,
-    MembershipWatch, Snapshots, Task,
+    AddressBook, Applier, ApplierOptions, CommitClock, Dispatcher, LogWriter, MembershipWatch,
+    Snapshots, Task,
 };
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore, PinPolicy};
 use ratoon_core::state::{self, Genesis, State};
@@ -31,7 +31,7 @@ use super::clients::Response;
 use super::machine::{Disk, Machine, MachineEvent, Process};
 use super::staging::{StagedChunk, Staging};
 use super::tasks::FLUSH_EVERY_US;
-use super::{EPOCH_MS, Event, World, keys};
+use super::{Cluster, EPOCH_MS, Event, keys};
 
 /// Factor by which a boot raises the probability of a disk failure.
 const BOOT_FAILURES: u64 = 20;
@@ -61,11 +61,11 @@ pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
     }
 }
 
-impl World {
+impl Cluster {
     /// Creates the first node: state at index 1, and a log that starts after it.
     pub(super) fn found(&mut self) {
         let state = MemoryState::new();
-        state.write(&state::genesis(&genesis(self.cluster))).expect("memory does not fail");
+        state.write(&state::genesis(&genesis(self.id))).expect("memory does not fail");
         state.flush().expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         let hard_state = HardState { term: 1, vote: 0, commit: 1 };
@@ -137,11 +137,10 @@ impl World {
             return Ok(());
         }
         self.start_process(node, opened)?;
-        self.start_integrity(node);
+        self.start_jobs(node);
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
         self.push_machine(node, 1_000, MachineEvent::WatchMembership);
-        self.push_machine(node, 1_000, MachineEvent::Collect);
         self.report_disk_space(node);
         self.push_machine(node, FLUSH_EVERY_US, MachineEvent::Task(Task::FlushDeletions));
         self.dispatch_outputs(node)?;
@@ -181,7 +180,7 @@ impl World {
 
     fn start_process(&mut self, node: NodeId, opened: OpenedState<MemoryState>) -> Result<()> {
         let boot_seed = self.random.next_u64();
-        let (now_us, cluster) = (self.now_us, self.cluster);
+        let (now_us, cluster) = (self.now_us, self.id);
         let config = config(&self.settings, node, cluster, boot_seed);
         let logger = self.logger.new(slog::o!("node" => node.0));
         let machine = self.machine_mut(node);
@@ -243,10 +242,8 @@ impl World {
             commit_clock: CommitClock::new(time, now),
             bulk,
             source,
-            collector: Collector::new(self.settings.collect),
-            step_began_us: 0,
             retentions: 0,
-            integrity: None,
+            jobs: None,
         };
         self.machine_mut(node).process = Some(process);
         Ok(())
@@ -262,7 +259,7 @@ impl World {
             unwritten_bytes_max: settings.unwritten_bytes_max,
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,
-            ..receiver::ReceiverOptions::new(node, self.cluster, seed)
+            ..receiver::ReceiverOptions::new(node, self.id, seed)
         };
         let last = self.machine(node).disk.staging.last.clone();
         let source = sender::SenderOptions {
@@ -303,18 +300,14 @@ impl World {
                         self.respond(caller, attempt, Response::Lost);
                     }
                 }
-                Origin::Peer { .. }
-                | Origin::Collector
-                | Origin::Membership
-                | Origin::Operator
-                | Origin::Scrub(_) => {}
+                Origin::Peer { .. } | Origin::Membership | Origin::Operator | Origin::Job(_) => {}
             }
         }
         Ok(())
     }
 }
 
-impl World {
+impl Cluster {
     /// The machine loses its page cache together with the process.
     fn lose_power(&mut self, node: NodeId) {
         let mut random = self.random.fork();

@@ -7,7 +7,7 @@ use ratoon_core::storage::Generations;
 use ratoon_core::storage::Storage;
 use ratoon_core::types::NodeId;
 
-use super::World;
+use super::Cluster;
 use crate::checks::bounds::{self, Resource, Usage};
 use crate::checks::pins;
 
@@ -15,7 +15,7 @@ use crate::checks::pins;
 /// only requests that are never answered could exceed it.
 const PENDING_REQUESTS_MAX: u64 = 1_000;
 
-impl World {
+impl Cluster {
     /// Checks one running node.
     pub(super) fn check_bounds(&mut self, node: NodeId) -> Result<()> {
         let usages = self.usages(node);

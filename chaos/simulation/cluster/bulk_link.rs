@@ -12,7 +12,7 @@ use ratoon_core::transfer::{receiver, sender};
 use ratoon_core::types::{ByteRange, ChunkHeader, NodeId, PullRequest, PullResponse, SnapshotId};
 
 use super::network::Channel;
-use super::{Event, World};
+use super::{Cluster, Event};
 use crate::random::Random;
 
 /// Interval at which a stalled stream is checked.
@@ -73,7 +73,7 @@ pub enum LinkEvent {
     KeepAlive,
 }
 
-impl World {
+impl Cluster {
     pub(super) fn connect(&mut self, node: NodeId, attempt: u64, source: NodeId) {
         let link = BulkLink {
             receiver: node,

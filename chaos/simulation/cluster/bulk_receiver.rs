@@ -9,7 +9,7 @@ use ratoon_core::transfer::receiver::{
 use ratoon_core::transfer::staging::DiskQueue;
 use ratoon_core::types::{NodeId, Now, SnapshotId, SnapshotOffer, TransferState, TransferStatus};
 
-use super::World;
+use super::Cluster;
 use super::machine::MachineEvent;
 
 pub struct BulkReceiver {
@@ -62,7 +62,7 @@ impl BulkReceiver {
     }
 }
 
-impl World {
+impl Cluster {
     /// Resumes a pull after a crash.
     pub(super) fn resume_pull(&mut self, node: NodeId) -> Result<()> {
         match self.machine_mut(node).disk.staging.found() {

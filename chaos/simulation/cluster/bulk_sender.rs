@@ -9,7 +9,7 @@ use ratoon_core::snapshots::SnapshotStore;
 use ratoon_core::transfer::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
 use ratoon_core::types::{ByteRange, ChunkHeader, Digest, NodeId, SnapshotId};
 
-use super::World;
+use super::Cluster;
 use super::bulk_link::Piece;
 use super::machine::{Machine, MachineEvent};
 
@@ -24,7 +24,7 @@ impl BulkSender {
     }
 }
 
-impl World {
+impl Cluster {
     pub(super) fn handle_sender(&mut self, node: NodeId, input: Input) -> Result<()> {
         let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
         self.machine_mut(node).alive().source.sender.handle(now_ms, input);

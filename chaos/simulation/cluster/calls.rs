@@ -11,10 +11,10 @@ use ratoon_core::types::{Admission, Code, Failure, NodeId};
 
 use super::boot::addresses;
 use super::clients::{Caller, Response};
-use super::integrity::Reply;
 use super::machine::{CallFor, MachineEvent};
 use super::network::{Channel, Packet};
-use super::{Ask, Event, World};
+use super::{Ask, Cluster, Event};
+use crate::world::Reply;
 
 /// The origin of a request to a node's core.
 #[derive(Debug)]
@@ -23,17 +23,15 @@ pub enum Origin {
     Caller(Caller, u64),
     /// A peer's call.
     Peer { from: NodeId, call: u64 },
-    /// Garbage collection of this node.
-    Collector,
     /// The node's maintenance of its own membership.
     Membership,
     /// The operator's maintenance. The operator ignores the answer.
     Operator,
-    /// A scrub or repair of this node.
-    Scrub(Reply<Answer>),
+    /// A background job of this node, or work for a client or for another cluster.
+    Job(Reply<Answer>),
 }
 
-impl World {
+impl Cluster {
     /// A node receives a caller's request.
     pub(super) fn arrive(&mut self, caller: Caller, attempt: u64, node: NodeId, ask: Ask) {
         let now_us = self.now_us;

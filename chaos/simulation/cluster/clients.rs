@@ -10,7 +10,7 @@ use ratoon_core::types::{
     Request, Retry, SessionSequence, Write, WriteBatch,
 };
 
-use super::{Ask, Event, World};
+use super::{Ask, Cluster, Event};
 use crate::checks::history::{Effect, OperationId, Outcome};
 
 /// The origin of a request.
@@ -97,7 +97,7 @@ impl Client {
     }
 }
 
-impl World {
+impl Cluster {
     /// Starts all clients. Their collection must exist.
     pub(super) fn start_clients(&mut self) {
         for client in 0..self.clients.len() {

@@ -4,45 +4,27 @@
 //! No command waits for the answer to another. The model checks all answers after it has applied
 //! the whole log.
 
-use std::sync::Arc;
-
 use anyhow::Result;
 use ratoon_core::codec::encode_request;
-use ratoon_core::kv::View;
 use ratoon_core::raft::Answer;
 use ratoon_core::replica::calls;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClusterId, CollectionCommand, CollectionName, Command, NodeId, Request};
+use ratoon_core::types::{CollectionCommand, CollectionName, Command, NodeId, Request};
 
 use super::clients::{Caller, Response, collection};
-use super::{Ask, Event, World};
+use super::{Ask, Cluster, Event};
 use crate::model::draw::Draw;
-use crate::trace::{Listener, Trace};
 
 /// Maximum number of concurrent commands, so that a hanging node does not accumulate them.
 const WAITING_MAX: usize = 20;
 /// A command without an answer is abandoned after this time.
 const PATIENCE_US: u64 = 10_000_000;
 
-impl World {
-    /// A cluster whose random commands come from `pair`.
-    pub fn paired(seed: u64, cluster: ClusterId) -> World {
-        let silent = Listener::default();
-        let mut world = World::new(seed, cluster, Trace::new(silent.clone()), silent.logger());
-        (world.settings.load.experiments_ms, world.checks.model.is_paired) = (0, true);
-        world
-    }
-
-    /// Sends a request to some node, and ignores the answer.
-    pub fn propose_anywhere(&mut self, request: &Request) {
+impl Cluster {
+    /// Sends a command to some node, and ignores the answer.
+    pub fn propose(&mut self, command: impl Into<Command>) {
         let (node, attempt) = (self.some_node(), self.name());
-        self.ask(Caller::Experimenter, attempt, node, Ask::Request(calls::proposal(request)));
-    }
-
-    /// The state of some node, if it has one.
-    pub fn some_view(&mut self) -> Option<Arc<dyn View>> {
-        let node = self.some_node();
-        Some(self.machine(node).process.as_ref()?.live.current()?.1.view())
+        let proposal = calls::proposal(&command.into().into());
+        self.ask(Caller::Experimenter, attempt, node, Ask::Request(proposal));
     }
 
     pub(super) fn plan_experiment(&mut self) {

@@ -7,7 +7,7 @@ use ratoon_core::types::{NodeId, SnapshotId};
 
 use super::calls::Origin;
 use super::staging::StagedChunk;
-use super::{Ask, Event, World};
+use super::{Ask, Cluster, Event};
 
 /// A fault starts or ends.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub enum Fault {
     Unclog(Vec<(NodeId, NodeId)>),
 }
 
-impl World {
+impl Cluster {
     /// Schedules the first fault of each kind.
     pub(super) fn plan_faults(&mut self) {
         for fault in [

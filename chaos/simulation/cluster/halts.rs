@@ -11,10 +11,10 @@ use ratoon_core::raft::{Core, Halt, HardState, LogStart};
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{ConfState, NodeId};
 
-use super::World;
+use super::Cluster;
 use super::machine::Disk;
 
-impl World {
+impl Cluster {
     /// Crashes a node's process if its disk has failed. Returns whether it did.
     pub(super) fn halts_by_disk(&mut self, node: NodeId) -> Result<bool> {
         if !self.machine(node).disk.data.fuse().is_blown() {

@@ -7,7 +7,7 @@ use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
 
-use super::World;
+use super::Cluster;
 use super::boot::FOUNDER;
 
 /// A node that the cluster never enrolls.
@@ -43,7 +43,7 @@ pub fn join_keys(sponsor: NodeId, keyring: &Keyring, number: u64) -> JoinKeys {
     }
 }
 
-impl World {
+impl Cluster {
     /// Checks the keys of a running node against its state. It must have the current secret, accept every
     /// node that was not removed, and accept nothing that is made with the disk of a removed node.
     pub(super) fn check_keys(&self, node: NodeId) -> Result<()> {

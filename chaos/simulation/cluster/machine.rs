@@ -8,7 +8,7 @@ use ratoon_core::manifest::Manifest;
 use ratoon_core::raft::{ClientRequest, Condition, Core, Input, Offer, RequestId};
 use ratoon_core::replica::calls::Known;
 use ratoon_core::replica::{
-    AddressBook, Collector, CommitClock, Dispatcher, Live, MembershipWatch, Snapshots, Task,
+    AddressBook, CommitClock, Dispatcher, Live, MembershipWatch, Snapshots, Task,
 };
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore};
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
@@ -18,11 +18,12 @@ use ratoon_core::types::{Index, Node, NodeId, NodeKey, Now, Pin, Register, Snaps
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
 use super::calls::Origin;
-use super::integrity::{Reply, Tasks};
+use super::jobs::Jobs;
 use super::rot::Taint;
 use super::staging::Staging;
 use super::workers::{Worker, Workers};
 use super::{Ask, EPOCH_MS};
+use crate::world::Reply;
 
 pub struct Machine {
     pub disk: Disk,
@@ -108,13 +109,10 @@ pub struct Process {
     pub bulk: BulkReceiver,
     /// Serves snapshots to other nodes.
     pub source: BulkSender,
-    pub collector: Collector,
-    /// When the collector proposed its current step.
-    pub step_began_us: u64,
     /// Retention runs in progress.
     pub retentions: u32,
-    /// They run only where states rot.
-    pub integrity: Option<Tasks>,
+    /// None only during the boot.
+    pub jobs: Option<Jobs>,
 }
 
 /// A request that waits for the core's answer.
@@ -143,9 +141,6 @@ pub enum MachineEvent {
     PrepareSnapshot(SnapshotId),
     CallTimeout(u64),
     WatchMembership,
-    Collect,
-    /// A task continues when this is dropped.
-    Timer(futures::channel::oneshot::Sender<()>),
     ReceiverTimer,
     Helped(u64),
     SenderTimer,

@@ -10,16 +10,16 @@ mod bulk_receiver;
 mod bulk_sender;
 mod calls;
 mod clients;
-mod collector;
 mod experiments;
 mod faults;
 mod halts;
-mod integrity;
+mod jobs;
 pub mod keys;
 mod machine;
 mod network;
 mod operator;
 mod recovery;
+mod reference;
 mod rot;
 mod runtime;
 mod snapshots;
@@ -40,9 +40,10 @@ use crate::checks::Checks;
 use crate::figures::Figures;
 use crate::random::Random;
 use crate::settings::Settings;
-use crate::trace::Trace;
+use crate::trace::{Listener, Trace};
+use crate::world::{Environment, Site};
 
-pub use boot::{addresses, genesis};
+pub use boot::genesis;
 use bulk_link::{BulkLink, LinkEvent};
 pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};
@@ -51,6 +52,8 @@ use faults::Fault;
 use machine::{Machine, MachineEvent, Stored};
 use network::{Channel, Network, Packet};
 use operator::Operator;
+pub use reference::{Entry, Reference};
+pub use rot::Damage;
 
 /// Start time of every run, in milliseconds since the epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -102,7 +105,7 @@ enum Event {
     Rot,
 }
 
-pub struct World {
+pub struct Cluster {
     pub settings: Settings,
     pub trace: Trace,
     pub figures: Figures,
@@ -113,7 +116,9 @@ pub struct World {
     lull_until_us: u64,
     random: Random,
     logger: Logger,
-    cluster: ClusterId,
+    id: ClusterId,
+    site: Site,
+    environment: Arc<Environment>,
     now_us: u64,
     queue: BTreeMap<(u64, u64), Event>,
     sequence: u64,
@@ -130,22 +135,30 @@ pub struct World {
     experiments: BTreeMap<u64, (u64, Bytes)>,
     next_name: u64,
     rot: Option<rot::Rot>,
+    /// Only workloads other than the records need it.
+    reference: Option<Reference>,
+    /// A copy of a pack was damaged, so the others must stay.
+    pub has_damaged_pack: bool,
 }
 
-impl World {
+impl Cluster {
     /// Creates a cluster of one node, which boots immediately.
-    pub fn new(seed: u64, cluster: ClusterId, trace: Trace, logger: Logger) -> Self {
-        let mut random = Random::new(seed);
-        let settings = Settings::draw(&mut random);
+    pub fn new(
+        site: Site,
+        environment: Arc<Environment>,
+        settings: Settings,
+        mut random: Random,
+        listener: &Listener,
+    ) -> Self {
         let checks = Checks::default();
         let clients = (0..settings.load.clients)
             .map(|_| Client::new(random.chance(settings.load.sessions)))
             .collect();
-        let mut world = World {
+        let mut cluster = Cluster {
             network: Network::new(settings.network.clone()),
             operator: Operator::default(),
             experiments: BTreeMap::new(),
-            figures: Figures { seeds: 1, ..Figures::default() },
+            figures: Figures::default(),
             calm: false,
             lull_until_us: 0,
             now_us: 0,
@@ -157,18 +170,22 @@ impl World {
             snapshot_bytes_max: 0,
             next_name: 0,
             rot: None,
+            reference: None,
+            has_damaged_pack: false,
             settings,
-            trace,
+            trace: Trace::new(listener.clone()).of_site(site),
             checks,
             random,
-            logger,
-            cluster,
+            logger: listener.logger(),
+            id: ClusterId([7 + site as u8; 16]),
+            site,
+            environment,
             clients,
         };
-        world.found();
-        world.push(1_000, Event::Operator);
-        world.plan_faults();
-        world
+        cluster.found();
+        cluster.push(1_000, Event::Operator);
+        cluster.plan_faults();
+        cluster
     }
 
     /// Counts of events so far.
@@ -183,33 +200,38 @@ impl World {
         figures
     }
 
-    /// Microseconds since the start of the run.
-    pub fn now_us(&self) -> u64 {
-        self.now_us
+    /// Adds a line about the whole cluster to the text of the trace.
+    pub fn describe(&self, text: impl FnOnce() -> String) {
+        self.trace.describe(self.now_us, NodeId(0), text);
     }
 
-    /// Processes the next event. Returns false if there is none.
-    pub fn step(&mut self) -> Result<bool> {
-        let Some(((at, _), event)) = self.queue.pop_first() else { return Ok(false) };
-        ensure!(at >= self.now_us, "time went backwards");
-        self.now_us = at;
+    pub fn next_event_us(&self) -> u64 {
+        self.queue.first_key_value().map_or(u64::MAX, |((at_us, _), _)| *at_us)
+    }
+
+    /// Lets time pass, at most until the next event.
+    pub fn advance_to(&mut self, now_us: u64) {
+        self.now_us = now_us;
+    }
+
+    /// Processes the next event, which must be due.
+    pub fn step(&mut self) -> Result<()> {
+        let ((at_us, _), event) = self.queue.pop_first().context("no event is left")?;
+        ensure!(at_us == self.now_us, "the event is not due");
         self.figures.steps += 1;
-        let what = || format!("at {:.3} ms", at as f64 / 1000.0);
-        self.handle_event(event).with_context(what)?;
-        if self.rot.is_some() {
-            self.run_integrity().with_context(what)?;
-        }
-        Ok(true)
+        self.handle_event(event)?;
+        self.wake_jobs();
+        self.checks.take_violation()
     }
 
     fn handle_event(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Machine(node, life, event) => {
-                let machine = self.machine(node);
+                let (machine, now_us) = (self.machine(node), self.now_us);
                 if machine.life != life || machine.process.is_none() {
                     return Ok(());
                 }
-                if let Some(until) = machine.paused_until(at_us(self)) {
+                if let Some(until) = machine.paused_until(now_us) {
                     self.push_at(until, Event::Machine(node, life, event));
                     return Ok(());
                 }
@@ -250,11 +272,6 @@ impl World {
                 self.watch_membership(node);
                 Ok(())
             }
-            MachineEvent::Timer(timer) => {
-                drop(timer);
-                Ok(())
-            }
-            MachineEvent::Collect => self.collect(node),
             MachineEvent::ReceiverTimer => self.receiver_timer(node),
             MachineEvent::SenderTimer => self.sender_timer(node),
             MachineEvent::StagingDone(queue) => self.staging_done(node, queue),
@@ -326,8 +343,4 @@ impl World {
             false => self.random.interval(mean_us),
         }
     }
-}
-
-fn at_us(world: &World) -> u64 {
-    world.now_us
 }

@@ -12,7 +12,7 @@ use ratoon_core::types::{
 
 use super::boot::addresses;
 use super::clients::{Caller, Response, collection, propose};
-use super::{Ask, Event, World, keys};
+use super::{Ask, Cluster, Event, keys};
 
 /// Time limit of a request.
 const PATIENCE_US: u64 = 8_000_000;
@@ -52,7 +52,7 @@ enum Step {
     Transfer(NodeId),
 }
 
-impl World {
+impl Cluster {
     pub(super) fn operate(&mut self) -> Result<()> {
         let now_us = self.now_us;
         if let Some(since) = self.operator.waits_since_us {

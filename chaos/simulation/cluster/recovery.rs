@@ -9,7 +9,7 @@ use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{ConfState, NodeId, Role};
 
-use super::World;
+use super::Cluster;
 use super::machine::{Machine, Stored, Waiting};
 use crate::checks::paused::Peer;
 use crate::checks::{pins, transfers};
@@ -17,7 +17,7 @@ use crate::checks::{pins, transfers};
 /// Scrubs and repairs may each wait a minute for a node.
 const REPAIRS_MS_MAX: u64 = 300_000;
 
-impl World {
+impl Cluster {
     /// Time limit of the recovery, in milliseconds after the end of all faults.
     pub fn recovery_ms_max(&self) -> u64 {
         let settings = &self.settings;
@@ -232,7 +232,7 @@ impl World {
             lives && conf_state.as_ref().is_some_and(|known| self.is_stranded(**node, known))
         };
         self.figures.stranded += self.machines.keys().filter(stranded).count() as u64;
-        self.figures.undecided_histories += self.checks.judge(self.cluster)?;
+        self.figures.undecided_histories += self.checks.judge(self.id)?;
         Ok(())
     }
 }

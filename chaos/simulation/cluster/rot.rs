@@ -8,18 +8,19 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ratoon_core::codec::{decode_entry, decode_request};
-use ratoon_core::integrity::{CallKind, ScrubCall, ScrubOptions, Trust};
+use ratoon_core::host::ScrubOptions;
+use ratoon_core::integrity::{CallKind, ScrubCall, Trust};
 use ratoon_core::kv::{Batch, Family, KvError, View};
 use ratoon_core::raft::{ClientRequest, Condition, LogStore, RequestId};
 use ratoon_core::state::scrub::compared;
-use ratoon_core::state::{State, read};
+use ratoon_core::state::{files, read};
 use ratoon_core::storage::memory::{Flip, MemoryCheckpoint, MemoryState};
 use ratoon_core::storage::{Generations, StateStorage, Storage};
 use ratoon_core::types::{Command, Committed, Index, NodeId, Payload};
 
 use super::boot::FOUNDER;
 use super::machine::{Disk, Machine};
-use super::{Ask, Event, World};
+use super::{Ask, Cluster, Event, Reference};
 
 /// No collection ever gets this layer.
 const COLD_LAYER: [u8; 8] = [1; 8];
@@ -38,15 +39,22 @@ enum Plan {
     Both,
 }
 
+/// What may happen to stored rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Damage {
+    /// Only what checksums reveal. Until a scrub finds wrong rows, they would be copied to mirrors and
+    /// backups, and no node could know.
+    Unreadable,
+    Any,
+}
+
 pub struct Rot {
     pub options: ScrubOptions,
     plan: Plan,
     every_us: u64,
     /// Each is damaged at most once.
     cold_rows: Vec<u8>,
-    reference: (State, MemoryState),
-    /// By index.
-    states: Vec<MemoryCheckpoint>,
+    damage: Damage,
 }
 
 /// What was done to the live state of a node.
@@ -79,6 +87,11 @@ fn cold_key(number: u8) -> Vec<u8> {
     [&COLD_LAYER[..], &[1 + number, 0, 1], &[0xff; 8]].concat()
 }
 
+fn voter_lacks_packs(reference: &Reference) -> bool {
+    let storage = files::storage(&*reference.newest()).expect("the reference has no faults");
+    reference.state().conf_state().voters.iter().any(|voter| storage.lacking(NodeId(*voter)) > 0)
+}
+
 impl Disk {
     pub fn state(&self) -> Option<MemoryState> {
         self.data.directory().state(self.data.directory().current_generation().ok()??)
@@ -91,9 +104,9 @@ impl Machine {
     }
 }
 
-impl World {
+impl Cluster {
     /// Call it before the first step.
-    pub fn begin_rot(&mut self) -> Result<()> {
+    pub fn begin_rot(&mut self, damage: Damage) -> Result<()> {
         let (db, mut batch) =
             (self.machine(FOUNDER).disk.state().context("no state")?, Batch::default());
         for number in 0..COLD_ROWS {
@@ -104,7 +117,7 @@ impl World {
             );
         }
         db.write(&batch)?;
-        let (first, random) = (db.checkpoint()?, &mut self.random);
+        let random = &mut self.random;
         let plan = *random.pick(&[
             Plan::WrongEntries,
             Plan::Minority,
@@ -112,6 +125,10 @@ impl World {
             Plan::ColdRows,
             Plan::Both,
         ]);
+        let plan = match (plan, damage) {
+            (Plan::WrongEntries, Damage::Unreadable) => Plan::Minority,
+            _ => plan,
+        };
         let every_ms = if plan == Plan::WrongEntries { 0 } else { random.between(1_000, 8_000) };
         self.rot = Some(Rot {
             options: ScrubOptions {
@@ -123,8 +140,7 @@ impl World {
             every_us: random.magnitude(100_000, 2_000_000),
             // Cursors of other layers stop at the first one.
             cold_rows: (1..COLD_ROWS).collect(),
-            reference: (State::load(&*db.view())?, MemoryState::from_checkpoint(&first)),
-            states: vec![first; 2],
+            damage,
         });
         let settings = &mut self.settings;
         settings.members_wanted = settings.members_wanted.max(3);
@@ -138,15 +154,8 @@ impl World {
     }
 
     pub(super) fn right_state(&mut self, index: Index) -> Result<MemoryCheckpoint> {
-        let Rot { reference: (state, db), states, .. } =
-            self.rot.as_mut().context("nothing rots")?;
-        while state.applied() < index {
-            let (entry, mut batch) = (self.checks.entry(state.applied() + 1), Batch::default());
-            state.apply(&db.latest(), &mut batch, entry.context("the index is not committed")?)?;
-            db.write(&batch)?;
-            states.push(db.checkpoint()?);
-        }
-        Ok(states[index as usize].clone())
+        self.follow_log()?;
+        Ok(self.reference().entry(index).context("the index is not committed")?.state.clone())
     }
 
     /// Compares every stored row.
@@ -183,8 +192,7 @@ impl World {
             return Ok(());
         }
         let (nodes, voters) = (self.members(), members.voters.len());
-        let (node, is_shrinking) =
-            (*self.random.pick(&nodes), self.operator_removes() || !self.lost_members().is_empty());
+        let (node, is_shrinking) = (*self.random.pick(&nodes), self.is_shrinking());
         let is_installing = self.machine(node).disk.data.directory().install_plan()?.is_some();
         let Some(db) = self
             .machine(node)
@@ -209,7 +217,11 @@ impl World {
     /// After a snapshot, a wrong row may need an operator, who needs a voter to trust.
     fn may_be_wrong(&self, node: NodeId) -> bool {
         let voters = self.newest_members(|_| true).unwrap_or_default().voters;
-        voters.into_iter().map(NodeId).any(|it| it != node && !self.machine(it).disk.taint.is_wrong)
+        self.rot.as_ref().is_some_and(|rot| rot.damage == Damage::Any)
+            && voters
+                .into_iter()
+                .map(NodeId)
+                .any(|it| it != node && !self.machine(it).disk.taint.is_wrong)
     }
 
     fn damage_cold_row(&mut self, node: NodeId, db: &MemoryState) {
@@ -283,10 +295,18 @@ impl World {
         }
     }
 
-    /// Whether the loss of a node could give damage the majority.
+    /// Whether the loss of a node could give damage the majority, or take the last copy of a pack.
     pub(super) fn needs_all_nodes(&self) -> bool {
+        if self.has_damaged_pack || self.reference.as_ref().is_some_and(voter_lacks_packs) {
+            return true;
+        }
         let is_needed = |taint: Taint| taint.was_damaged || taint.is_spreading;
         self.members().into_iter().any(|node| is_needed(self.machine(node).disk.taint))
+    }
+
+    /// Whether a member is being removed, or is lost.
+    pub fn is_shrinking(&self) -> bool {
+        self.operator_removes() || !self.lost_members().is_empty()
     }
 
     /// A later write or a crash may undo damage before anybody finds it.
@@ -365,7 +385,7 @@ impl World {
         is_ok: bool,
     ) -> Result<bool> {
         let machine = self.machine(node);
-        let Some(tasks) = machine.process.as_ref().and_then(|it| it.integrity.as_ref()) else {
+        let Some(jobs) = machine.process.as_ref().and_then(|it| it.jobs.as_ref()) else {
             return Ok(false);
         };
         let is_of_client = match ask {
@@ -375,7 +395,7 @@ impl World {
             ),
             other => matches!(other, Ask::Get(_) | Ask::Request(ClientRequest::ProposeData(_))),
         };
-        let is_known = tasks.refuses_after.is_some_and(|last| id > last);
+        let is_known = jobs.refuses_after.is_some_and(|last| id > last);
         ensure!(!(is_of_client && is_known && is_ok), "a quarantined node serves {ask:?}");
         Ok(is_of_client && !is_known && machine.disk.taint.is_silent)
     }

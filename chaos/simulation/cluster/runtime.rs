@@ -18,11 +18,11 @@ use super::calls::Origin;
 use super::clients::{Response, collection};
 use super::machine::{CallFor, MachineEvent, Waiting};
 use super::network::{Channel, Packet};
-use super::{Ask, EPOCH_MS, Event, World};
+use super::{Ask, Cluster, EPOCH_MS, Event};
 use crate::checks::committed::removes;
 use crate::checks::message;
 
-impl World {
+impl Cluster {
     pub(super) fn tick(&mut self, node: NodeId) -> Result<()> {
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
@@ -83,7 +83,7 @@ impl World {
         let now = self.machine(node).now(self.now_us);
         let process = self.machine_mut(node).alive();
         let mut dispatcher = process.dispatcher.take().expect("outputs are dispatched one by one");
-        dispatcher.dispatch(now, output, &mut SimulatedRuntime { world: self, node })?;
+        dispatcher.dispatch(now, output, &mut SimulatedRuntime { cluster: self, node })?;
         self.machine_mut(node).alive().dispatcher = Some(dispatcher);
         Ok(())
     }
@@ -253,14 +253,17 @@ impl World {
                     Packet::Reply { call, response: calls::encode_result(result) },
                 );
             }
-            Origin::Collector => self.step_answered(node, &result),
             Origin::Membership => self.membership_answered(node, Some(result.map(|_| ()))),
-            Origin::Scrub(reply) => drop(reply.send(result)),
+            Origin::Job(reply) => self.answer_job(reply, result),
             Origin::Operator => {}
         }
     }
 
     fn serve_read(&mut self, node: NodeId, waiting: Waiting, index: u64) -> Result<()> {
+        if let Origin::Job(_) = waiting.origin {
+            self.finish(node, waiting, Ok(Answer::Applied(index, ratoon_core::types::Reply::Done)));
+            return Ok(());
+        }
         let (Ask::Get(key), Origin::Caller(caller, attempt)) = (&waiting.ask, &waiting.origin)
         else {
             bail!("the core reports a read as ready, but the request is not a read of a client");
@@ -291,7 +294,7 @@ impl World {
 
 /// The runtime of a simulated node.
 struct SimulatedRuntime<'a> {
-    world: &'a mut World,
+    cluster: &'a mut Cluster,
     node: NodeId,
 }
 
@@ -306,104 +309,112 @@ impl Runtime for SimulatedRuntime<'_> {
         offers: Option<SnapshotId>,
     ) -> Result<()> {
         if let Some(id) = offers
-            && self.world.settings.embeds_snapshots
+            && self.cluster.settings.embeds_snapshots
         {
-            let snapshots = &self.world.machine_mut(self.node).alive().snapshots;
+            let snapshots = &self.cluster.machine_mut(self.node).alive().snapshots;
             let is_embedded = snapshots.embed(id, &mut frame).is_ok();
-            self.world.figures.snapshots_embedded += u64::from(is_embedded);
+            self.cluster.figures.snapshots_embedded += u64::from(is_embedded);
         }
-        self.world.send(self.node, to, Packet::Frame(encode_envelope(&frame)));
+        self.cluster.send(self.node, to, Packet::Frame(encode_envelope(&frame)));
         Ok(())
     }
 
     fn log(&mut self, job: LogJob) -> Result<()> {
-        self.world.log_job(self.node, job);
+        self.cluster.log_job(self.node, job);
         Ok(())
     }
 
     fn apply(&mut self, mut job: ApplyJob) -> Result<()> {
         if let ApplyJob::Apply(_, entries) = &mut job {
-            self.world.maybe_skip_write(self.node, entries);
+            self.cluster.maybe_skip_write(self.node, entries);
         }
-        self.world.apply_job(self.node, job);
+        self.cluster.apply_job(self.node, job);
         Ok(())
     }
 
     fn start(&mut self, task: Task) -> Result<()> {
-        self.world.start_task(self.node, task);
+        self.cluster.start_task(self.node, task);
         Ok(())
     }
 
     fn build_snapshot(&mut self) -> Result<()> {
-        let delay = self.world.about(self.world.settings.disk.build_us);
-        self.world.push_machine(self.node, delay, MachineEvent::BuildSnapshot);
+        let delay = self.cluster.about(self.cluster.settings.disk.build_us);
+        self.cluster.push_machine(self.node, delay, MachineEvent::BuildSnapshot);
         Ok(())
     }
 
     fn prepare_snapshot(&mut self, id: SnapshotId) -> Result<()> {
-        let delay = self.world.about(self.world.settings.disk.prepare_us);
-        self.world.push_machine(self.node, delay, MachineEvent::PrepareSnapshot(id));
+        let delay = self.cluster.about(self.cluster.settings.disk.prepare_us);
+        self.cluster.push_machine(self.node, delay, MachineEvent::PrepareSnapshot(id));
         Ok(())
     }
 
     fn forward(&mut self, to: NodeId, request_id: RequestId, request: ClientRequest) -> Result<()> {
         let bytes = calls::encode_request(&request);
-        self.world.call(self.node, to, bytes, CallFor::Client(request_id, request));
+        self.cluster.call(self.node, to, bytes, CallFor::Client(request_id, request));
         Ok(())
     }
 
     fn answer(&mut self, request_id: RequestId, result: Result<Answer, Failure>) -> Result<()> {
-        let waiting = self.world.end_waiting(self.node, request_id)?;
-        let result =
-            match self.world.is_unreliable(self.node, request_id, &waiting.ask, result.is_ok())? {
-                true => Err(Failure::new(Code::OutcomeUnknown, "withheld")),
-                false => result,
-            };
-        self.world.finish(self.node, waiting, result);
+        let waiting = self.cluster.end_waiting(self.node, request_id)?;
+        let result = match self.cluster.is_unreliable(
+            self.node,
+            request_id,
+            &waiting.ask,
+            result.is_ok(),
+        )? {
+            true => Err(Failure::new(Code::OutcomeUnknown, "withheld")),
+            false => result,
+        };
+        self.cluster.finish(self.node, waiting, result);
         Ok(())
     }
 
     fn serve_read(&mut self, request_id: RequestId, index: Index) -> Result<()> {
-        let waiting = self.world.end_waiting(self.node, request_id)?;
-        if self.world.is_unreliable(self.node, request_id, &waiting.ask, true)? {
-            self.world.finish(self.node, waiting, Err(Failure::new(Code::Unavailable, "withheld")));
+        let waiting = self.cluster.end_waiting(self.node, request_id)?;
+        if self.cluster.is_unreliable(self.node, request_id, &waiting.ask, true)? {
+            self.cluster.finish(
+                self.node,
+                waiting,
+                Err(Failure::new(Code::Unavailable, "withheld")),
+            );
             return Ok(());
         }
-        self.world.serve_read(self.node, waiting, index)
+        self.cluster.serve_read(self.node, waiting, index)
     }
 
     fn pull(&mut self, _from: NodeId, offer: SnapshotOffer) -> Result<()> {
-        self.world.fetch_snapshot(self.node, offer)
+        self.cluster.fetch_snapshot(self.node, offer)
     }
 
     fn pulled(&mut self, input: receiver::Input) -> Result<()> {
         match input {
-            receiver::Input::Superseded(_) => self.world.figures.pulls_overtaken += 1,
-            receiver::Input::Installed(_) => self.world.figures.snapshots_installed += 1,
+            receiver::Input::Superseded(_) => self.cluster.figures.pulls_overtaken += 1,
+            receiver::Input::Installed(_) => self.cluster.figures.snapshots_installed += 1,
             _ => {}
         }
-        self.world.handle_receiver(self.node, input)
+        self.cluster.handle_receiver(self.node, input)
     }
 
     fn set_address(&mut self, node: NodeId, address: Option<&str>) -> Result<()> {
-        self.world.set_address(self.node, node, address);
+        self.cluster.set_address(self.node, node, address);
         Ok(())
     }
 
     fn nodes_changed(&mut self, nodes: Vec<Node>) -> Result<()> {
-        let machine = self.world.machine_mut(self.node);
+        let machine = self.cluster.machine_mut(self.node);
         if !nodes.is_empty() {
             machine.disk.seeds =
                 nodes.iter().map(|it| it.id).filter(|it| *it != self.node).collect();
             machine.disk.seed_keys = machine.alive().live.register();
         }
         machine.alive().nodes = nodes;
-        self.world.check_keys(self.node)?;
-        self.world.drop_removed_receivers(self.node)
+        self.cluster.check_keys(self.node)?;
+        self.cluster.drop_removed_receivers(self.node)
     }
 
     fn status_changed(&mut self, raft_status: RaftStatus) -> Result<()> {
-        self.world.trace.describe(self.world.now_us, self.node, || format!("{raft_status:?}"));
+        self.cluster.trace.describe(self.cluster.now_us, self.node, || format!("{raft_status:?}"));
         Ok(())
     }
 }

@@ -13,16 +13,16 @@ use ratoon_core::state::{State, content_digest};
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{Digest, NodeId};
 
-use super::World;
+use super::Cluster;
 use super::machine::Stored;
 use crate::settings::BALLAST_BYTES;
 
-impl World {
+impl Cluster {
     pub(super) fn build_snapshot(&mut self, node: NodeId) -> Result<()> {
         let fails = !self.calm && self.random.chance(self.settings.disk.build_failures);
         let salt = self.random.next_u64();
         let now = self.machine(node).now(self.now_us);
-        let (cluster, ballast) = (self.cluster, self.settings.ballast);
+        let (cluster, ballast) = (self.id, self.settings.ballast);
         let chunk_bytes = self.settings.chunk_bytes;
         let machine = self.machine_mut(node);
         let live = &machine.alive().live;

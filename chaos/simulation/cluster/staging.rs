@@ -14,7 +14,7 @@ use ratoon_core::transfer::receiver::{DiskOperation, DiskResult, Finding, Origin
 use ratoon_core::transfer::staging::{StagedFiles, check_part, inspect_part};
 use ratoon_core::types::{Digest, NodeId, PullRecord, SnapshotId, TransferState, TransferStatus};
 
-use super::World;
+use super::Cluster;
 use super::machine::{Disk, Stored};
 use crate::checks::resent::ChunkId;
 use crate::random::Random;
@@ -179,7 +179,7 @@ impl Staging {
     }
 }
 
-impl World {
+impl Cluster {
     /// Counts the result of a disk operation, and reports removed snapshots to the checks.
     pub(super) fn note_staging(
         &mut self,

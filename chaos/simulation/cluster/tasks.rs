@@ -12,7 +12,7 @@ use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::transfer::receiver::Input as ReceiverInput;
 use ratoon_core::types::{Index, NodeId, SnapshotId};
 
-use super::World;
+use super::Cluster;
 use super::machine::{Disk, MachineEvent};
 
 /// Pause before another attempt to open a snapshot.
@@ -21,7 +21,7 @@ const PREPARE_PAUSE_US: u64 = 5_000_000;
 /// Interval of the check for deletions that are only in a memtable.
 pub const FLUSH_EVERY_US: u64 = 20_000_000;
 
-impl World {
+impl Cluster {
     pub(super) fn start_task(&mut self, node: NodeId, task: Task) {
         let disk = &self.settings.disk;
         let mean_us = match task {

@@ -11,7 +11,7 @@ use ratoon_core::storage::memory::{MemoryLog, MemoryStorage};
 use ratoon_core::storage::{Generations, Storage};
 use ratoon_core::types::NodeId;
 
-use super::World;
+use super::Cluster;
 use super::machine::MachineEvent;
 
 /// Maximum duration of a hanging sync, microseconds.
@@ -62,7 +62,7 @@ impl Workers {
     }
 }
 
-impl World {
+impl Cluster {
     pub(super) fn log_job(&mut self, node: NodeId, job: LogJob) {
         self.machine_mut(node).alive().workers.log_jobs.push_back(job);
         self.plan_step(node, Worker::Log);
@@ -146,7 +146,9 @@ impl World {
             }
         }
         let now = self.machine(node).now(self.now_us);
-        self.machine_mut(node).alive().commit_clock.note(&output.report, now);
+        let process = self.machine_mut(node).alive();
+        process.commit_clock.note(&output.report, now);
+        process.jobs.iter().for_each(|jobs| jobs.note_applied(&output.report));
         self.report(node, output.report);
         Ok(())
     }

@@ -1,0 +1,198 @@
+//! Runs the background jobs of the core in each node. What they wait for becomes events.
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use futures::FutureExt;
+use futures::channel::oneshot::Sender;
+use ratoon_core::host::{Host, JobOptions, Priority, Route, ScrubOptions};
+use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
+use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
+use ratoon_core::replica::calls;
+use ratoon_core::types::{self, Code, Failure, Index, NodeId, Role};
+
+use super::calls::Origin;
+use super::machine::CallFor;
+use super::{Ask, Cluster};
+use crate::world::{Effect, NodeHost, NodeParts, Owner, Readings, Reply, at_once};
+
+const NO_SCRUBS: ScrubOptions =
+    ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 1 << 20 };
+
+/// The tasks of a process end when this is dropped.
+pub struct Jobs {
+    host: Arc<NodeHost>,
+    /// The requests after this one have arrived at a quarantined node.
+    pub refuses_after: Option<RequestId>,
+    /// Tasks that wait until an index is applied.
+    waiting: Vec<(Index, Sender<()>)>,
+}
+
+impl Jobs {
+    pub fn note_applied(&self, report: &Input) {
+        self.host.jobs().note_applied(report);
+    }
+}
+
+impl Drop for Jobs {
+    fn drop(&mut self) {
+        self.host.stop();
+    }
+}
+
+impl Cluster {
+    pub(super) fn start_jobs(&mut self, node: NodeId) {
+        let options = JobOptions {
+            collect: self.settings.collect,
+            files: self.settings.files,
+            links: self.settings.links,
+            scrub: self.rot.as_ref().map_or(NO_SCRUBS, |rot| rot.options),
+        };
+        let (site, environment) = (self.site, self.environment.clone());
+        let logger = self.logger.new(slog::o!("node" => node.0));
+        let machine = self.machine_mut(node);
+        let (storage, snapshots) = (machine.disk.data.clone(), machine.disk.store.clone());
+        let (remains, owner) = (machine.disk.state(), Owner { site, node, life: machine.life });
+        let process = machine.alive();
+        let (live, book) = (process.live.clone(), process.book.clone());
+        let parts = NodeParts { options, logger, live, storage, snapshots, book, remains };
+        let host = NodeHost::boot(environment, owner, parts);
+        host.start(Priority::Normal, ratoon_core::jobs::supervise(host.clone()).boxed());
+        process.jobs = Some(Jobs { host, refuses_after: None, waiting: Vec::new() });
+    }
+
+    fn jobs(&self, node: NodeId) -> Option<&Jobs> {
+        self.machines.get(&node)?.process.as_ref()?.jobs.as_ref()
+    }
+
+    /// Some node that runs, as a client would find it.
+    pub fn some_host(&mut self) -> Option<Arc<dyn Host>> {
+        let node = self.some_node();
+        Some(self.jobs(node)?.host.clone())
+    }
+
+    pub fn is_running(&self, node: NodeId) -> bool {
+        self.jobs(node).is_some()
+    }
+
+    pub(super) fn answer_scrub(
+        &mut self,
+        node: NodeId,
+        call: ScrubCall,
+    ) -> Result<ScrubAnswer, Failure> {
+        let jobs = self.jobs(node).ok_or_else(|| Failure::new(Code::Unavailable, "it is down"))?;
+        at_once(integrity::answer(&jobs.host.without_delays(), call))
+    }
+
+    /// Brings the host of a node up to date. Err: the node is suspended for this time, in microseconds.
+    pub fn prepare_poll(&self, node: NodeId) -> Result<(), u64> {
+        let machine = self.machine(node);
+        if let Some(until_us) = machine.paused_until(self.now_us) {
+            return Err(until_us - self.now_us);
+        }
+        let process = machine.process.as_ref().expect("the tasks of a dead process are dropped");
+        let local_time = machine.now(self.now_us);
+        let readings = Readings {
+            local_time,
+            now: process.commit_clock.now(local_time),
+            leads: process.core.status().role == Role::Leader,
+            applied_index: process.core.applied_index(),
+        };
+        process.jobs.iter().for_each(|jobs| jobs.host.set_readings(readings));
+        Ok(())
+    }
+
+    /// Executes what a task of this node has asked for while it was polled.
+    pub fn take_effects(&mut self, node: NodeId) -> Result<()> {
+        let effects = self.jobs(node).map(|jobs| jobs.host.take_effects()).unwrap_or_default();
+        effects.into_iter().try_for_each(|effect| self.take_effect(node, effect))
+    }
+
+    fn take_effect(&mut self, node: NodeId, effect: Effect) -> Result<()> {
+        if !self.is_running(node) || self.halts_by_disk(node)? {
+            return Ok(());
+        }
+        let process = self.machine_mut(node).alive();
+        match effect {
+            Effect::Call(to, call, reply) => {
+                self.call(node, to, calls::encode_scrub(call), CallFor::Scrub(reply));
+            }
+            Effect::Request(request, route, reply) => {
+                let ask = Ask::Request(request.clone());
+                let request_id = process.add_request(Origin::Job(reply), ask);
+                let is_time = matches!(&request, ClientRequest::Propose(bytes) if bytes.is_empty());
+                self.figures.times_proposed += u64::from(is_time);
+                let forwarded = route == Route::OnlyThisNode;
+                self.report(node, Input::Client { request_id, request, forwarded });
+            }
+            Effect::CatchUp(reply) => {
+                let request_id = process.add_request(Origin::Job(reply), Ask::Get(Vec::new()));
+                self.report(node, Input::Read { request_id });
+            }
+            Effect::AwaitApplied(index, reached) => {
+                process.jobs.as_mut().expect("it runs").waiting.push((index, reached));
+            }
+            Effect::Reach(to, reply) => {
+                let is_reached =
+                    to == node || (!self.is_down(node, to) && self.network.is_connected(node, to));
+                // The task may have given up.
+                let _unheard = reply.send(is_reached);
+            }
+            Effect::Report(input) => self.pass_on(node, input),
+            Effect::Restart => {
+                self.crash(node)?;
+                self.boot_after(node, 1_000);
+            }
+        }
+        Ok(())
+    }
+
+    fn pass_on(&mut self, node: NodeId, input: Input) {
+        if let Input::Health { condition, .. } = input {
+            let process = self.machine_mut(node).alive();
+            let last = (condition >= Condition::Quarantined).then_some(process.next_request_id);
+            let jobs = process.jobs.as_mut().expect("it runs");
+            jobs.refuses_after = last.map(|last| jobs.refuses_after.unwrap_or(last));
+            self.trace.note(self.now_us, node, "condition", [condition as u64]);
+            self.figures.freezes += u64::from(condition == Condition::Frozen);
+        }
+        self.report(node, input);
+    }
+
+    pub(super) fn answer_job(&mut self, reply: Reply<Answer>, result: Result<Answer, Failure>) {
+        if let Ok(Answer::Applied(_, types::Reply::Purged { rows, .. })) = result {
+            self.figures.garbage_steps += 1;
+            self.figures.rows_collected += rows;
+        }
+        // The task may have given up.
+        let _unheard = reply.send(result);
+    }
+
+    /// Wakes the tasks whose index is applied now.
+    pub(super) fn wake_jobs(&mut self) {
+        for process in self.machines.values_mut().filter_map(|machine| machine.process.as_mut()) {
+            if let Some(jobs) = process.jobs.as_mut().filter(|jobs| !jobs.waiting.is_empty()) {
+                let applied = process.core.applied_index();
+                jobs.waiting.retain(|(index, task)| *index > applied && !task.is_canceled());
+            }
+        }
+    }
+
+    /// Jobs repeat what has failed, so a defect would otherwise show only as slowness.
+    pub fn check_jobs(&self) -> Result<()> {
+        for (node, machine) in &self.machines {
+            let Some(jobs) = self.jobs(*node) else { continue };
+            for job in jobs.host.jobs().board.status(machine.now(self.now_us)) {
+                let is_defect =
+                    match job.failure.as_ref().and_then(|found| Code::parse(&found.code)) {
+                        Some(Code::Internal) => true,
+                        // Other jobs also read object stores, which may answer wrongly.
+                        Some(Code::Corrupt) => job.name == "collector" && self.rot.is_none(),
+                        _ => false,
+                    };
+                ensure!(!is_defect, "a job of node {node} has failed: {job:?}");
+            }
+        }
+        Ok(())
+    }
+}

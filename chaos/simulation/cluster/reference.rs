@@ -1,0 +1,113 @@
+//! A replica without faults. It follows the committed log, and remembers the state after every entry.
+
+use std::fmt;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use ratoon_core::codec::{decode_entry, decode_request};
+use ratoon_core::kv::{Batch, View};
+use ratoon_core::proto::internal::v1::Page;
+use ratoon_core::state::State;
+use ratoon_core::storage::StateStorage;
+use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
+use ratoon_core::types::{Command, Failure, Index, LinkCommand, Payload, Reply};
+
+use super::Cluster;
+use super::boot::FOUNDER;
+
+/// A committed entry with its result.
+pub struct Entry {
+    pub index: Index,
+    pub command: Option<Command>,
+    pub reply: Result<Reply, Failure>,
+    /// The state after it.
+    pub state: MemoryCheckpoint,
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (index, reply) = (self.index, self.reply.as_ref().map_err(|failure| failure.code));
+        match &self.command {
+            Some(Command::Link(_, LinkCommand::Receive { page, .. })) => {
+                let page = <Page as prost::Message>::decode(&page[..]);
+                write!(f, "{index}: {reply:?} for {page:?}")
+            }
+            command => write!(f, "{index}: {reply:?} for {:.600}", format!("{command:?}")),
+        }
+    }
+}
+
+pub struct Reference {
+    state: State,
+    db: MemoryState,
+    /// From index 1 on.
+    entries: Vec<Arc<Entry>>,
+}
+
+impl Reference {
+    pub fn index(&self) -> Index {
+        self.state.applied()
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub fn newest(&self) -> Arc<dyn View> {
+        self.db.view()
+    }
+
+    pub fn entry(&self, index: Index) -> Option<Arc<Entry>> {
+        self.entries.get(index.checked_sub(1)? as usize).cloned()
+    }
+
+    pub fn check_restart(&self) -> Result<()> {
+        ensure!(
+            State::load(&self.db.latest())? == self.state,
+            "a restart would load another state"
+        );
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// Call it before the first step.
+    pub fn begin_reference(&mut self) -> Result<()> {
+        let first = self.machine(FOUNDER).disk.state().context("no state")?.checkpoint()?;
+        let (state, db) = (State::load(&*first.view())?, MemoryState::from_checkpoint(&first));
+        let entry = Entry { index: 1, command: None, reply: Ok(Reply::Done), state: first };
+        self.reference = Some(Reference { state, db, entries: vec![Arc::new(entry)] });
+        Ok(())
+    }
+
+    /// As of the last call of `follow_log`.
+    pub fn reference(&self) -> &Reference {
+        self.reference.as_ref().expect("the world begins it for every workload that needs it")
+    }
+
+    /// Applies the entries that were committed since the last call.
+    pub fn follow_log(&mut self) -> Result<()> {
+        let Some(Reference { state, db, entries }) = &mut self.reference else { return Ok(()) };
+        while let Some(committed) = self.checks.entry(state.applied() + 1) {
+            let mut batch = Batch::default();
+            let reply = state.apply(&db.latest(), &mut batch, committed)?.reply;
+            db.write(&batch)?;
+            let command = match &committed.payload {
+                Payload::Command(entry) => {
+                    let request = decode_request(decode_entry(entry.clone())?.1);
+                    request.ok().map(|request| request.command)
+                }
+                Payload::Empty | Payload::ConfChange { .. } => None,
+            };
+            let entry = Entry { index: committed.index, command, reply, state: db.checkpoint()? };
+            entries.push(Arc::new(entry));
+        }
+        Ok(())
+    }
+
+    /// The state of the snapshot that has these parts.
+    pub fn snapshot_with(&self, parts: &[bytes::Bytes]) -> Option<MemoryState> {
+        let stored = self.contents.values().find(|stored| stored.parts == parts)?;
+        Some(MemoryState::from_checkpoint(&stored.checkpoint))
+    }
+}
