@@ -1,0 +1,123 @@
+//! The workloads of a run.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::Result;
+
+use crate::cluster::Damage;
+use crate::random::Random;
+use crate::settings::Settings;
+use crate::world::World;
+
+/// Clients write records in every run, and nodes join and leave.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Features {
+    /// A second cluster, with watches, merges, fetches, pushes, mirrors and promotions.
+    pub links: bool,
+    pub files: bool,
+    /// With restores and drills.
+    pub backups: bool,
+    /// Stored rows and packs are damaged.
+    pub damage: bool,
+}
+
+impl Features {
+    pub const RECORDS: Features =
+        Features { links: false, files: false, backups: false, damage: false };
+    pub const ALL: Features = Features { links: true, files: true, backups: true, damage: true };
+
+    /// A quarter of the runs have only records, because raft and snapshots need the most seeds.
+    pub fn draw(random: &mut Random) -> Features {
+        let permille = if random.chance(200) { 0 } else { 500 };
+        let [links, files, backups, damage] = [(); 4].map(|()| random.chance(permille));
+        Features { links, files, backups, damage }
+    }
+
+    /// The phase of faults has this many times the usual events.
+    pub fn length(self) -> u64 {
+        1 + u64::from(self.links) + u64::from(self.links || self.files || self.backups)
+    }
+
+    /// The model of random commands knows neither files nor links.
+    fn has_experiments(self) -> bool {
+        !self.links && !self.files
+    }
+
+    /// The settings of each cluster.
+    pub fn settings(self, random: &mut Random) -> Vec<Settings> {
+        let has_one_clock = self.links && random.chance(600);
+        let draw = |_| {
+            let mut settings = Settings::draw(random);
+            if !self.has_experiments() {
+                // The events of the run go to the other workloads.
+                settings.load.experiments_ms = 0;
+                settings.load.clients = 1;
+                settings.load.think_ms = settings.load.think_ms.max(200);
+            }
+            if has_one_clock {
+                settings.faults.clock_ms = 0;
+            }
+            settings
+        };
+        (0..=usize::from(self.links)).map(draw).collect()
+    }
+
+    pub(super) fn prepare(self, world: &mut World) -> Result<()> {
+        let is_copied = self.links || self.files || self.backups;
+        for cluster in &mut world.clusters {
+            cluster.checks.model.is_limited_to_clients = !self.has_experiments();
+            if self.damage {
+                cluster.begin_rot(if is_copied { Damage::Unreadable } else { Damage::Any })?;
+            }
+            if self != Features::RECORDS {
+                cluster.begin_reference()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn named(&mut self) -> [(&'static str, &mut bool); 4] {
+        let Features { links, files, backups, damage } = self;
+        [("links", links), ("files", files), ("backups", backups), ("damage", damage)]
+    }
+}
+
+/// Names, separated by commas; `records` alone means none, and `all` means all.
+impl FromStr for Features {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Features, String> {
+        let mut features = if text == "all" { Features::ALL } else { Features::RECORDS };
+        for name in text.split(',').filter(|name| !matches!(*name, "records" | "all")) {
+            let found = features.named().into_iter().find(|(known, _)| *known == name);
+            *found.ok_or_else(|| format!("there is no feature {name:?}"))?.1 = true;
+        }
+        Ok(features)
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut features = *self;
+        let mut chosen = features.named().into_iter().filter(|(_, is_chosen)| **is_chosen);
+        f.write_str("records")?;
+        chosen.try_for_each(|(name, _)| write!(f, ",{name}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn seeds_choose_every_combination_and_each_has_a_name() {
+        let drawn: Vec<_> = (0..300).map(|seed| Features::draw(&mut Random::new(seed))).collect();
+        let names: BTreeSet<_> = drawn.iter().map(Features::to_string).collect();
+        assert_eq!(names.len(), 16);
+        assert!(drawn.iter().all(|features| features.to_string().parse() == Ok(*features)));
+        assert!("mirrors".parse::<Features>().is_err());
+    }
+}

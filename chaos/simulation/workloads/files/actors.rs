@@ -1,0 +1,204 @@
+//! The clients of files, and the damage of packs.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use bytes::Bytes;
+use ratoon_core::files::{File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of};
+use ratoon_core::host::{Host, Priority};
+use ratoon_core::kv::View;
+use ratoon_core::proto::v1::SetFileStoreRequest;
+use ratoon_core::state::{files, read};
+use ratoon_core::types::{
+    ChangeCommand, CloneCollection, CollectionCommand, CollectionName, Command, CreateTag,
+    DeleteRange, Dependants, Expiry, Failure, FileCommand, Moment, Name, NamespaceCommand, NodeId,
+    OnConflict, RetentionCommand, SettingsChange, Write,
+};
+
+use super::{Contents, Files, checks};
+use crate::random::Random;
+use crate::workloads::links;
+use crate::world::{Site, World};
+
+const CHUNK_BYTES: usize = 256;
+const RUNNING_MAX: usize = 6;
+
+pub fn namespace() -> Name {
+    collection("a").namespace
+}
+
+fn collection(name: &str) -> CollectionName {
+    CollectionName::parse("files", name).expect("the names are valid")
+}
+
+fn some_collection(random: &mut Random) -> CollectionName {
+    collection(random.pick::<&str>(&["a", "a", "b", "c"]))
+}
+
+fn some_key(random: &mut Random) -> Bytes {
+    random.below(4).to_string().into()
+}
+
+fn settings(random: &mut Random) -> SettingsChange {
+    SettingsChange { history_ms: Some(*random.pick(&[0, 0, 10_000])), ..SettingsChange::default() }
+}
+
+impl Files {
+    pub(super) fn act_at(&mut self, world: &mut World, site: Site) -> Result<()> {
+        let (mut random, environment) = (world.random.fork(), world.environment.clone());
+        let cluster = &mut world.clusters[site];
+        let view = cluster.reference().newest();
+        if read::describe(&*view, &collection("a")).is_err() {
+            cluster.propose(NamespaceCommand::Create(namespace()));
+            let settings = settings(&mut random);
+            cluster.propose(CollectionCommand::Create { name: collection("a"), settings });
+            return Ok(());
+        }
+        let host = cluster.some_host().filter(|_| self.running.len() < RUNNING_MAX);
+        let contents = self.contents.clone();
+        match (random.below(12), host) {
+            (0..=4, Some(host)) => {
+                let target = match self.features.links && random.chance(600) {
+                    true => CollectionName::parse(links::NAMESPACE, "a")?,
+                    false => some_collection(&mut random),
+                };
+                let writing = write_file(host.clone(), target, contents, random);
+                let counting = async move {
+                    writing.await.inspect(|()| environment.lock().figures.files += 1)
+                };
+                self.running.push(host.spawn(Priority::Normal, counting));
+            }
+            (5..=6, Some(host)) => {
+                let reading = checks::some_file(host.clone(), environment, contents);
+                self.running.push(host.spawn(Priority::Normal, reading));
+            }
+            (7, _) if self.features.damage => self.damage_pack(world, site)?,
+            (8, _) => files::check_references(&*view)?,
+            // Many of these commands are refused.
+            _ => cluster.propose(restructure(&mut random, &*view)),
+        }
+        Ok(())
+    }
+
+    /// Flips a bit in one copy of a pack that three voters have, or deletes it.
+    fn damage_pack(&mut self, world: &mut World, site: Site) -> Result<()> {
+        let (cluster, random) = (&mut world.clusters[site], &mut world.random);
+        let voters = cluster.reference().state().conf_state().voters.clone();
+        let is_everywhere = |holders: &[u64]| voters.iter().all(|voter| holders.contains(voter));
+        let packs = files::packs(&*cluster.reference().newest(), |id, row| {
+            is_everywhere(&row.holders) && !self.damaged.contains(&id.to_string())
+        })?;
+        if packs.is_empty() || voters.len() < 3 || cluster.is_shrinking() {
+            return Ok(());
+        }
+        let name = random.pick(&packs).0.to_string();
+        let disk = world.environment.packs(site, NodeId(*random.pick(&voters)));
+        let intact = disk.content().remove(&name);
+        if let Some(mut bytes) = intact.map(Vec::from).filter(|_| random.chance(700)) {
+            let at = random.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1;
+            disk.content().insert(name.clone(), bytes.into());
+        }
+        cluster.has_damaged_pack = true;
+        self.damaged.push(name);
+        Ok(())
+    }
+}
+
+fn restructure(random: &mut Random, view: &dyn View) -> Command {
+    let (name, other, tag) = (
+        some_collection(random),
+        collection(random.pick::<&str>(&["b", "c"])),
+        collection("tag").name,
+    );
+    let (key, step_rows) = (some_key(random), random.between(1, 4) as u32);
+    match random.below(16) {
+        0..=2 => CollectionCommand::Clone(CloneCollection {
+            source: name,
+            target: other,
+            moment: Moment::Now,
+            settings: settings(random),
+        })
+        .into(),
+        3 => CollectionCommand::Drop { name: other, dependants: Dependants::Detach }.into(),
+        4 => CollectionCommand::Truncate(name).into(),
+        5 | 6 => CollectionCommand::Materialize { name: other, wanted: random.chance(800) }.into(),
+        7 => ChangeCommand::Merge {
+            clone: other,
+            on_conflict: *random.pick(&[OnConflict::Theirs, OnConflict::Refuse]),
+            step_rows,
+        }
+        .into(),
+        8 => ChangeCommand::Reset { collection: name, moment: Moment::Tag(tag), step_rows }.into(),
+        9 => RetentionCommand::CreateTag(CreateTag { collection: name, tag, moment: Moment::Now })
+            .into(),
+        10 => Command::DeleteRange(DeleteRange { collection: name, start: key, end: Bytes::new() }),
+        11 => {
+            let url = random.pick(&["", "", "s3://packs"]).to_string();
+            Command::File(
+                FileCommand::SetStore(SetFileStoreRequest {
+                    namespace: namespace().to_string(),
+                    url,
+                })
+                .into(),
+            )
+        }
+        draw => Command::Write(
+            [
+                match read::get(view, &other, &some_key(random), &Moment::Now)
+                    .ok()
+                    .flatten()
+                    .and_then(|record| record.file())
+                {
+                    Some(file) if draw < 14 => Write::new(&name, key, file.put()),
+                    _ => Write::delete(&name, key),
+                },
+            ]
+            .into(),
+        ),
+    }
+}
+
+/// New bytes, often between two parts of an earlier file.
+fn some_content(contents: &Contents, random: &mut Random) -> Bytes {
+    let new: Vec<u8> = (0..random.magnitude(16, 14_000)).map(|_| random.next_u64() as u8).collect();
+    let old = contents.lock().values().nth(random.below(12) as usize).cloned().unwrap_or_default();
+    let [end, start] = [(); 2].map(|()| random.between(0, old.len() as u64) as usize);
+    if random.chance(150) {
+        return old;
+    }
+    [&old[..end], &new, &old[start.max(end)..]].concat().into()
+}
+
+async fn write_file(
+    host: Arc<dyn Host>,
+    target: CollectionName,
+    contents: Contents,
+    mut random: Random,
+) -> Result<(), Failure> {
+    let content = some_content(&contents, &mut random);
+    contents.lock().insert(digest_of(&content), content.clone());
+    host.catch_up().await?;
+    let user = User { namespace: target.namespace.clone(), client: None };
+    let mut upload = Upload::new(Arc::new(LocalChunks::new(host.clone(), user)), 2);
+    upload.chunk_bytes = CHUNK_BYTES;
+    let mut parts = Vec::new();
+    for part in content.chunks(*random.pick(&[usize::MAX, usize::MAX, 2_000])) {
+        let mut writer = FileWriter::default();
+        for data in part.chunks(random.magnitude(100, 5_000) as usize) {
+            writer.write(&mut upload, data).await?;
+        }
+        parts.push(writer.finish(&mut upload, File::default()).await?);
+    }
+    let attributes = File { blake3: digest_of(&content), ..File::default() };
+    let file = match parts.len() {
+        1 => parts.remove(0),
+        _ => concatenate(&mut upload, parts, attributes).await?,
+    };
+    upload.flush().await?;
+    // The oracle of links decides whether its records expire.
+    let expires = target.namespace == namespace() && random.chance(150);
+    let expiry = if expires { Expiry::AfterMs(5_000) } else { Expiry::Never };
+    let write = Write::new(&target, some_key(&mut random), file.put()).expires(expiry);
+    host.commit(Command::Write([write].into())).await.map(drop)
+}

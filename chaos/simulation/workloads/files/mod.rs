@@ -1,0 +1,140 @@
+//! Clients write, read, clone and delete files. No referenced byte is ever missing, and no unreferenced one
+//! stays for good.
+
+mod actors;
+mod checks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use ratoon_core::host::{Priority, Task};
+use ratoon_core::state::{files, read};
+use ratoon_core::types::{CollectionCommand, Command, Dependants, FileCommand};
+
+use super::{Features, Stage, Workload};
+use crate::cluster::Entry;
+use crate::world::{Site, World};
+use actors::namespace;
+
+pub use checks::{compare, visible_files};
+
+/// The content of every file that was ever uploaded, by its digest.
+pub type Contents = Arc<Mutex<BTreeMap<Bytes, Bytes>>>;
+
+pub struct Files {
+    features: Features,
+    contents: Contents,
+    /// The packs of which one copy was damaged, by name.
+    damaged: Vec<String>,
+    /// Uploads and reads.
+    running: Vec<Task<()>>,
+    /// For each site, the reading of all its files at the end.
+    verifying: [Verifying; 2],
+}
+
+#[derive(Default)]
+enum Verifying {
+    #[default]
+    NotYet,
+    Running(Task<()>),
+    Done,
+}
+
+impl Files {
+    pub fn new(features: Features, contents: Contents) -> Files {
+        let (damaged, running, verifying) = (Vec::new(), Vec::new(), Default::default());
+        Files { features, contents, damaged, running, verifying }
+    }
+
+    /// Reads all files at some node. A read may fail because its pack was just rewritten, or its node is
+    /// being repaired, so it is repeated.
+    fn verify(&mut self, world: &mut World, site: Site) -> Result<Option<String>> {
+        let mut missing = "the files are being read".to_owned();
+        match &mut self.verifying[site] {
+            Verifying::Done => return Ok(None),
+            Verifying::Running(task) => match task.now_or_never() {
+                None => {}
+                Some(Ok(())) => self.verifying[site] = Verifying::Done,
+                Some(Err(failure)) => {
+                    missing = format!("a file cannot be read: {failure}");
+                    self.verifying[site] = Verifying::NotYet;
+                }
+            },
+            Verifying::NotYet => {
+                files::check_references(&*world.clusters[site].reference().newest())?;
+                if let Some(host) = world.clusters[site].some_host() {
+                    let reading = checks::all_files(
+                        host.clone(),
+                        world.environment.clone(),
+                        self.contents.clone(),
+                    );
+                    self.verifying[site] =
+                        Verifying::Running(host.spawn(Priority::Normal, reading));
+                }
+            }
+        }
+        Ok(Some(missing))
+    }
+
+    fn delete(world: &mut World) -> Result<Option<String>> {
+        let cluster = &mut world.clusters[0];
+        let names = read::collection_names(&*cluster.reference().newest(), &namespace());
+        if let Some(name) = names.unwrap_or_default().pop() {
+            cluster.propose(CollectionCommand::Drop { name, dependants: Dependants::Detach });
+            return Ok(Some("a collection is not dropped".to_owned()));
+        }
+        checks::leftover(world, 0)
+    }
+}
+
+impl Workload for Files {
+    fn check_entry(&mut self, world: &mut World, _: Site, entry: &Entry) -> Result<()> {
+        let (Some(Command::File(command)), Ok(_)) = (&entry.command, &entry.reply) else {
+            return Ok(());
+        };
+        if let FileCommand::Add(add) = &**command
+            && let Some(pack) = &add.pack
+        {
+            let voters = read::conf_state(&*entry.state.view())?.voters;
+            let count = pack.holders.iter().filter(|holder| voters.contains(holder)).count();
+            let is_durable = !pack.store.is_empty() || 2 * count > voters.len();
+            ensure!(is_durable, "a pack is added without a majority");
+            world.environment.lock().figures.repacks += u64::from(!add.replaces.is_empty());
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, world: &mut World) -> Result<()> {
+        self.running.retain_mut(|task| task.now_or_never().is_none());
+        let site = world.random.below(world.clusters.len() as u64) as usize;
+        if world.random.chance(300) {
+            checks::packs_are_stored(world, site, &self.damaged)?;
+            self.act_at(world, site)?;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>> {
+        self.running.retain_mut(|task| task.now_or_never().is_none());
+        let mut missing = None;
+        for site in 0..world.clusters.len() {
+            let of_site = match stage {
+                Stage::Converge if !self.running.is_empty() => Some("an upload runs".to_owned()),
+                Stage::Converge => checks::unreplicated(world, site)?,
+                Stage::Verify => self.verify(world, site)?,
+                // The files of a mirror stay.
+                Stage::Delete if !self.features.links => Files::delete(world)?,
+                Stage::Delete | Stage::Prune => None,
+                Stage::Leave => {
+                    checks::packs_are_stored(world, site, &self.damaged).map(|()| None)?
+                }
+            };
+            missing = missing.or(of_site);
+        }
+        Ok(missing)
+    }
+}
