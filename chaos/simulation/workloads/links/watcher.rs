@@ -9,10 +9,10 @@ use ratoon_core::proto::v1::{self, event::Kind};
 use ratoon_core::state::read::{self, ScanBudget};
 use ratoon_core::types::{ChangeCommand, Code, Failure, Index, Moment, Scope, SetSlot};
 
-use super::NAMESPACE;
 use super::actors::name;
 use super::oracle::{Oracle, Records, entry_of, is_similar};
-use super::site::Site;
+use super::{NAMESPACE, some_replica};
+use crate::cluster::Cluster;
 use crate::figures::Figures;
 use crate::random::Random;
 
@@ -53,7 +53,12 @@ impl Watcher {
         }
     }
 
-    pub fn poll(&mut self, site: &mut Site, oracle: &Oracle, figures: &mut Figures) -> Result<()> {
+    pub fn poll(
+        &mut self,
+        cluster: &mut Cluster,
+        oracle: &Oracle,
+        figures: &mut Figures,
+    ) -> Result<()> {
         self.pause = if self.random.chance(20) {
             self.random.below(30)
         } else {
@@ -62,9 +67,9 @@ impl Watcher {
         if self.pause > 0 {
             return Ok(());
         }
-        let view = site.replica();
+        let view = some_replica(cluster, &mut self.random);
         if self.is_latest && self.random.chance(300) {
-            site.propose(ChangeCommand::SetSlot(SetSlot::new(
+            cluster.propose(ChangeCommand::SetSlot(SetSlot::new(
                 self.scope.clone(),
                 name("watch"),
                 self.vouched,

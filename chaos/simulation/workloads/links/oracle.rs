@@ -14,12 +14,12 @@ use ratoon_core::state::links;
 use ratoon_core::state::read::{self, DiffOptions};
 use ratoon_core::types::{
     ChangeCommand, Code, CollectionCommand, CollectionName, Command, Failure, Index, LinkAction,
-    LinkCommand, Moment, OnConflict, Record, Reply, ScanOptions, Scope,
+    LinkCommand, Moment, NamespaceCommand, OnConflict, Record, Reply, ScanOptions, Scope,
 };
 
 use super::actors::{collection, name};
-use super::site::Entry;
 use super::{NAMESPACE, Plan};
+use crate::cluster::Entry;
 use crate::figures::Figures;
 use crate::random::Random;
 
@@ -191,7 +191,11 @@ impl Oracle {
         let done = entry.command.as_ref().filter(|_| entry.reply.is_ok());
         match done {
             Some(Command::SetRemote { .. }) => cluster.set_up.0 = true,
-            Some(Command::Namespace(_)) => cluster.set_up.1 = true,
+            Some(Command::Namespace(NamespaceCommand::Create(name)))
+                if name.as_str() == NAMESPACE =>
+            {
+                cluster.set_up.1 = true;
+            }
             Some(Command::Collection(CollectionCommand::Clone(clone))) => {
                 let clone = &now[clone.target.name.as_str()];
                 cluster.bases.insert(clone.id, clone.records.clone());

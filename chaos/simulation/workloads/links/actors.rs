@@ -1,15 +1,20 @@
-//! The clients and the operator of each cluster of a pair.
+//! The clients and the operator of each of the two clusters.
 
 use bytes::Bytes;
+use futures::FutureExt;
+use ratoon_core::host::Priority;
+use ratoon_core::kv::View;
+use ratoon_core::links::Push;
 use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::read;
 use ratoon_core::types::{
     ChangeCommand, CloneCollection, CollectionCommand, CollectionName, Command, CreateTag,
     DeleteRange, Dependants, Expiry, LinkAction, LinkCommand, Moment, Name, NamespaceCommand,
-    OnConflict, RetentionCommand, SetSlot, SettingsChange, Write,
+    OnConflict, RegisteredClient, RetentionCommand, SetSlot, SettingsChange, Write,
 };
 
-use super::{NAMESPACE, Pair};
+use super::{Links, NAMESPACE};
+use crate::world::World;
 
 pub fn collection(name: &str) -> CollectionName {
     CollectionName::parse(NAMESPACE, name).expect("the names are valid")
@@ -19,19 +24,36 @@ pub fn name(text: &str) -> Name {
     collection(text).name
 }
 
-impl Pair {
-    pub(super) fn act(&mut self, at: usize) {
-        let is_operating = self.random.chance(if self.is_calm { 100 } else { self.plan.operating });
+impl Links {
+    pub(super) fn act_at(&mut self, world: &mut World, at: usize) {
+        self.pushes[at].take_if(|push| push.now_or_never().is_some());
+        let is_operating =
+            self.random.chance(if self.is_calm() { 100 } else { self.plan.operating });
         // Only a few clients write to a cluster that is not meant to accept writes.
         let writes = self.plan.writes / if self.oracle.is_primary(at) { 1 } else { 30 };
         let command = match self.set_up(at) {
             Some(command) => Some(command),
-            None if is_operating => self.operate(at),
-            None if self.is_calm || !self.random.chance(writes) => None,
+            None if is_operating => self.operate(&*world.clusters[at].reference().newest(), at),
+            None if self.is_calm() || !self.random.chance(writes) => None,
             None if self.random.chance(self.plan.restructuring) => Some(self.restructure(at)),
             None => Some(self.write(at)),
         };
-        command.into_iter().for_each(|command| self.sites[at].propose(command));
+        match command {
+            Some(Command::Link(_, LinkCommand::Start(options))) if self.plan.is_push => {
+                self.push(world, at, *options);
+            }
+            Some(command) => world.clusters[at].propose(command),
+            None => {}
+        }
+    }
+
+    /// Asks a node of the other cluster to push into this one.
+    fn push(&mut self, world: &mut World, at: usize, options: v1::StartLinkRequest) {
+        let Some(host) = world.clusters[1 - at].some_host() else { return };
+        let request = v1::PushRequest { remote: options.remote.clone(), link: Some(options) };
+        let starting = Push::start_on(host.clone(), RegisteredClient::first([0; 32]), request);
+        let pushing = host.spawn(Priority::Normal, async { starting.await?.run().await });
+        self.pushes[at] = Some(pushing);
     }
 
     fn settings(&self) -> SettingsChange {
@@ -82,9 +104,9 @@ impl Pair {
         match self.random.below(4) {
             0 => Moment::Tag(name("tag")),
             1 => Moment::Now,
-            _ => Moment::Index(
-                self.sites[at].index().saturating_sub(self.random.magnitude(1, 80)).max(1),
-            ),
+            _ => {
+                Moment::Index(self.indexes[at].saturating_sub(self.random.magnitude(1, 80)).max(1))
+            }
         }
     }
 
@@ -161,29 +183,41 @@ impl Pair {
         command.into()
     }
 
-    fn operate(&mut self, at: usize) -> Option<Command> {
+    fn operate(&mut self, view: &dyn View, at: usize) -> Option<Command> {
         let (link, other) = (self.oracle.link(at).clone(), self.oracle.link(1 - at).clone());
         let (scope, is_primary) = (self.plan.scope.clone(), self.oracle.is_primary(at));
         // Of two clusters that both accept writes, or both refuse them, the first one wins in the end.
-        let is_tied = self.is_calm
+        let is_tied = self.is_calm()
             && is_primary == self.oracle.is_primary(1 - at)
             && !link.fencing
             && !other.fencing;
+        let is_receiving =
+            !matches!(link.state(), LinkState::Unspecified | LinkState::Copied | LinkState::Failed);
         let action = match (link.state(), self.random.below(10)) {
+            _ if self.is_calm() && self.pushes[at].is_some() => return None,
+            // The node that pushed has crashed. A push of another moment needs a new link.
+            (_, 0) if self.plan.is_push && is_receiving && self.pushes[at].is_none() => {
+                LinkAction::Drop
+            }
+            _ if self.plan.is_push && is_receiving && self.pushes[at].is_none() => {
+                return Some(self.start(view, at, false));
+            }
             _ if is_tied && at == 0 && !is_primary => LinkAction::Drop,
-            _ if is_tied && at == 1 && is_primary => return Some(self.start(at, true)),
+            _ if is_tied && at == 1 && is_primary => return Some(self.start(view, at, true)),
             (LinkState::Diverged, _) if link.source_index == 0 && self.random.chance(500) => {
                 LinkAction::Drop
             }
-            (LinkState::Diverged | LinkState::Failed, _) => return Some(self.start(at, true)),
+            (LinkState::Diverged | LinkState::Failed, _) => {
+                return Some(self.start(view, at, true));
+            }
             (LinkState::Fenced, draw) if draw == 0 || self.oracle.is_primary(1 - at) => {
-                return Some(self.start(at, false));
+                return Some(self.start(view, at, false));
             }
             (LinkState::Unspecified | LinkState::Copied, draw) if !is_primary => {
-                return Some(self.start(at, draw < 3));
+                return Some(self.start(view, at, draw < 3));
             }
             (LinkState::Promoted, _) if link.failure.is_some() => LinkAction::CancelPromotion,
-            _ if self.is_calm => return None,
+            _ if self.is_calm() => return None,
             (_, 0) if is_primary && !other.slot.is_empty() => {
                 let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.slot), 0) };
                 return Some(ChangeCommand::SetSlot(slot).into());
@@ -198,32 +232,29 @@ impl Pair {
         Some(Command::Link(scope, LinkCommand::Change(action)))
     }
 
-    fn start(&mut self, at: usize, overwrites: bool) -> Command {
-        let (scope, view) = (self.plan.scope.clone(), self.sites[at].newest());
+    fn start(&mut self, view: &dyn View, at: usize, overwrites: bool) -> Command {
+        let scope = self.plan.scope.clone();
         let id = match scope.collection() {
-            Some(name) => read::describe(&*view, &name).ok().map(|it| it.collection_id),
-            None => read::list_namespaces(&*view)
+            Some(name) => read::describe(view, &name).ok().map(|it| it.collection_id),
+            None => read::list_namespaces(view)
                 .into_iter()
                 .flatten()
                 .find(|it| it.name == NAMESPACE)
                 .map(|it| it.created_index),
         };
-        let is_earlier = !self.is_calm
+        // The oracle knows collections by the names that they had at that moment.
+        let has_source = self.oracle.names(1 - at).contains(&"a");
+        let is_earlier = !self.is_calm()
             && !self.plan.is_mirror
             && scope.name.is_some()
             && self.random.chance(200)
-// The oracle knows collections by the names that they had at that moment.
-&& self.oracle.names(1 - at).contains(&"a");
+            && has_source;
         let options = v1::StartLinkRequest {
             scope: scope.to_string(),
             remote: "other".into(),
             source: scope.to_string(),
             mirror: self.plan.is_mirror,
-            moment: if is_earlier {
-                (&Moment::Index(self.sites[1 - at].index())).into()
-            } else {
-                None
-            },
+            moment: if is_earlier { (&Moment::Index(self.indexes[1 - at])).into() } else { None },
             overwrite: id.filter(|_| overwrites).unwrap_or(0),
             lag_ms_max: if self.plan.is_mirror && self.random.chance(150) { 5_000 } else { 0 },
             ..Default::default()

@@ -1,0 +1,147 @@
+//! What happens in a world besides the faults and the clients that write records. A seed chooses any
+//! combination of workloads.
+
+mod backups;
+mod features;
+mod files;
+mod links;
+
+use anyhow::{Context, Result, bail};
+use ratoon_core::state::read;
+
+use crate::cluster::{Cluster, Entry, collection};
+use crate::world::{Site, World};
+
+pub use features::Features;
+
+/// Mean time between two actions of each workload.
+const TICK_US: u64 = 100_000;
+/// A calm world has this time for each stage of a workload's end, besides the time for its recovery.
+const STAGE_MS_MAX: u64 = 300_000;
+
+trait Workload {
+    /// Checks a committed entry. It gets all entries of a cluster, in order.
+    fn check_entry(&mut self, world: &mut World, site: Site, entry: &Entry) -> Result<()>;
+
+    /// Acts at random, while there are faults.
+    fn act(&mut self, world: &mut World) -> Result<()>;
+
+    /// Acts after all faults have ended, until the workload is complete. Returns what is still missing.
+    fn finish(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>>;
+}
+
+/// The stages of the end of a run. All workloads complete one before the next begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Mirrors and packs catch up.
+    Converge,
+    /// Everything is read, backed up and restored.
+    Verify,
+    /// Everything is deleted, and must leave the disks.
+    Delete,
+    /// Backups are pruned.
+    Prune,
+    /// Nothing is left that would keep the log.
+    Leave,
+}
+
+const STAGES: [Stage; 5] =
+    [Stage::Converge, Stage::Verify, Stage::Delete, Stage::Prune, Stage::Leave];
+
+pub struct Workloads {
+    all: Vec<Box<dyn Workload>>,
+    /// For each site, the last entry that was checked.
+    checked: Vec<u64>,
+    next_tick_us: u64,
+}
+
+impl Workloads {
+    /// Call it before the first step of the world.
+    pub fn begin(world: &mut World, features: Features) -> Result<Workloads> {
+        features.prepare(world)?;
+        let contents = files::Contents::default();
+        let mut all: Vec<Box<dyn Workload>> = Vec::new();
+        if features.links {
+            all.push(Box::new(links::Links::new(world)));
+        }
+        if features.files {
+            all.push(Box::new(files::Files::new(features, contents.clone())));
+        }
+        if features.backups {
+            all.push(Box::new(backups::Backups::new(world, contents)));
+        }
+        Ok(Workloads { all, checked: vec![1; world.clusters.len()], next_tick_us: 0 })
+    }
+
+    /// One step of the world while there are faults.
+    pub fn step(&mut self, world: &mut World) -> Result<()> {
+        if self.step_and_check(world)? && is_set_up(world, &self.all) {
+            self.all.iter_mut().try_for_each(|workload| workload.act(world))?;
+        }
+        Ok(())
+    }
+
+    /// Brings all workloads to their end, after all faults have ended.
+    pub fn finish(&mut self, world: &mut World) -> Result<()> {
+        if self.all.is_empty() {
+            return Ok(());
+        }
+        for stage in STAGES {
+            let recovery_ms = world.clusters.iter().map(|cluster| cluster.recovery_ms_max()).max();
+            let ends_us = world.now_us() + (recovery_ms.unwrap_or(0) + STAGE_MS_MAX) * 1_000;
+            while let Some(missing) = self.missing(world, stage)? {
+                if world.now_us() > ends_us {
+                    bail!("the stage {stage:?} never ends: {missing}");
+                }
+                while !self.step_and_check(world)? {}
+            }
+        }
+        Ok(())
+    }
+
+    fn missing(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>> {
+        if !is_set_up(world, &self.all) {
+            return Ok(Some("the collection of the clients is not created".to_owned()));
+        }
+        let mut missing = None;
+        for workload in &mut self.all {
+            missing = missing.or(workload.finish(world, stage)?);
+        }
+        Ok(missing)
+    }
+
+    /// Returns whether a tick was due.
+    pub fn step_and_check(&mut self, world: &mut World) -> Result<bool> {
+        world.step()?;
+        // After every step, so that an entry is checked after those of the other site that have caused it.
+        for site in 0..world.clusters.len() {
+            world.clusters[site].follow_log()?;
+            if !self.all.is_empty() {
+                self.check_entries(world, site)?;
+            }
+        }
+        if world.now_us() < self.next_tick_us {
+            return Ok(false);
+        }
+        self.next_tick_us = world.now_us() + world.random.interval(TICK_US);
+        world.clusters.iter().try_for_each(Cluster::check_jobs).map(|()| true)
+    }
+
+    fn check_entries(&mut self, world: &mut World, site: Site) -> Result<()> {
+        while let Some(entry) = world.clusters[site].reference().entry(self.checked[site] + 1) {
+            self.checked[site] = entry.index;
+            world.clusters[site].describe(|| entry.to_string());
+            for workload in &mut self.all {
+                let checked = workload.check_entry(world, site, &entry);
+                checked.with_context(|| format!("cluster {}, entry {}", site + 1, entry.index))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The checks of the records expect the collection of the clients to be the first.
+fn is_set_up(world: &World, workloads: &[Box<dyn Workload>]) -> bool {
+    let mut references = world.clusters.iter().map(|cluster| cluster.reference().newest());
+    !workloads.is_empty() && references.all(|view| read::describe(&*view, &collection()).is_ok())
+}
