@@ -104,10 +104,7 @@ bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. 
 	$(CARGO) bench --locked --workspace --bench bad_links -- --links all --runs 1 $(ARGS)
 
 .PHONY: chaos
-chaos: simulation storm ## Simulate SEEDS=100 clusters and pairs with faults, then run short storms.
-	"$(BIN)/ratoon-sim" --pair --seeds $(SEEDS)
-	"$(BIN)/ratoon-sim" --rot --seeds $(SEEDS)
-	"$(BIN)/ratoon-sim" --files --seeds $(SEEDS)
+chaos: simulation storm ## Simulate SEEDS=100 worlds with mixed features and faults, then run short storms.
 	"$(BIN)/ratoon-chaos" pair --megabytes 80 --rounds 3
 
 .PHONY: simulation

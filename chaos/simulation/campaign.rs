@@ -6,8 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-use crate::corpus::Case;
 use crate::run::{Options, Report, run};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Case {
+    pub seed: u64,
+    /// Events in the phase of faults; 0: the default.
+    pub steps: u64,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
@@ -15,7 +21,8 @@ pub struct Campaign {
     pub threads: usize,
     /// Run each case twice and compare the traces.
     pub twice: bool,
-    pub mode: crate::Mode,
+    /// None: each seed chooses them.
+    pub features: Option<crate::Features>,
 }
 
 impl Campaign {
@@ -52,8 +59,12 @@ impl Campaign {
     }
 
     fn run_case(&self, case: Case) -> Report {
-        let options =
-            Options { seed: case.seed, steps: case.steps, mode: self.mode, ..Options::default() };
+        let options = Options {
+            seed: case.seed,
+            steps: case.steps,
+            features: self.features,
+            ..Options::default()
+        };
         let mut report = run(&options);
         if self.twice && report.violation.is_none() {
             let (one, other) = (report.trace_hash, run(&options).trace_hash);

@@ -1,6 +1,6 @@
 //! Event counts of a run: a run without events proves nothing.
 //!
-//! Rare events are listed separately. The corpus of seeds must cover every one of them.
+//! Rare events are listed separately. A test checks that the seeds reach every one of them.
 
 /// Declares the counts together with their displayed names.
 macro_rules! figures {
@@ -61,6 +61,7 @@ figures! {
     Usual broken_pipelines "broken pipelines",
     Usual repaired_packs "repaired packs",
     Usual restores "restores",
+    Usual unmounts "volumes unmounted",
     Usual wrong_answers "wrong answers",
     /// The next ones are counted only where states rot.
     Usual rows_damaged "rows damaged",
@@ -69,7 +70,7 @@ figures! {
     Usual freezes "states frozen",
     Usual repairs "states repaired",
     Usual overruled "nodes overruled",
-    /// The next ones are counted only for pairs of clusters.
+    /// The next ones are counted only for links.
     Usual publications "publications",
     Usual resyncs "resyncs",
     Usual planned_promotions "planned promotions",

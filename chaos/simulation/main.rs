@@ -4,22 +4,21 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use ratoon_simulation::campaign::Campaign;
-use ratoon_simulation::corpus::{Case, parse};
-use ratoon_simulation::{Figures, Listener, Mode, Options, Report, STEPS_DEFAULT, minimise, run};
+use ratoon_simulation::campaign::{Campaign, Case};
+use ratoon_simulation::{
+    Features, Figures, Listener, Options, Report, STEPS_DEFAULT, minimise, run,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: ratoon-sim [--seed N] [--seeds COUNT] [--steps N] [--corpus FILE] ...
+const USAGE: &str = "usage: ratoon-sim [--seed N] [--seeds COUNT] [--steps N] [--features LIST] ...
   --seed N        the first seed (default 1)
   --seeds COUNT   number of consecutive seeds (default 1)
   --steps N       number of events before all faults end (default 15000)
-  --corpus FILE   run the seeds in a file instead, one per line: SEED [steps=N] [# note]
   --jobs N        number of threads (default: one per core); does not change the output
-  --pair          two clusters with watches, merges and mirrors; --steps counts ticks (default 700)
-  --rot           one cluster, whose stored rows are damaged
-  --files         files and backups; --steps counts seconds (default 60)
+  --features LIST instead of those that the seed chooses: records, all, or some of
+                  links,files,backups,damage
   --twice         run each seed twice and compare the traces
   --rare          print the rare events of each seed
   --trace         print every event of a single seed to stderr
@@ -36,9 +35,8 @@ struct Arguments {
     count: u64,
     steps: u64,
     jobs: usize,
-    corpus: Option<String>,
     twice: bool,
-    mode: Mode,
+    features: Option<Features>,
     rare: bool,
     trace: bool,
     minimise: bool,
@@ -58,11 +56,8 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--seeds" => parsed.count = number(value()?)?,
             "--steps" => parsed.steps = number(value()?)?,
             "--jobs" => parsed.jobs = number(value()?)?.clamp(1, 1024) as usize,
-            "--corpus" => parsed.corpus = Some(value()?),
             "--twice" => parsed.twice = true,
-            "--pair" => parsed.mode = Mode::Pair,
-            "--rot" => parsed.mode = Mode::Rot,
-            "--files" => parsed.mode = Mode::Files,
+            "--features" => parsed.features = Some(value()?.parse()?),
             "--rare" => parsed.rare = true,
             "--trace" => parsed.trace = true,
             "--minimise" => parsed.minimise = true,
@@ -70,28 +65,10 @@ fn arguments() -> Result<Option<Arguments>, String> {
             _ => return Err(format!("unknown argument {flag}")),
         }
     }
-    if parsed.trace && (parsed.count != 1 || parsed.corpus.is_some()) {
+    if parsed.trace && parsed.count != 1 {
         return Err("--trace works with only one seed: select it with --seed".to_owned());
     }
-    if parsed.mode != Mode::Cluster && parsed.minimise {
-        return Err("--minimise does not work with --pair, --files or --rot".to_owned());
-    }
     Ok(Some(parsed))
-}
-
-impl Arguments {
-    fn cases(&self) -> Result<Vec<Case>, String> {
-        match &self.corpus {
-            Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"))?;
-                parse(&text).map_err(|problem| format!("{path}: {problem}"))
-            }
-            None => {
-                let seeds = self.first..self.first.saturating_add(self.count);
-                Ok(seeds.map(|seed| Case { seed, steps: self.steps }).collect())
-            }
-        }
-    }
 }
 
 fn main() -> ExitCode {
@@ -107,21 +84,22 @@ fn main() -> ExitCode {
         }
         Err(problem) => return refuse(problem),
     };
-    let cases = match arguments.cases() {
-        Ok(cases) => cases,
-        Err(problem) => return refuse(problem),
-    };
+    let seeds = arguments.first..arguments.first.saturating_add(arguments.count);
+    let cases: Vec<_> = seeds.map(|seed| Case { seed, steps: arguments.steps }).collect();
     let mut tally = Tally::new(cases.len());
     if arguments.trace {
         let Case { seed, steps } = cases[0];
         tally.take(
             &arguments,
             cases[0],
-            run(&Options { seed, steps, mode: arguments.mode, listener: Listener::Stderr }),
+            run(&Options { seed, steps, features: arguments.features, listener: Listener::Stderr }),
         );
     } else {
-        let campaign =
-            Campaign { threads: arguments.jobs, twice: arguments.twice, mode: arguments.mode };
+        let campaign = Campaign {
+            threads: arguments.jobs,
+            twice: arguments.twice,
+            features: arguments.features,
+        };
         campaign.run(&cases, |case, report| tally.take(&arguments, case, report));
     }
     tally.print();
@@ -200,23 +178,18 @@ fn print_failure(arguments: &Arguments, Case { seed, steps }: Case, violation: &
         steps => format!(" --steps {steps}"),
     };
     println!("FAILED seed {seed}: {violation}");
-    let mode = match arguments.mode {
-        Mode::Cluster => "",
-        Mode::Pair => " --pair",
-        Mode::Files => " --files",
-        Mode::Rot => " --rot",
-    };
-    println!("  reproduce: ratoon-sim{mode} --seed {seed}{} --trace", with(steps));
+    let features = arguments.features.map_or(String::new(), |named| format!(" --features {named}"));
+    println!("  reproduce: ratoon-sim{features} --seed {seed}{} --trace", with(steps));
     let listener = Listener::tail();
     // Only the output matters; the result is known.
-    let _ = run(&Options { seed, steps, mode: arguments.mode, listener: listener.clone() });
+    let _ = run(&Options { seed, steps, features: arguments.features, listener: listener.clone() });
     for line in listener.lines() {
         println!("  | {line}");
     }
     if arguments.minimise {
-        match minimise(seed, steps) {
+        match minimise(seed, steps, arguments.features) {
             Some((fewest, violation)) => {
-                println!("  smallest: ratoon-sim --seed {seed}{} --trace", with(fewest));
+                println!("  smallest: ratoon-sim{features} --seed {seed}{} --trace", with(fewest));
                 println!("  which ends with: {violation}");
             }
             None => println!("  the seed did not fail again: the run is not deterministic"),

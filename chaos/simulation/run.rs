@@ -6,11 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use anyhow::{Context, Result, anyhow, bail};
-use ratoon_core::types::ClusterId;
 
-use crate::cluster::World;
 use crate::figures::Figures;
-use crate::trace::{Listener, Trace};
+use crate::random::Random;
+use crate::trace::Listener;
+use crate::workloads::{Features, Workloads};
+use crate::world::World;
 
 /// Default number of events in the phase of faults.
 pub const STEPS_DEFAULT: u64 = 15_000;
@@ -22,15 +23,17 @@ const CALM_STEPS_BETWEEN_CHECKS: u64 = 256;
 #[derive(Clone, Default)]
 pub struct Options {
     pub seed: u64,
-    /// Events in the phase of faults; 0: the default.
+    /// Events in the phase of faults, which `Features::length` multiplies; 0: the default.
     pub steps: u64,
-    pub mode: Mode,
+    /// None: the seed chooses them.
+    pub features: Option<Features>,
     /// Receives the events of the trace.
     pub listener: Listener,
 }
 
 #[derive(Debug)]
 pub struct Report {
+    pub features: Features,
     /// Counts of events.
     pub figures: Figures,
     /// Two runs with the same events have the same hash.
@@ -39,44 +42,24 @@ pub struct Report {
     pub violation: Option<String>,
 }
 
-/// What is simulated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Mode {
-    #[default]
-    Cluster,
-    /// Two linked clusters. `steps` counts the ticks of their actors.
-    Pair,
-    /// Files and backups. `steps` counts seconds.
-    Files,
-    /// One cluster, whose stored rows are damaged.
-    Rot,
-}
-
-/// Runs one seed. A panic inside the cluster is a violation like any other.
+/// Runs one seed. A panic inside a cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
-    match options.mode {
-        Mode::Cluster | Mode::Rot => {}
-        Mode::Pair => return crate::pair::run(options),
-        Mode::Files => return crate::files::run(options),
-    }
-    let (listener, trace) = (&options.listener, Trace::new(options.listener.clone()));
-    let mut world = World::new(options.seed, ClusterId([7; 16]), trace, listener.logger());
+    let mut random = Random::new(options.seed);
+    // They are drawn in any case, so that naming them repeats the run.
+    let drawn = Features::draw(&mut random);
+    let features = options.features.unwrap_or(drawn);
+    let mut world = World::new(features.settings(&mut random), random, &options.listener);
     let steps = if options.steps == 0 { STEPS_DEFAULT } else { options.steps };
-    let result = catch(|| {
-        if options.mode == Mode::Rot {
-            world.begin_rot()?;
-        }
-        play(&mut world, steps)
-    });
+    let result = catch(|| play(&mut world, features, steps * features.length()));
     let violation = result.err().map(|error| format!("{error:#}"));
-    Report { figures: world.count(), trace_hash: world.trace.hash(), violation }
+    Report { features, figures: world.figures(), trace_hash: world.trace_hash(), violation }
 }
 
 /// Finds the shortest phase of faults with which a seed still fails, by bisection from `steps`
 /// events. Returns its number of events and the violation; None if the seed does not fail.
-pub fn minimise(seed: u64, steps: u64) -> Option<(u64, String)> {
+pub fn minimise(seed: u64, steps: u64, features: Option<Features>) -> Option<(u64, String)> {
     let fails = |steps: u64| {
-        let report = run(&Options { seed, steps, ..Options::default() });
+        let report = run(&Options { seed, steps, features, ..Options::default() });
         // The run may have failed earlier, before it executed all `steps` events.
         report.violation.map(|violation| (steps.min(report.figures.steps), violation))
     };
@@ -92,38 +75,33 @@ pub fn minimise(seed: u64, steps: u64) -> Option<(u64, String)> {
     Some(least)
 }
 
-fn play(world: &mut World, steps: u64) -> Result<()> {
-    for _ in 0..steps {
-        step(world)?;
+fn play(world: &mut World, features: Features, steps: u64) -> Result<()> {
+    let mut workloads = Workloads::begin(world, features)?;
+    while world.steps() < steps {
+        workloads.step(world)?;
     }
     world.end_faults();
-    recover(world)
+    workloads.finish(world)?;
+    (0..world.clusters.len()).try_for_each(|site| recover(world, &mut workloads, site))
 }
 
-/// The calm phase.
-pub fn recover(world: &mut World) -> Result<()> {
+/// Waits until a cluster has recovered by itself, and judges its whole run.
+fn recover(world: &mut World, workloads: &mut Workloads, site: usize) -> Result<()> {
     let calm_since_us = world.now_us();
     for steps in 1.. {
-        step(world)?;
+        workloads.step_and_check(world)?;
         if steps % CALM_STEPS_BETWEEN_CHECKS != 0 {
             continue;
         }
-        world.check_progress()?;
-        let Err(missing) = world.is_recovered() else { break };
         let waited_ms = (world.now_us() - calm_since_us) / 1000;
-        if waited_ms > world.recovery_ms_max() || steps > CALM_STEPS_MAX {
+        let cluster = &mut world.clusters[site];
+        cluster.check_progress()?;
+        let Err(missing) = cluster.is_recovered() else { break };
+        if waited_ms > cluster.recovery_ms_max() || steps > CALM_STEPS_MAX {
             bail!("not recovered {waited_ms} ms after the last fault: {missing}");
         }
     }
-    world.judge()
-}
-
-pub fn step(world: &mut World) -> Result<()> {
-    match world.step().and_then(|more| world.checks.take_violation().map(|()| more)) {
-        Ok(true) => Ok(()),
-        Ok(false) => bail!("no event is left"),
-        Err(error) => Err(error),
-    }
+    world.clusters[site].judge()
 }
 
 thread_local! {

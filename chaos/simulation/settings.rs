@@ -4,6 +4,7 @@
 //! Swarm testing: each kind of fault is enabled independently, because one kind can hide bugs
 //! that another reveals.
 
+use ratoon_core::host::{FileOptions, LinkOptions};
 use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_core::snapshots::PinPolicy;
 use ratoon_core::state::StepSizes;
@@ -46,6 +47,8 @@ pub struct Settings {
     pub disk: DiskSettings,
     /// Step sizes of garbage collection.
     pub collect: StepSizes,
+    pub files: FileOptions,
+    pub links: LinkOptions,
     /// Settings of clients.
     pub load: LoadSettings,
     pub faults: FaultSettings,
@@ -237,6 +240,14 @@ impl Settings {
             transfer: TransferSettings::draw(r),
             network: NetworkSettings::draw(r),
             disk: DiskSettings::draw(r),
+            files: FileOptions {
+                upload_ms: *r.pick(&[5_000, 20_000]),
+                grace_ms: *r.pick(&[100, 2_000]),
+            },
+            links: LinkOptions {
+                page_bytes: r.magnitude(256, 16_000) as usize,
+                answer_bytes: r.magnitude(256, 64_000) as usize,
+            },
             collect: StepSizes {
                 rows: r.magnitude(9, 300) as usize,
                 bytes: r.magnitude(100, 100_000),

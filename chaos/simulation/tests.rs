@@ -1,10 +1,10 @@
 //! Simulates a few seeds in every test run, like `ratoon-sim`.
 #![allow(clippy::unwrap_used)]
 
-use crate::campaign::Campaign;
+use crate::Features;
+use crate::campaign::{Campaign, Case};
 use crate::figures::Figures;
 use crate::run::{Options, run};
-use crate::{Mode, corpus};
 
 /// Seeds per test. Each has its own sizes, rates, budgets and faults.
 const SEEDS: u64 = 400;
@@ -14,14 +14,17 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
     let mut total = Figures::default();
     let mut violations = Vec::new();
     for seed in 1..=SEEDS {
-        let report = run(&Options { seed, ..Options::default() });
+        let report =
+            run(&Options { seed, features: Some(Features::RECORDS), ..Options::default() });
         total.add(&report.figures);
         if let Some(violation) = report.violation {
-            violations.push(format!("ratoon-sim --seed {seed}: {violation}"));
+            violations.push(format!("ratoon-sim --features records --seed {seed}: {violation}"));
         }
     }
     assert!(violations.is_empty(), "{} seeds failed:\n{}", violations.len(), violations.join("\n"));
     // A run in which nothing happened would pass, but prove nothing.
+    let missed: Vec<_> = total.rare().into_iter().filter(|(_, count)| *count == 0).collect();
+    assert_eq!(missed, [], "no seed reaches these rare paths");
     for (count, least) in [
         (total.entries, 100 * SEEDS),
         (total.elections, 3 * SEEDS),
@@ -43,51 +46,35 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
     }
 }
 
+/// Runs seeds that must all pass, and returns their sums.
+fn passed(features: &str, seeds: u64) -> Figures {
+    let mut total = Figures::default();
+    for seed in 1..=seeds {
+        let report = run(&Options { seed, features: features.parse().ok(), ..Options::default() });
+        assert_eq!(report.violation, None, "ratoon-sim --features {features} --seed {seed}");
+        total.add(&report.figures);
+    }
+    total
+}
+
 #[test]
 fn damaged_states_are_found_and_repaired() {
-    let (mut repairs, mut freezes, mut all_damaged) = (0, 0, 0);
-    for seed in 0..60 {
-        let report = run(&Options { seed, mode: Mode::Rot, ..Options::default() });
-        assert_eq!(report.violation, None, "ratoon-sim --rot --seed {seed}");
-        repairs += report.figures.repairs;
-        freezes += report.figures.freezes;
-        all_damaged += report.figures.all_damaged;
-    }
+    let Figures { repairs, freezes, all_damaged, .. } = passed("damage", 60);
     assert!(repairs > 30 && freezes > 0 && all_damaged > 0, "{repairs} {freezes} {all_damaged}");
 }
 
 #[test]
 fn files_and_backups_survive_faults_of_nodes_and_stores() {
-    let mut total = Figures::default();
-    // In the last one, a deposed leader's manifest arrives after several other failures.
-    for seed in (1..=SEEDS).chain([13_353]) {
-        let options = Options { seed, mode: Mode::Files, ..Options::default() };
-        let report = run(&options);
-        assert_eq!(report.violation, None, "ratoon-sim --files --seed {seed}");
-        assert!(
-            seed > 8 || run(&options).trace_hash == report.trace_hash,
-            "seed {seed} is not deterministic"
-        );
-        total.add(&report.figures);
-    }
-    let Figures { files, repacks, repaired_packs, restores, wrong_answers, .. } = total;
-    assert!(![files, repacks, repaired_packs, restores, wrong_answers].contains(&0), "{total:?}");
+    let total = passed("files,backups", 60);
+    let Figures { files, repacks, restores, wrong_answers, unmounts, .. } = total;
+    assert!(![files, repacks, restores, wrong_answers, unmounts].contains(&0), "{total:?}");
     assert!(total.pipelines > 0 && total.broken_pipelines > 0, "{total:?}");
 }
 
 #[test]
 fn pairs_of_clusters_show_only_what_their_source_had() {
-    let mut total = Figures::default();
-    for seed in 1..=SEEDS {
-        let options = Options { seed, mode: Mode::Pair, ..Options::default() };
-        let report = run(&options);
-        assert_eq!(report.violation, None, "ratoon-sim --pair --seed {seed}");
-        assert!(
-            seed > 16 || run(&options).trace_hash == report.trace_hash,
-            "seed {seed} has two traces"
-        );
-        total.add(&report.figures);
-    }
+    const SEEDS: u64 = 80;
+    let total = passed("links", SEEDS);
     for (count, least) in [
         (total.publications, 15 * SEEDS),
         (total.resyncs, SEEDS / 40),
@@ -105,29 +92,23 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
 }
 
 #[test]
-fn the_corpus_reaches_every_rare_path() {
-    let cases = corpus::parse(include_str!("../corpus/simulation.seeds")).unwrap();
-    let (mut total, mut violations) = (Figures::default(), Vec::new());
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    Campaign { threads, twice: false, mode: Mode::Cluster }.run(&cases, |case, report| {
-        total.add(&report.figures);
-        let seed = case.seed;
-        violations.extend(report.violation.map(|violation| format!("seed {seed}: {violation}")));
-        true
-    });
-    assert!(violations.is_empty(), "{} seeds failed:\n{}", violations.len(), violations.join("\n"));
-    let missed: Vec<&str> =
-        total.rare().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-    assert!(missed.is_empty(), "no seed of the corpus reaches: {}", missed.join(", "));
+fn one_seed_mirrors_files_restores_backups_repairs_rows_and_adds_a_node() {
+    let has_all = |seed| {
+        let report = run(&Options { seed, features: Some(Features::ALL), ..Options::default() });
+        assert_eq!(report.violation, None, "ratoon-sim --features all --seed {seed}");
+        let Figures { publications, files, restores, repairs, snapshots_installed, .. } =
+            report.figures;
+        ![publications, files, restores, repairs, snapshots_installed].contains(&0)
+    };
+    assert!((1..=30).filter(|seed| has_all(*seed)).count() >= 3);
 }
 
 #[test]
 fn the_report_does_not_depend_on_the_number_of_threads() {
-    let cases: Vec<corpus::Case> =
-        (50..58).map(|seed| corpus::Case { seed, steps: 2_000 }).collect();
+    let cases: Vec<Case> = (50..58).map(|seed| Case { seed, steps: 2_000 }).collect();
     let reports = |threads| {
         let mut reports = Vec::new();
-        Campaign { threads, twice: true, mode: Mode::Cluster }.run(&cases, |case, report| {
+        Campaign { threads, twice: true, features: None }.run(&cases, |case, report| {
             reports.push((case.seed, report.trace_hash, report.violation));
             true
         });

@@ -72,12 +72,18 @@ impl Listener {
 pub struct Trace {
     hash: u64,
     listener: Listener,
+    /// Shown before the id of a node.
+    site: char,
 }
 
 impl Trace {
     /// An empty trace.
     pub fn new(listener: Listener) -> Self {
-        Trace { hash: 0xcbf2_9ce4_8422_2325, listener }
+        Trace { hash: 0xcbf2_9ce4_8422_2325, listener, site: 'a' }
+    }
+
+    pub fn of_site(self, site: usize) -> Self {
+        Trace { site: char::from(b'a' + site as u8), ..self }
     }
 
     /// Records an event at a node (0: no node) with numbers that describe it.
@@ -103,7 +109,12 @@ impl Trace {
     pub fn describe(&self, at_us: u64, node: NodeId, text: impl FnOnce() -> String) {
         if self.listener.is_there() {
             let at_ms = at_us as f64 / 1000.0;
-            self.listener.write_line(format!("{at_ms:>12.3} n{:<3} {}", node.0, text()));
+            self.listener.write_line(format!(
+                "{at_ms:>12.3} {}{:<3} {}",
+                self.site,
+                node.0,
+                text()
+            ));
         }
     }
 

@@ -23,8 +23,8 @@ use crate::random::Random;
 const READS: usize = 30;
 
 pub struct Model {
-    /// The cluster is one of a pair, which has its own model of collections.
-    pub is_paired: bool,
+    /// Files or links change the collections, and have their own checks. Only the clients' one is modelled.
+    pub is_limited_to_clients: bool,
     reference: Reference,
     /// The model's answer to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
@@ -35,7 +35,7 @@ pub struct Model {
 impl Default for Model {
     fn default() -> Self {
         Model {
-            is_paired: false,
+            is_limited_to_clients: false,
             reference: Reference::new(EPOCH_MS),
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
@@ -76,13 +76,13 @@ impl Model {
                 return Ok(Some((entry.index, Err(Failure::from(error).code))));
             }
         };
-        let is_of_pair = |command: &Command| match command {
+        let is_of_others = |command: &Command| match command {
             Command::Collection(CollectionCommand::Create { name, .. }) => *name != collection(),
             Command::Write(_) => !changes(command, &collection()),
             Command::OpenSession | Command::StepClock { .. } => false,
             _ => request.session.is_none(),
         };
-        if self.is_paired && is_of_pair(&request.command) {
+        if self.is_limited_to_clients && is_of_others(&request.command) {
             self.reference.skip(time);
             return Ok(None);
         }
@@ -116,7 +116,7 @@ impl Model {
             self.acknowledged.keys().all(|index| *index <= last),
             "an acknowledged command is lost"
         );
-        if self.is_paired {
+        if self.is_limited_to_clients {
             return Ok(());
         }
         let mut figures = Default::default();
@@ -130,7 +130,7 @@ impl Model {
     }
 }
 
-/// Nodes, tokens and pins are not modelled. `pair::oracle` is the model of merges and links.
+/// Nodes, tokens and pins are not modelled. `workloads::links` is the model of merges and links.
 fn is_modelled(command: &Command) -> bool {
     match command {
         Command::Namespace(_)
@@ -149,6 +149,7 @@ fn is_modelled(command: &Command) -> bool {
         | Command::Scrub(_)
         | Command::Link(..)
         | Command::SetRemote { .. }
+        | Command::ResumeRemote(_)
         | Command::CreateToken { .. }
         | Command::RevokeToken(_)
         | Command::RedeemToken { .. }
