@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Reads the names of all failpoints from the source.
 fn points() -> Vec<String> {
-    let path = Path::new("../core/fault/points.rs");
+    let path = Path::new("../api/fault/points.rs");
     let source = std::fs::read_to_string(path).expect("the list of failpoints exists");
     let literals = source.lines().filter(|line| line.contains(", can_fail: "));
     literals.filter_map(|line| line.split('"').nth(1)).map(str::to_owned).collect()
