@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use slog::{error, info};
 
 use super::copies::ask;
-use super::{CallKind, Cause, Damage, Host, ScrubCall, listed, own_view};
+use super::{CallKind, Cause, Damage, Host, ScrubAnswer, ScrubCall, listed, own_view};
 use crate::backoff::Backoff;
 use crate::health::VIEW_IDLE_MS;
 use crate::host::{Job, JobStep};
@@ -24,6 +24,8 @@ use crate::types::{Failure, Index, NodeId};
 const POLL_MS: u64 = 250;
 /// The time that a voter has to reach an index, and the pause between two votes.
 const VOTE_MS: u64 = 1_000;
+/// A difference that no vote settles raises an alarm after this time, even if all answers agree.
+const SILENCE_MS_MAX: u64 = 10_000;
 /// The wrong entry is searched among this many.
 const HISTORY: u32 = 2_048;
 
@@ -87,19 +89,18 @@ pub struct ChainVote {
     host: Arc<dyn Host>,
     /// The voters that have differed from this node in votes without a majority.
     dissenters: BTreeSet<NodeId>,
+    /// Since when the marks of a peer keep contradicting this node, by `Clock::elapsed_ms`.
+    contradicted_ms: Option<u64>,
 }
 
-impl ChainVote {
-    pub fn new(host: Arc<dyn Host>) -> ChainVote {
-        ChainVote { host, dissenters: BTreeSet::new() }
-    }
-
-    /// The index to vote on, if a vote is due.
-    fn disputed_index(&self) -> Option<Index> {
-        let mut findings = self.host.live().health().lock();
-        let last = (!findings.alarm.is_empty()).then_some(findings.chain.last);
-        findings.chain.mismatch.take().or(last)
-    }
+enum Vote {
+    /// A majority agrees, with this node or against it.
+    Settled,
+    Open {
+        /// How this node differs from some voters; None: all that have answered agree with it.
+        difference: Option<String>,
+        silent: Vec<NodeId>,
+    },
 }
 
 #[async_trait]
@@ -108,61 +109,104 @@ impl Job for ChainVote {
         let Some(index) = self.disputed_index() else {
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         };
-        let host = &self.host;
         // Without a readable state, a repair is already under way.
-        if let Ok(Some(alarm)) = judge(host, index, &mut self.dissenters).await {
-            let before = std::mem::replace(&mut host.live().health().lock().alarm, alarm.clone());
-            match (before.is_empty(), alarm.is_empty()) {
-                (true, false) => error!(host.logger(), "replicas differ"; "alarm" => alarm),
-                (false, true) => info!(host.logger(), "the alarm has ended"),
-                _ => {}
-            }
+        if let Ok(vote) = self.vote(index).await
+            && let Some(alarm) = self.alarm_after(vote, index)
+        {
+            self.set_alarm(alarm);
         }
         Ok(JobStep::Worked { pause_ms: VOTE_MS })
     }
 }
 
-/// Returns the alarm, which is empty if a majority agrees, or if all `dissenters` of earlier votes do. None:
-/// too few voters have answered.
-async fn judge(
-    host: &Arc<dyn Host>,
-    index: Index,
-    dissenters: &mut BTreeSet<NodeId>,
-) -> Result<Option<String>, Failure> {
-    let (health, voters) = (host.live().health(), read::conf_state(&*own_view(host)?)?.voters);
-    let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
-    let history = async |node| (node, ask(host, node, &call, VOTE_MS).await.map(|it| it.chain));
-    let own = history(host.id()).await.1?;
-    let mut answers: FuturesUnordered<_> =
-        voters.iter().copied().map(NodeId).map(history).collect();
-    let (mut groups, mut alarm) = (BTreeMap::<_, Vec<_>>::new(), None);
-    while let Some((node, answer)) = answers.next().await {
-        let Ok(theirs) = answer else { continue };
-        let group = groups.entry(theirs.first().copied()).or_default();
-        group.push(node);
-        group.sort_unstable();
-        let difference = first_difference(index, &own, &theirs).map(|entry| {
-            format!("it has applied {entry} differently than {}", listed(group.clone()))
-        });
-        match difference {
-            Some(_) => dissenters.insert(node),
-            None => dissenters.remove(&node),
-        };
-        if 2 * group.len() <= voters.len() {
-            alarm = alarm.or(difference.map(|it| format!("{it}, and no majority agrees")));
-            continue;
-        }
-        // A snapshot may have replaced the state meanwhile.
-        let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
-        if let Some(difference) = difference.filter(|_| is_current) {
-            let last = health.lock().chain.last;
-            health.note_damage(Cause::Outvoted, format!("{difference} (found at index {last})"));
-        }
-        dissenters.clear();
-        return Ok(Some(String::new()));
+impl ChainVote {
+    pub fn new(host: Arc<dyn Host>) -> ChainVote {
+        ChainVote { host, dissenters: BTreeSet::new(), contradicted_ms: None }
     }
-    dissenters.retain(|node| voters.contains(&node.0));
-    Ok(alarm.or(dissenters.is_empty().then(String::new)))
+
+    /// The index to vote on, if a vote is due.
+    fn disputed_index(&mut self) -> Option<Index> {
+        let mut findings = self.host.live().health().lock();
+        let mismatch = findings.chain.mismatch.take();
+        let since_ms = self.contradicted_ms.unwrap_or(self.host.elapsed_ms());
+        self.contradicted_ms = mismatch.map(|_| since_ms);
+        mismatch.or((!findings.alarm.is_empty()).then_some(findings.chain.last))
+    }
+
+    /// Quarantines this node if the majority differs from it.
+    async fn vote(&mut self, index: Index) -> Result<Vote, Failure> {
+        let (host, health) = (&self.host, self.host.live().health());
+        let voters = read::conf_state(&*own_view(host)?)?.voters;
+        let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
+        let history = async |node| (node, ask(host, node, &call, VOTE_MS).await);
+        let own = history(host.id()).await.1?.chain;
+        let mut answers: FuturesUnordered<_> =
+            voters.iter().copied().map(NodeId).map(history).collect();
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        let (mut first, mut silent) = (None, Vec::new());
+        while let Some((node, answer)) = answers.next().await {
+            let Ok(ScrubAnswer { chain: theirs, .. }) = answer else {
+                silent.push(node);
+                continue;
+            };
+            let group = groups.entry(theirs.first().copied()).or_default();
+            group.push(node);
+            group.sort_unstable();
+            let difference = first_difference(index, &own, &theirs).map(|entry| {
+                format!("it has applied {entry} differently than {}", listed(group.clone()))
+            });
+            match difference {
+                Some(_) => self.dissenters.insert(node),
+                None => self.dissenters.remove(&node),
+            };
+            if 2 * group.len() <= voters.len() {
+                first = first.or(difference);
+                continue;
+            }
+            // A snapshot may have replaced the state meanwhile.
+            let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
+            if let Some(difference) = difference.filter(|_| is_current) {
+                let last = health.lock().chain.last;
+                health
+                    .note_damage(Cause::Outvoted, format!("{difference} (found at index {last})"));
+            }
+            self.dissenters.clear();
+            return Ok(Vote::Settled);
+        }
+        self.dissenters.retain(|node| voters.contains(&node.0));
+        silent.sort_unstable();
+        Ok(Vote::Open { difference: first, silent })
+    }
+
+    /// Empty: there is none. None: it stays as it is.
+    fn alarm_after(&self, vote: Vote, index: Index) -> Option<String> {
+        let Vote::Open { difference, silent } = vote else { return Some(String::new()) };
+        let difference = match (difference, self.contradicted_ms) {
+            (Some(difference), _) => difference,
+            // The peer that differs sends its marks, but does not answer the vote.
+            (None, Some(since_ms)) if self.host.elapsed_ms() >= since_ms + SILENCE_MS_MAX => {
+                format!("it has applied an entry up to {index} differently than a peer")
+            }
+            (None, None) if self.dissenters.is_empty() => return Some(String::new()),
+            (None, _) => return None,
+        };
+        Some(match silent.is_empty() {
+            true => format!("{difference}, and no majority agrees"),
+            false => {
+                format!("{difference}, and no majority agrees ({}: no answer)", listed(silent))
+            }
+        })
+    }
+
+    fn set_alarm(&self, alarm: String) {
+        let (logger, health) = (self.host.logger(), self.host.live().health());
+        let before = std::mem::replace(&mut health.lock().alarm, alarm.clone());
+        match (before.is_empty(), alarm.is_empty()) {
+            (true, false) => error!(logger, "replicas differ"; "alarm" => alarm),
+            (false, true) => info!(logger, "the alarm has ended"),
+            _ => {}
+        }
+    }
 }
 
 /// Both histories go back from `index`.

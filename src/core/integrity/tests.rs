@@ -1,3 +1,5 @@
+use std::iter::repeat;
+
 use super::*;
 use crate::kv::Family;
 use crate::memory::MemoryHost;
@@ -142,19 +144,22 @@ fn a_single_node_finds_its_damage_after_a_start_and_guesses_nothing() {
     assert!(cluster.nodes[0].rebuilt.lock().is_none());
 }
 
-/// Gives a node another chain value for the next entry, and lets all nodes hear of the others.
-fn fork(cluster: &Cluster, values: [u64; 3]) {
+/// Gives the nodes these chain values for the next entry.
+fn fork(cluster: &Cluster, values: &[u64]) {
     let index = cluster.host().live().health().mark().unwrap().index + 1;
-    let marks = values.map(|chain| ChainMark { index, chain });
-    for (node, own) in cluster.nodes.iter().zip(marks) {
-        node.live().health().note_applied(&[own]);
-        for (peer, mark) in (1..).map(NodeId).zip(marks) {
-            node.live().health().note_peer(peer, mark);
-        }
+    for (node, chain) in cluster.nodes.iter().zip(values) {
+        node.live().health().note_applied(&[ChainMark { index, chain: *chain }]);
+    }
+}
+
+fn exchange_heartbeats(cluster: &Cluster) {
+    for (node, peer) in cluster.nodes.iter().flat_map(|node| repeat(node).zip(&cluster.nodes)) {
+        node.live().health().note_peer(peer.id(), peer.live().health().mark().unwrap());
     }
 }
 
 fn vote(cluster: &Cluster) {
+    exchange_heartbeats(cluster);
     for node in &cluster.nodes {
         let mut job = ChainVote::new(node.host());
         cluster.machine.run(crate::host::Job::step(&mut job)).unwrap();
@@ -164,7 +169,7 @@ fn vote(cluster: &Cluster) {
 #[test]
 fn a_node_whose_chain_differs_from_the_majority_quarantines_itself() {
     let cluster = Cluster::of(3);
-    fork(&cluster, [7, 8, 7]);
+    fork(&cluster, &[7, 8, 7]);
     vote(&cluster);
     assert_eq!(
         cluster.conditions(),
@@ -178,8 +183,30 @@ fn a_node_whose_chain_differs_from_the_majority_quarantines_itself() {
 #[test]
 fn three_different_chains_raise_an_alarm_and_quarantine_none() {
     let cluster = Cluster::of(3);
-    fork(&cluster, [7, 8, 9]);
+    fork(&cluster, &[7, 8, 9]);
     vote(&cluster);
     assert_eq!(cluster.conditions(), [Condition::Intact; 3]);
     assert!(cluster.host().live().health().status().alarm.ends_with("no majority agrees"));
+}
+
+#[test]
+fn a_difference_that_a_silent_voter_keeps_open_raises_an_alarm_that_names_it() {
+    for values in [[7, 7, 8, 7], [7, 7, 7, 8]] {
+        let cluster = Cluster::of(4);
+        fork(&cluster, &values);
+        let (host, silent) = (cluster.host(), if values[2] == 8 { 3..4 } else { 2..4 });
+        let alarm = || host.live().health().status().alarm;
+        let mut job = ChainVote::new(host.clone());
+        let mut vote_until = |holds: &dyn Fn() -> bool| {
+            cluster.until(|| {
+                exchange_heartbeats(&cluster);
+                cluster.machine.run(crate::host::Job::step(&mut job)).unwrap();
+                holds()
+            });
+        };
+        silent.clone().for_each(|position| cluster.cut_off(position, true));
+        vote_until(&|| alarm().ends_with("4: no answer)"));
+        silent.for_each(|position| cluster.cut_off(position, false));
+        vote_until(&|| alarm().is_empty());
+    }
 }

@@ -136,7 +136,7 @@ fn a_failover_loses_nothing_and_the_old_source_follows_the_new_one() {
 }
 
 #[test]
-fn after_a_forced_promotion_the_writes_of_the_old_source_are_not_replaced_without_consent() {
+fn after_a_forced_promotion_the_old_source_is_fenced_and_keeps_its_last_writes_in_a_clone() {
     let (old, mut new) = pair();
     new.start_link(mirror_of("source"));
     new.until_link_is(LinkState::Following);
@@ -144,11 +144,11 @@ fn after_a_forced_promotion_the_writes_of_the_old_source_are_not_replaced_withou
     old.edit("unsent=1");
     new.change_link(LinkAction::ForcePromote);
     new.edit("c=3");
-    old.start_link(mirror_of("receiver"));
-    old.until_link_is(LinkState::Diverged);
-    assert_eq!(old.shown(), "a=1 b=2 unsent=1");
-    let overwrite = read::describe(&*old.view(), &collection("c")).unwrap().collection_id;
-    old.start_link(v1::StartLinkRequest { overwrite, ..mirror_of("receiver") });
+    let failback = || old.run(Command::try_from(mirror_of("receiver")).unwrap());
+    assert_refused(failback(), Code::AlreadyExists);
+    new.restart_jobs();
+    old.until_link_is(LinkState::Fenced);
+    failback().unwrap();
     old.until(|| old.shown() == "a=1 b=2 c=3");
     let lost: CollectionName = old.link().lost.parse().unwrap();
     assert_eq!(shown_in(&*old.view(), lost.name.as_str()).unwrap(), "a=1 b=2 unsent=1");
@@ -193,7 +193,7 @@ fn a_dropped_mirror_frees_its_slot_at_the_source() {
 fn a_push_sends_records_and_files_through_lost_answers() {
     let (source, receiver) = pair();
     source.write_file("f", &noise(1, 3_000));
-    source.lose_answers("receiver", &receiver, |number| number % 4 == 3);
+    source.lose_answers("receiver", &receiver, |number| number % 3 == 2 && number < 20);
     let push = source.push(options("")).unwrap();
     let link = push.observer();
     assert_eq!(source.machine.run(push.run()), Ok(()));

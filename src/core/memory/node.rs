@@ -18,6 +18,7 @@ use crate::host::{
     Priority, Rebuild, Remote, Route, ScrubOptions,
 };
 use crate::kv::{Batch, KvError, View};
+use crate::limits::CHUNK_BYTES_MIN;
 use crate::log::{HardState, LogStart, LogStore, LogWrite};
 use crate::manifest::{Manifest, Part};
 use crate::objects::Objects;
@@ -36,7 +37,6 @@ use crate::types::{
 
 const FOUNDER: NodeId = NodeId(1);
 const CREATED_UNIX_MS: u64 = 1_700_000_000_000;
-const SNAPSHOT_CHUNK_BYTES: u32 = 4_096;
 
 pub struct MemoryHost {
     pub db: MemoryState,
@@ -195,13 +195,13 @@ impl MemoryHost {
         let (state, mut states) = (self.state.lock(), self.snapshot_states.lock());
         let content = Bytes::from(states.len().to_be_bytes().to_vec());
         states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
-        let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, SNAPSHOT_CHUNK_BYTES);
+        let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, CHUNK_BYTES_MIN);
         let manifest = Manifest {
             cluster: state.cluster(),
             index: state.applied(),
             term: state.applied_term(),
             conf_state: state.conf_state().clone(),
-            chunk_bytes: SNAPSHOT_CHUNK_BYTES,
+            chunk_bytes: CHUNK_BYTES_MIN,
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
             created_unix_ms: self.now().unix_ms,
         };
