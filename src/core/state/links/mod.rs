@@ -4,6 +4,7 @@
 //! of the source answers with pages (`source.rs`); and one log entry applies a page together with its
 //! cursor (`receive.rs`). This file has the commands that start, promote, fence and drop a link.
 
+mod phase;
 mod ranges;
 mod receive;
 mod source;

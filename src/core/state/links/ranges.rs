@@ -114,19 +114,21 @@ impl RangeSum {
     }
 }
 
-/// Adds a range after the others of its kind.
+/// Adds a range after the others of its kind, unless one of them covers it.
 pub fn want(wanted: &mut Vec<WantedRange>, range: WantedRange) {
     let whole = WantedRange::whole(range.kind(), range.collection_id);
     let copy = WantedRange::whole(Kind::Copy, range.collection_id);
-    let covers = |it: &WantedRange| {
-        *it == range || *it == whole || (*it == copy && range.kind() == Kind::Compare)
+    let covers = |known: &WantedRange| {
+        *known == range || *known == whole || (*known == copy && range.kind() == Kind::Compare)
     };
-    if !wanted.iter().any(covers) {
-        if range == whole {
-            wanted.retain(|it| (it.kind, it.collection_id) != (range.kind, range.collection_id));
-        }
-        wanted.insert(wanted.partition_point(|it| it.kind <= range.kind), range);
+    if wanted.iter().any(covers) {
+        return;
     }
+    if range == whole {
+        wanted
+            .retain(|known| known.kind != range.kind || known.collection_id != range.collection_id);
+    }
+    wanted.insert(wanted.partition_point(|known| known.kind <= range.kind), range);
 }
 
 /// Removes `sent` from the beginnings of the wanted ranges.

@@ -11,13 +11,13 @@ use prost::Message;
 use crate::codec::stored::{Applied, Cluster, FreezeReason, Slot};
 use crate::kv::View;
 use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
-use crate::proto::internal::v1::link::Role;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{
     Clock, Epoch, FeedCursor, Link, Page, PageRequest, Row, SentRange, SourceCollection,
     WantedRange,
 };
 use crate::proto::moment_from;
+use crate::proto::v1::StartLinkRequest;
 use crate::proto::v1::event::Kind as Event;
 use crate::types::{
     ChangeCommand, Code, CollectionId, Command, Failure, LinkCommand, Name, Scope, SetSlot,
@@ -25,7 +25,6 @@ use crate::types::{
 
 use super::ranges::{REFINED_SIZE, RangeSum, advance, page_size, want};
 use super::{collections_of, find_link, refused};
-use crate::proto::v1::StartLinkRequest;
 use crate::state::error::RequestError;
 use crate::state::key::Key;
 use crate::state::read::ScanBudget;
@@ -38,7 +37,7 @@ use crate::state::{catalog, rows};
 const SLOT_INTERVAL_MS: u64 = 60_000;
 /// The records of one sum.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
-/// Comparing records takes about this many times less than writing them.
+/// Comparing records is faster than writing them by about this factor.
 const SUM_SPEEDUP: usize = 4;
 /// Pages in one answer.
 const PAGES_MAX: usize = 256;
@@ -51,7 +50,7 @@ pub(super) fn first_epoch(view: &dyn View, scope: &Scope) -> Result<Epoch, Reque
 /// The link with the lineage of a source. A scope that was never promoted or fenced begins its own.
 pub(super) fn link_of_source(view: &dyn View, scope: &Scope) -> Result<Link, RequestError> {
     match find_link(view, scope)? {
-        Some(link) if link.role() == Role::Promoted || link.is_fenced => Ok(link),
+        Some(link) if link.phase().is_promoted() || link.phase().is_fenced() => Ok(link),
         other => Ok(Link {
             lineage: vec![first_epoch(view, scope)?],
             offset: Some(Clock::default()),
@@ -62,7 +61,7 @@ pub(super) fn link_of_source(view: &dyn View, scope: &Scope) -> Result<Link, Req
 }
 
 fn is_mirror(view: &dyn View, scope: &Scope) -> Result<bool, RequestError> {
-    Ok(find_link(view, scope)?.is_some_and(|link| link.role() == Role::Mirror && !link.is_fenced))
+    Ok(find_link(view, scope)?.is_some_and(|link| link.phase().follows_source()))
 }
 
 /// The commands to execute for the receiver before its pages are read. With each comes whether the
@@ -72,15 +71,17 @@ pub fn prepare(
     request: &PageRequest,
     now_ms: u64,
 ) -> Result<Vec<(Command, bool)>, RequestError> {
-    let (scope, name): (Scope, _) = (request.scope.parse()?, Name::parse("slot", &request.slot)?);
-    let (link, mut commands) = (link_of_source(view, &scope)?, Vec::new());
+    let scope: Scope = request.scope.parse()?;
+    let name = Name::parse("slot", &request.slot)?;
+    let link = link_of_source(view, &scope)?;
+    let mut commands = Vec::new();
     let is_other_epoch = request.epoch.is_some() && request.epoch.as_ref() != link.lineage.last();
     if is_other_epoch || (request.is_mirror && is_mirror(view, &scope)?) {
         return Ok(commands);
     }
-    if request.fence && (!link.is_fenced || link.fenced_for != request.slot) {
+    if request.fence && !link.phase().is_fenced_for(&request.slot) {
         let (epoch, slot) = (request.epoch.clone().unwrap_or_default(), name.clone());
-        let is_needed = !(request.fence_only && link.is_fenced_by_hand());
+        let is_needed = !(request.fence_only && link.phase().is_fenced_by_hand());
         commands
             .push((Command::Link(scope.clone(), LinkCommand::Fence { epoch, slot }), is_needed));
     }
@@ -133,9 +134,12 @@ pub fn is_idle(request: &PageRequest, pages: &[Page]) -> bool {
     let is_following =
         request.is_mirror && !request.fence && position == Some(request.published_index);
     let is_empty = |page: &Page| {
-        page.rows.len() + page.invalidated.len() + page.ranges.len() == 0
-            && (page.caught_up, page.has_gap, page.catalog_hash)
-                == (true, false, request.catalog_hash)
+        page.rows.is_empty()
+            && page.invalidated.is_empty()
+            && page.ranges.is_empty()
+            && page.caught_up
+            && !page.has_gap
+            && page.catalog_hash == request.catalog_hash
     };
     is_following && pages.iter().all(is_empty)
 }
@@ -149,21 +153,12 @@ pub fn read_pages(
     let scope: Scope = request.scope.parse()?;
     let link = link_of_source(view, &scope)?;
     let is_same_epoch = request.epoch.as_ref() == link.lineage.last();
-    let is_fenced = is_same_epoch && link.is_fenced && link.fenced_for == request.slot;
+    let phase = link.phase();
+    let is_fenced = is_same_epoch && phase.is_fenced_for(&request.slot);
     let lineage = if is_same_epoch { Vec::new() } else { link.lineage.clone() };
     if request.fence_only {
-        let mirror =
-            find_link(view, &scope)?.filter(|link| link.role() == Role::Mirror && !link.is_fenced);
-        let followed =
-            mirror.as_ref().map(|link| link.slot_of_source(&scope).map(|it| it.name.to_string()));
-        if followed.as_ref().is_some_and(|slot| slot.as_ref() != Some(&request.slot)) {
-            let message = format!("{scope} follows a third cluster, which may accept writes, too");
-            return Err(Failure::new(Code::Diverged, message)
-                .hint("decide which of the two is to stay")
-                .into());
-        }
-        let is_fenced =
-            is_fenced || followed.is_some() || (is_same_epoch && link.is_fenced_by_hand());
+        let is_followed = follows_receiver(view, &scope, request)?;
+        let is_fenced = is_fenced || is_followed || (is_same_epoch && phase.is_fenced_by_hand());
         return Ok(vec![Page { lineage, is_fenced, ..Page::default() }]);
     }
     let mut source = Source {
@@ -176,7 +171,7 @@ pub fn read_pages(
         header: Page {
             is_fenced,
             source_ms: now_ms,
-            has_ended: link.is_fenced,
+            has_ended: phase.is_fenced(),
             previous: request.cursor.clone(),
             page_bytes: request.page_bytes,
             ..Page::default()
@@ -193,6 +188,22 @@ pub fn read_pages(
         pages[0].catalog = catalog;
     }
     Ok(pages)
+}
+
+/// Whether this former source already mirrors the receiver. Fails if it mirrors another cluster.
+fn follows_receiver(
+    view: &dyn View,
+    scope: &Scope,
+    request: &PageRequest,
+) -> Result<bool, RequestError> {
+    let Some(link) = find_link(view, scope)?.filter(|link| link.phase().follows_source()) else {
+        return Ok(false);
+    };
+    if link.slot_of_source(scope).is_some_and(|slot| slot.name.as_str() == request.slot) {
+        return Ok(true);
+    }
+    let message = format!("{scope} follows a third cluster, which may accept writes, too");
+    Err(Failure::new(Code::Diverged, message).hint("decide which of the two is to stay").into())
 }
 
 pub(super) fn catalog_hash(catalog: &[SourceCollection]) -> u64 {
@@ -230,7 +241,8 @@ impl Source<'_> {
             if self.request.moment.is_some() {
                 let moment = moment_from(self.request.moment.clone()).map_err(Failure::from)?;
                 read_view = resolve(self.view, &name, &moment)?.1;
-                (index, time) = (read_view.index, read_view.time);
+                index = read_view.index;
+                time = read_view.time;
             }
             self.collections.insert(entry.collection_id, read_view);
             self.header.source_records += layer.published_counts().records;
@@ -251,7 +263,8 @@ impl Source<'_> {
         }
         let header = &mut self.header;
         header.catalog_hash = catalog_hash(&catalog);
-        (header.index, header.unix_ms) = (index, time.unix_ms);
+        header.index = index;
+        header.unix_ms = time.unix_ms;
         header.time = Some(self.offset.to_lineage(time.deadline(0)));
         Ok(catalog)
     }
@@ -276,13 +289,13 @@ impl Source<'_> {
             let mut page = self.header.clone();
             if let Some(cursor) = page.cursor.as_ref().filter(|_| !page.caught_up) {
                 let changes = match feed(self.view, &self.scope, cursor, true, size) {
-                    Err(RequestError::Refused(it)) if it.code == Code::BelowGcHorizon => {
+                    Err(RequestError::Refused(failure)) if failure.code == Code::BelowGcHorizon => {
                         return Ok(vec![self.gap()?]);
                     }
                     changes => changes?,
                 };
-                (self.header.cursor, self.header.caught_up) =
-                    (Some(changes.cursor), changes.caught_up);
+                self.header.cursor = Some(changes.cursor);
+                self.header.caught_up = changes.caught_up;
                 page = self.header.clone();
                 self.work_bytes += changes.cost_bytes;
                 changes.events.into_iter().for_each(|event| self.add_change(&mut page, event));
@@ -332,8 +345,11 @@ impl Source<'_> {
     }
 
     fn row(&self, collection_id: CollectionId, key: Bytes, value: Option<Value>) -> Row {
-        let expires = value.as_ref().and_then(|it| it.expires).map(|it| self.offset.to_lineage(it));
-        let (value, content_type) = value.map(|it| (it.bytes, it.content_type)).unzip();
+        let expires = value
+            .as_ref()
+            .and_then(|value| value.expires)
+            .map(|local| self.offset.to_lineage(local));
+        let (value, content_type) = value.map(|value| (value.bytes, value.content_type)).unzip();
         Row { collection_id, key, value, content_type: content_type.unwrap_or_default(), expires }
     }
 
@@ -353,7 +369,7 @@ impl Source<'_> {
                 let sum = sum.insert(RangeSum::default());
                 let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
                 let size = ScanBudget { rows: size.rows.min(left.rows * SUM_SPEEDUP), ..size };
-                range.read(self.view, read_view, size, |it| sum.add(&it, self.offset))?
+                range.read(self.view, read_view, size, |record| sum.add(&record, self.offset))?
             };
             let speedup = if sum.is_some() { SUM_SPEEDUP } else { 1 };
             let cost = ScanBudget {

@@ -7,12 +7,12 @@ use crate::codec::stored::{Cluster, CommitTime};
 use crate::kv::View;
 use crate::limits::{KIB, LINK_HEARTBEAT_MS};
 use crate::proto::decode_bounded;
-use crate::proto::internal::v1::link::Role;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Link, Page, PageRequest, Published};
 use crate::proto::v1::{self, LinkState};
 use crate::types::{Code, CollectionName, Failure, Moment, Name, Scope, ShownDuration};
 
+use super::phase::Phase;
 use super::ranges::advance;
 use super::{find_link, require_link, select_links, slot_name};
 use crate::state::error::{RequestError, StateError};
@@ -63,19 +63,24 @@ pub fn next_request(
     if !link.is_active() {
         return Ok((status, None));
     }
-    let (options, fence_only) = (link.options.clone().unwrap_or_default(), !link.is_receiving());
+    let options = link.options.clone().unwrap_or_default();
+    let is_fencing = link.phase().is_fencing();
+    let fence_only = !link.phase().is_receiving();
+    // After a forced promotion, the last epoch is this cluster's own, and the fence is for the one before.
+    let mut epochs = link.lineage.iter().rev();
+    let epoch = if fence_only { epochs.nth(1) } else { epochs.next() };
     let published = link.published.filter(|_| link.is_current).unwrap_or_default();
     let mut bytes = 0;
     let wanted = link.wanted.iter().take_while(|range| {
         bytes += range.encoded_len();
         // A promotion does not wait for a comparison.
-        bytes <= REQUEST_BYTES && !(link.fencing && range.kind() == Kind::Verify)
+        bytes <= REQUEST_BYTES && !(is_fencing && range.kind() == Kind::Verify)
     });
     let request = PageRequest {
         scope: options.source,
         slot: status.slot.clone(),
         step: link.step,
-        epoch: link.lineage.iter().rev().nth(fence_only.into()).cloned(),
+        epoch: epoch.cloned(),
         cursor: link.cursor.clone(),
         from_index: link.from_index.max(link.moment_index),
         moment: match link.moment_index {
@@ -88,7 +93,7 @@ pub fn next_request(
         published_ms: published.source_ms,
         lag_ms_max: options.lag_ms_max,
         is_mirror: options.mirror,
-        fence: link.fencing,
+        fence: is_fencing,
         fence_only,
         ..PageRequest::default()
     };
@@ -133,12 +138,13 @@ pub fn is_same_request(early: &PageRequest, real: &PageRequest) -> bool {
 }
 
 pub fn list_links(view: &dyn View, now: CommitTime) -> Result<Vec<(Scope, v1::Link)>, StateError> {
-    let described = |scope, link| Some(describe(view, &scope, &link, now).map(|it| (scope, it)));
+    let described =
+        |scope, link| Some(describe(view, &scope, &link, now).map(|status| (scope, status)));
     select_links(view, None, described)?.into_iter().collect()
 }
 
 impl Published {
-    /// The source had this content at most so long ago.
+    /// An upper bound of the time since the source had this content, ms.
     fn age_at(&self, now: CommitTime) -> u64 {
         now.assumed_ms.saturating_sub(self.at_ms).saturating_add(self.age_ms)
     }
@@ -151,13 +157,14 @@ impl Published {
 }
 
 pub(super) fn state(link: &Link, now: CommitTime) -> LinkState {
-    let code = link.failure.as_ref().map(|it| Code::parse(&it.code).unwrap_or(Code::Internal));
+    let code =
+        link.failure.as_ref().map(|failure| Code::parse(&failure.code).unwrap_or(Code::Internal));
     let published = link.published.filter(|_| link.is_current);
-    match (link.role(), code, published) {
-        (Role::Promoted, ..) => LinkState::Promoted,
-        (Role::Fenced, ..) => LinkState::Fenced,
-        (Role::Copy, None, _) => LinkState::Copied,
-        (Role::Copy, Some(_), _) => LinkState::Failed,
+    match (link.phase(), code, published) {
+        (Phase::Promoted | Phase::ForcePromoted { .. }, ..) => LinkState::Promoted,
+        (Phase::Fenced(_), ..) => LinkState::Fenced,
+        (Phase::Copy, None, _) => LinkState::Copied,
+        (Phase::Copy, Some(_), _) => LinkState::Failed,
         (_, Some(Code::Diverged), _) => LinkState::Diverged,
         (_, Some(code), _) if is_disconnection(code) => LinkState::Disconnected,
         (_, Some(_), _) => LinkState::Degraded,
@@ -165,7 +172,9 @@ pub(super) fn state(link: &Link, now: CommitTime) -> LinkState {
             LinkState::Disconnected
         }
         (_, _, None) => LinkState::Bootstrapping,
-        (Role::Mirror, _, Some(published)) if published.is_recent(now) => LinkState::Following,
+        (phase, _, Some(published)) if phase.is_mirror() && published.is_recent(now) => {
+            LinkState::Following
+        }
         _ => LinkState::CatchingUp,
     }
 }
@@ -194,13 +203,13 @@ fn describe(
         epoch: link.lineage.len().saturating_sub(1) as u64,
         source_index: published.source_index,
         source_unix_ms: published.source_unix_ms,
-        lag_ms: (link.role() == Role::Mirror && link.is_current).then_some(lag_ms),
+        lag_ms: (link.phase().is_mirror() && link.is_current).then_some(lag_ms),
         lag_entries: link.contact_index.saturating_sub(published.source_index),
         received: Some(link.received.unwrap_or_default()),
         source_records: link.source_records,
         source_bytes: link.source_bytes,
         failure: link.failure.clone(),
-        fencing: link.fencing,
+        fencing: link.phase().is_fencing(),
         verifying: link.wanted.iter().any(|range| range.kind() == Kind::Verify),
         verified_unix_ms: if link.verified_ms == 0 {
             0
@@ -211,10 +220,10 @@ fn describe(
         slot: own_slot(view, scope)?,
         rate: options.rate,
         was_forced: link.was_forced,
-        is_mirror: link.role() == Role::Mirror,
+        is_mirror: link.phase().is_mirror(),
         age_ms: link.published.map_or(0, |published| published.age_at(now)),
         lag_ms_max: options.lag_ms_max,
-        awaited: link.awaited.filter(|_| link.is_receiving()),
+        awaited: link.awaited.filter(|_| link.phase().is_receiving()),
     })
 }
 
@@ -237,13 +246,13 @@ pub fn require_fresh(
         (Moment::Within(_), _) if link.is_some_and(|link| link.source_has_ended) => {
             "follows a source that is fenced".to_owned()
         }
-        (Moment::SourceIndex(index), Some(it)) if it.source_index < *index => {
-            format!("has reached index {} of its source, not {index}", it.source_index)
+        (Moment::SourceIndex(index), Some(published)) if published.source_index < *index => {
+            format!("has reached index {} of its source, not {index}", published.source_index)
         }
-        (Moment::Within(ms), Some(it)) if it.age_at(read::time(view)?) >= *ms => {
+        (Moment::Within(ms), Some(published)) if published.age_at(read::time(view)?) >= *ms => {
             format!(
                 "may be too far behind its source: over {}",
-                ShownDuration(it.age_at(read::time(view)?))
+                ShownDuration(published.age_at(read::time(view)?))
             )
         }
         _ => return Ok(()),

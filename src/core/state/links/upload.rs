@@ -75,8 +75,8 @@ impl Execution<'_> {
         step: Option<Index>,
     ) -> Result<(), RequestError> {
         let is_meant = |link: Link| {
-            link.options.is_some_and(|it| it.source.is_empty())
-                && step.is_none_or(|it| it == link.step)
+            link.options.is_some_and(|options| options.source.is_empty())
+                && step.is_none_or(|step| step == link.step)
         };
         match find_link(&self.transaction, scope)?.is_some_and(is_meant) {
             true => self.change_link(scope, LinkAction::Drop),
