@@ -173,7 +173,7 @@ impl Execution<'_> {
             self.publish(scope, link, time)?;
             self.note_published(link, page, age_ms);
             if link.fencing && page.is_fenced {
-                self.open_epoch(scope, link)?;
+                self.enter_phase(scope, link, &super::phase::Phase::Promoted)?;
             }
         }
         Ok(())

@@ -1,0 +1,171 @@
+//! Promotions, fences, and the other commands that change a running link. `phase.rs` decides; this file
+//! writes the rows that follow from the decision.
+
+use crate::proto::internal::v1::wanted_range::Kind;
+use crate::proto::internal::v1::{Epoch, Link};
+use crate::proto::{failure_to_proto, v1};
+use crate::types::{Code, CollectionName, Failure, LinkAction, Name, Retry, Scope, SetSlot};
+
+use super::phase::{Phase, Readiness, Refusal, Successor};
+use super::{refused, require_link, source, status};
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+
+impl Execution<'_> {
+    pub(super) fn change_link(
+        &mut self,
+        scope: &Scope,
+        action: LinkAction,
+    ) -> Result<(), RequestError> {
+        let mut link = require_link(&self.transaction, scope)?;
+        let state = status::state(&link, self.time());
+        let explained = |refusal| explain(refusal, scope, state);
+        let phase = link.phase();
+        match action {
+            LinkAction::Drop => return self.drop_link(scope, link),
+            LinkAction::CancelPromotion => {
+                link.set_phase(&phase.cancel_promotion().map_err(explained)?);
+                link.failure = None;
+            }
+            LinkAction::Promote => {
+                let next = phase.promote(readiness(&link, state)).map_err(explained)?;
+                self.enter_phase(scope, &mut link, &next)?;
+            }
+            LinkAction::ForcePromote => {
+                let next = phase.force_promote(readiness(&link, state)).map_err(explained)?;
+                self.enter_phase(scope, &mut link, &next)?;
+            }
+            LinkAction::Verify
+                if phase.is_mirror() && link.is_current && link.catalog_hash != 0 =>
+            {
+                link.want_all(Kind::Verify);
+            }
+            _ => return Err(explained(Refusal::WrongPhase)),
+        }
+        self.put_link(scope, link)
+    }
+
+    fn drop_link(&mut self, scope: &Scope, mut link: Link) -> Result<(), RequestError> {
+        if link.is_read_only() {
+            self.release_members(&mut link)?;
+        }
+        self.transaction.delete(&Key::Link(scope.clone()));
+        Ok(())
+    }
+
+    /// Sets the phase, and opens an epoch if that promotes a mirror.
+    pub(super) fn enter_phase(
+        &mut self,
+        scope: &Scope,
+        link: &mut Link,
+        next: &Phase,
+    ) -> Result<(), RequestError> {
+        if next.is_promoted() && !link.phase().is_promoted() {
+            self.open_epoch(scope, link)?;
+        }
+        link.set_phase(next);
+        Ok(())
+    }
+
+    /// Makes a mirror writable.
+    fn open_epoch(&mut self, scope: &Scope, link: &mut Link) -> Result<(), RequestError> {
+        self.release_members(link)?;
+        if let Some(slot) = link.slot_of_source(scope) {
+            self.set_failback_slot(scope, slot)?;
+        }
+        link.lineage.push(Epoch {
+            opened_index: self.index(),
+            previous_index: link.published.unwrap_or_default().source_index,
+            ..source::first_epoch(&self.transaction, scope)?
+        });
+        link.lost.clear();
+        link.failure = None;
+        Ok(())
+    }
+
+    /// The slot belongs to no client until the former source asks for it.
+    fn set_failback_slot(&mut self, scope: &Scope, slot: CollectionName) -> Result<(), StateError> {
+        self.remove_slot(slot.clone());
+        let client = self.client.take();
+        let set = self.set_slot(&SetSlot::new(scope.clone(), slot.name, 0));
+        self.client = client;
+        match set {
+            Err(RequestError::State(error)) => Err(error),
+            // A refusal must not prevent the promotion. Without a slot, a late failback compares everything.
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the epoch of a source, for a certain mirror or for the first one that asks.
+    pub(super) fn fence(
+        &mut self,
+        scope: &Scope,
+        by: Option<(&Epoch, &Name)>,
+    ) -> Result<(), RequestError> {
+        let mut link = source::link_of_source(&self.transaction, scope)?;
+        if by.is_some_and(|(epoch, _)| link.lineage.last() != Some(epoch)) {
+            let message = format!("{scope} is in another epoch than the mirror that fences it");
+            return Err(Failure::new(Code::Diverged, message).into());
+        }
+        if !link.phase().is_fenced() {
+            let Link { lineage, offset, step, .. } = link;
+            link = Link { lineage, offset, step, ..Link::default() };
+            link.set_phase(&Phase::Fenced(Successor::FirstToAsk));
+            self.freeze(scope, &mut link)?;
+        }
+        if let Some((_, slot)) = by {
+            let state = status::state(&link, self.time());
+            let claimed = link.phase().claim_fence(slot.as_str());
+            link.set_phase(&claimed.map_err(|refusal| explain(refusal, scope, state))?);
+        }
+        self.put_link(scope, link)
+    }
+
+    pub(super) fn fail_link(
+        &mut self,
+        scope: &Scope,
+        mut link: Link,
+        failure: &Failure,
+    ) -> Result<(), RequestError> {
+        link.failure = Some(failure_to_proto(failure));
+        if matches!(failure.retry, Retry::Never) {
+            let next = link.phase().after_permanent_failure();
+            if link.is_read_only() && !next.is_read_only() {
+                self.release_members(&mut link)?;
+            }
+            link.set_phase(&next);
+        }
+        self.put_link(scope, link)
+    }
+}
+
+fn readiness(link: &Link, state: v1::LinkState) -> Readiness {
+    if !link.is_current {
+        Readiness::NoContent
+    } else if state == v1::LinkState::Following || link.source_has_ended {
+        Readiness::Ready
+    } else {
+        Readiness::Behind
+    }
+}
+
+fn explain(refusal: Refusal, scope: &Scope, state: v1::LinkState) -> RequestError {
+    let state = state.name();
+    match refusal {
+        Refusal::WrongPhase => refused(format!("the state of {scope} is {state}"), ""),
+        Refusal::NoContent => refused(
+            format!("{scope} has not published any content of its present source"),
+            "wait until it follows; `ratoon mirror drop --force` gives up the source, \
+             and all writes that the source has accepted since it took over",
+        ),
+        Refusal::Behind => refused(
+            format!("the state of {scope} is {state}, not following"),
+            "wait, or accept a loss of writes with --force",
+        ),
+        Refusal::OtherSuccessor => refused(
+            format!("another mirror of {scope} was promoted first"),
+            "follow that one with `ratoon mirror create`",
+        ),
+    }
+}

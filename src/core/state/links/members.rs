@@ -1,0 +1,72 @@
+//! The members of a link are the layers that it has frozen. Clients cannot write to them until they are
+//! released.
+
+use crate::proto::internal::v1::{Link, Member, SourceCollection};
+use crate::types::Scope;
+
+use super::collections_of;
+use crate::state::apply::Execution;
+use crate::state::catalog;
+use crate::state::cuts::require_thawed;
+use crate::state::error::{RequestError, StateError};
+
+impl Execution<'_> {
+    /// Makes the collections of a scope the members of its link.
+    pub(super) fn freeze(&mut self, scope: &Scope, link: &mut Link) -> Result<(), RequestError> {
+        match scope.collection() {
+            Some(name) => {
+                catalog::require_namespace(&self.transaction, &name.namespace)?;
+                self.require_unreserved(&name)?;
+            }
+            None => {
+                self.require_no_reservation(&scope.namespace)?;
+                if catalog::scope_id(&self.transaction, scope).is_err() {
+                    self.create_namespace(&scope.namespace)?;
+                }
+            }
+        }
+        let known = std::mem::take(&mut link.members);
+        for (name, entry) in collections_of(&self.transaction, scope)? {
+            let mut layer = self.layer(entry.layer)?;
+            require_thawed(&name, &layer)?;
+            self.cut(entry.layer, &mut layer, link.freeze_reason(), self.time());
+            self.put_layer(entry.layer, &layer)?;
+            let known = known.iter().find(|member| member.layer == entry.layer);
+            let source = known.and_then(|member| member.source.clone()).unwrap_or_default();
+            let source = Some(SourceCollection { name: name.name.to_string(), ..source });
+            link.members.push(Member { layer: entry.layer, source, is_hidden: false });
+        }
+        Ok(())
+    }
+
+    pub(super) fn update_reasons(&mut self, link: &Link) -> Result<(), StateError> {
+        for member in &link.members {
+            let mut layer = self.layer(member.layer)?;
+            layer.frozen.iter_mut().for_each(|frozen| frozen.reason = link.freeze_reason());
+            self.put_layer(member.layer, &layer)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the members of a link writable, with their published content.
+    pub(super) fn release_members(&mut self, link: &mut Link) -> Result<(), StateError> {
+        for member in std::mem::take(&mut link.members) {
+            self.release_member(&member)?;
+        }
+        link.forget_position();
+        Ok(())
+    }
+
+    pub(super) fn release_member(&mut self, member: &Member) -> Result<(), StateError> {
+        let mut layer = self.layer(member.layer)?;
+        if member.is_hidden {
+            // It never had a name, so garbage collection may remove the whole layer at once.
+            layer.frozen = None;
+            layer.closed_at = Some(self.index());
+            layer.settings.history_ms = 0;
+        } else {
+            self.discard_staged(member.layer, &mut layer);
+        }
+        self.put_layer(member.layer, &layer)
+    }
+}

@@ -1,0 +1,63 @@
+//! A read-only link reserves the names of its scope. A writable one only follows its collection.
+
+use crate::proto::internal::v1::Link;
+use crate::types::{Code, CollectionName, Failure, Name, Scope};
+
+use super::phase::Phase;
+use super::{find_link, select_links};
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::rows;
+
+impl Execution<'_> {
+    /// Fails if only a link may create a collection with this name.
+    pub fn require_unreserved(&self, name: &CollectionName) -> Result<(), RequestError> {
+        for scope in [Scope::from(&name.namespace), name.into()] {
+            if let Some(link) = find_link(&self.transaction, &scope)?.filter(Link::is_read_only) {
+                return Err(reserved(&scope, &link).into());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn require_no_reservation(&self, namespace: &Name) -> Result<(), RequestError> {
+        let refusal = |scope, link: Link| link.is_read_only().then(|| reserved(&scope, &link));
+        select_links(&self.transaction, Some(namespace), refusal)?
+            .pop()
+            .map_or(Ok(()), |failure| Err(failure.into()))
+    }
+
+    /// Removes the links of a namespace that is dropped.
+    pub fn unlink_namespace(&mut self, namespace: &Name) -> Result<(), RequestError> {
+        self.require_no_reservation(namespace)?;
+        for (scope, _) in rows::links(Some(namespace)).all(&self.transaction)? {
+            self.transaction.delete(&Key::Link(scope));
+        }
+        Ok(())
+    }
+
+    /// The link of a writable collection follows its name, and ends when it is dropped.
+    pub fn move_link(
+        &mut self,
+        from: &CollectionName,
+        to: Option<&CollectionName>,
+    ) -> Result<(), StateError> {
+        let Some(link) = find_link(&self.transaction, &from.into())? else { return Ok(()) };
+        self.transaction.delete(&Key::Link(from.into()));
+        if let Some(to) = to {
+            self.transaction.put_message(&Key::Link(to.into()), &link);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn reserved(scope: &Scope, link: &Link) -> Failure {
+    let what = match link.phase() {
+        phase if phase.is_mirror() => "a mirror",
+        Phase::Fenced(_) => "fenced in favour of a mirror",
+        _ => "the target of an unfinished fetch or push",
+    };
+    Failure::new(Code::ReadOnly, format!("{scope} is {what}"))
+        .hint("`ratoon mirror list` shows it, and `ratoon mirror drop` ends it")
+}

@@ -1,0 +1,112 @@
+//! Starts a fetch or a mirror, or points an existing link at a source. It never replaces records
+//! without permission.
+
+use crate::proto::internal::v1::Link;
+use crate::proto::v1;
+use crate::types::{Code, Failure, Scope};
+
+use super::phase::{Phase, Purpose};
+use super::reservations::reserved;
+use super::{collections_of, find_link, status};
+use crate::state::apply::Execution;
+use crate::state::catalog;
+use crate::state::error::RequestError;
+
+impl Execution<'_> {
+    pub(super) fn start_link(
+        &mut self,
+        scope: &Scope,
+        options: &v1::StartLinkRequest,
+    ) -> Result<(), RequestError> {
+        if !options.remote.is_empty() {
+            status::remote(&self.transaction, &options.remote)?;
+        }
+        let mut link = find_link(&self.transaction, scope)?.unwrap_or_default();
+        let old = link.options.replace(options.clone()).unwrap_or_default();
+        let is_same_source = old.source == options.source && old.moment == options.moment;
+        let has_diverged = link.has_diverged() && is_same_source && old.remote == options.remote;
+        link.failure = None;
+        link.contact_ms = self.time().assumed_ms;
+
+        let phase = link.phase();
+        let purpose = if options.mirror { Purpose::Mirror } else { Purpose::Fetch };
+        if phase == Phase::Fetching && purpose == Purpose::Fetch && is_same_source {
+            // An interrupted fetch continues where it was.
+            return self.put_link(scope, link);
+        }
+        if !phase.may_start(purpose) {
+            return Err(reserved(scope, &link).into());
+        }
+        let is_replaced = self.is_replaced(scope, &link, options.overwrite, has_diverged)?;
+        if is_replaced {
+            link.forget_source();
+        }
+        if old.moment.is_some() || options.moment.is_some() {
+            link.offset = None;
+        }
+        if !is_same_source || options.moment.is_some() {
+            link.forget_position();
+        }
+
+        let is_frozen = phase.is_read_only();
+        link.set_phase(&phase.after_start(purpose, is_replaced));
+        link.received = None;
+        link.awaited = None;
+        if !is_frozen {
+            self.freeze(scope, &mut link)?;
+        }
+        self.update_reasons(&link)?;
+        self.put_link(scope, link)
+    }
+
+    /// Whether a link begins anew. Fails if that would replace records without permission.
+    /// `overwrite` is the id of the scope that the client has agreed to replace, or 0.
+    fn is_replaced(
+        &self,
+        scope: &Scope,
+        link: &Link,
+        overwrite: u64,
+        has_diverged: bool,
+    ) -> Result<bool, RequestError> {
+        if collections_of(&self.transaction, scope)?.is_empty() {
+            return Ok(overwrite > 0 || !link.is_read_only());
+        }
+        let id = catalog::scope_id(&self.transaction, scope)?;
+        if overwrite == id {
+            return Ok(true);
+        }
+        let (code, problem) = if overwrite > 0 {
+            (Code::AlreadyExists, format!("does not have the id {overwrite}"))
+        } else if has_diverged {
+            (Code::Diverged, "has diverged from its source".to_owned())
+        } else if link.is_read_only() {
+            return Ok(false);
+        } else if let (Phase::Copy, Some(published)) = (link.phase(), &link.published) {
+            if !self.has_changed(scope, published.index)? {
+                return Ok(false);
+            }
+            (Code::Diverged, "was changed here after it was copied".to_owned())
+        } else {
+            (Code::AlreadyExists, "exists already, and accepts writes".to_owned())
+        };
+        let mut hint = format!("choose another name, or replace its content with --overwrite {id}");
+        if code == Code::AlreadyExists
+            && link.options.as_ref().is_some_and(|options| options.mirror)
+        {
+            hint += &format!("; for a failback, first run `ratoon mirror fence {scope}`");
+        }
+        Err(Failure::new(code, format!("{scope} {problem}")).hint(hint).into())
+    }
+}
+
+impl Link {
+    /// The next page is then treated like a first contact.
+    fn forget_source(&mut self) {
+        self.forget_position();
+        self.lineage.clear();
+        self.offset = None;
+        self.published = None;
+        self.is_current = false;
+        self.changed_index = 0;
+    }
+}
