@@ -5,13 +5,16 @@
 //! cursor (`receive.rs`). `phase.rs` has the table of a link's phases. This file dispatches the commands,
 //! and stores the rows of links and remotes.
 
+mod binding;
 mod failover;
 mod members;
 mod phase;
+mod publish;
 mod ranges;
 mod receive;
 mod reservations;
 mod source;
+mod staging;
 mod start;
 mod status;
 mod upload;

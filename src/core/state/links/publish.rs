@@ -1,0 +1,154 @@
+//! Publishes what a link has staged. One entry changes all members, so readers never see a part of it.
+
+use crate::codec::stored::{CommitTime, Layer};
+use crate::limits::LINK_VERIFY_MS;
+use crate::proto::internal::v1::wanted_range::Kind;
+use crate::proto::internal::v1::{Link, Member, Page, Published};
+use crate::types::{Code, CollectionName, Failure, LayerId, Name, Scope, SettingsChange};
+
+use crate::state::apply::Execution;
+use crate::state::catalog;
+use crate::state::collections::updated_settings;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::read::list_tags;
+
+impl Execution<'_> {
+    /// Makes the staged rows, names and settings of all members visible. `time` is the source's.
+    pub(super) fn publish(
+        &mut self,
+        scope: &Scope,
+        link: &mut Link,
+        time: CommitTime,
+    ) -> Result<(), RequestError> {
+        let renamed = self.publish_names(scope, link)?;
+        let phase = link.phase();
+        for member in &mut link.members {
+            let id = member.layer;
+            let mut layer = self.layer(id)?;
+            let is_configured = adopt_settings(&mut layer, member);
+            let has_staged = layer.frozen.is_some_and(|frozen| frozen.published_counts.is_some());
+            if has_staged {
+                link.changed_index = link.contact_index;
+            }
+            // Records expire by the time of the cut, so it must move even if nothing was staged.
+            let may_expire = layer.stored.has_expiry || !layer.below.is_empty();
+            if !phase.is_mirror() {
+                self.thaw(id, &mut layer);
+            } else if has_staged || may_expire || member.is_hidden || is_configured {
+                let time = self.not_before_cut(&layer, time);
+                self.cut(id, &mut layer, phase.freeze_reason(), time);
+            } else {
+                continue;
+            }
+            if member.is_hidden {
+                member.is_hidden = false;
+                self.require_capacity(1)?;
+                layer.changes.trimmed_to = self.index();
+                self.put_collection(&name_of(scope, member)?, id, &layer, None)?;
+                continue;
+            }
+            self.put_layer(id, &layer)?;
+            // A rename has already stored the event of this entry.
+            if is_configured && !renamed.contains(&id) {
+                let place = catalog::placement(&self.transaction, layer.collection_id)?;
+                self.put_event(layer.collection_id, place)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops and renames collections as the source has. Returns the layers of the renamed ones.
+    fn publish_names(
+        &mut self,
+        scope: &Scope,
+        link: &mut Link,
+    ) -> Result<Vec<LayerId>, RequestError> {
+        let mut renamed = Vec::new();
+        for member in link.members.iter().filter(|member| !member.is_hidden) {
+            let id = self.layer(member.layer)?.collection_id;
+            let name = catalog::current_name(&self.transaction, id)?;
+            let name = name.ok_or_else(|| StateError::corrupt("a member of a link has no name"))?;
+            if member.source_id() == 0 {
+                self.require_droppable(scope, link, &name)?;
+                self.release_member(member)?;
+                self.drop_one(&name, self.collection(&name)?)?;
+            } else if name != name_of(scope, member)? {
+                renamed.push((name_of(scope, member)?, self.collection(&name)?));
+                self.move_link(&name, None)?;
+                self.transaction.delete(&Key::Collection(name));
+            }
+        }
+        link.members.retain(|member| member.source_id() > 0);
+        // Two collections may swap their names, so all old names are deleted first.
+        for (name, entry) in &renamed {
+            self.put_name(name, entry)?;
+        }
+        Ok(renamed.iter().map(|(_, entry)| entry.layer).collect())
+    }
+
+    /// The clock of a new source may be behind. Records that have expired here must not return, because
+    /// garbage collection may delete them at any time.
+    fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
+        let (cut, now) = (layer.frozen.map_or(time, |frozen| frozen.cut.time), self.time());
+        CommitTime {
+            monotonic_ms: time.monotonic_ms.max(cut.monotonic_ms.min(now.monotonic_ms)),
+            assumed_ms: time.assumed_ms.max(cut.assumed_ms.min(now.assumed_ms)),
+            ..time
+        }
+    }
+
+    /// Tagged copies serve as backups, so a fetch or push does not drop them unasked. A mirror does,
+    /// because it must not stop.
+    fn require_droppable(
+        &self,
+        scope: &Scope,
+        link: &Link,
+        name: &CollectionName,
+    ) -> Result<(), RequestError> {
+        let is_permitted =
+            link.options.as_ref().is_some_and(|options| options.mirror || options.overwrite > 0);
+        if is_permitted || list_tags(&self.transaction, name)?.is_empty() {
+            return Ok(());
+        }
+        let message = format!("the source no longer has {}, but {name} has tags", name.name);
+        let id = catalog::scope_id(&self.transaction, scope)?;
+        let hint =
+            format!("clone what you need into another namespace, then pass --overwrite {id}");
+        Err(Failure::new(Code::HasDependants, message).hint(hint).into())
+    }
+
+    pub(super) fn note_published(&self, link: &mut Link, page: &Page, age_ms: u64) {
+        let at_ms = self.time().assumed_ms;
+        link.published = Some(Published {
+            index: self.index(),
+            at_ms,
+            age_ms,
+            source_index: page.index,
+            source_unix_ms: page.unix_ms,
+            source_ms: page.source_ms,
+        });
+        link.is_current = true;
+        let is_due =
+            link.verified_ms == 0 || at_ms.saturating_sub(link.verified_ms) > LINK_VERIFY_MS;
+        if link.phase().is_mirror() && is_due && link.wanted.is_empty() {
+            link.want_all(Kind::Verify);
+        }
+    }
+}
+
+/// Takes the settings of the source, except the length of the history. Returns whether any has changed.
+fn adopt_settings(layer: &mut Layer, member: &Member) -> bool {
+    let change =
+        member.source.as_ref().and_then(|source| source.settings.clone()).unwrap_or_default();
+    let change = SettingsChange { history_ms: None, ..change };
+    let settings = updated_settings(layer.settings.clone(), &change);
+    let has_changed = settings != layer.settings;
+    layer.settings = settings;
+    has_changed
+}
+
+fn name_of(scope: &Scope, member: &Member) -> Result<CollectionName, Failure> {
+    let name = member.source.as_ref().map_or("", |source| &source.name);
+    Ok(scope.with_name(Name::parse("collection", name)?))
+}

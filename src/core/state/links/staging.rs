@@ -1,0 +1,227 @@
+//! Stages the rows of a page above the cut, and decides which ranges are still wanted. Readers see none
+//! of this before a publication.
+
+use std::collections::BTreeMap;
+
+use crate::codec::stored::CommitTime;
+use crate::limits::{BATCH_READ_BYTES_MAX, KIB, SCAN_PAGE_READ_BYTES_MAX};
+use crate::proto::internal::v1::wanted_range::Kind;
+use crate::proto::internal::v1::{Link, Page, WantedRange};
+use crate::proto::v1::event::Kind as Event;
+use crate::types::{CollectionId, LayerId, Scope};
+use ratoon_api::files::{chunks_of, content_bytes};
+
+use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
+use super::receive::malformed;
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::read::ScanBudget;
+use crate::state::read::feed::feed;
+use crate::state::read::lookup::Value;
+use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::state::write::Values;
+
+/// The changes of its own that a failback asks for at once.
+const TAIL_SIZE: ScanBudget = ScanBudget { rows: 1_000, bytes: 512 * KIB as u64 };
+/// For each row that a page may have, the receiver reads this many of its own: to find what a copied
+/// range no longer has, and to compute sums.
+const COPY_READS_PER_ROW: usize = 3;
+const SUM_READS_PER_ROW: usize = 48;
+
+/// The layers of a link's members, by the id of their source.
+pub(super) type Layers = BTreeMap<CollectionId, LayerId>;
+
+impl Execution<'_> {
+    /// Writes the rows of a page, and deletes what its copied ranges do not have.
+    pub(super) fn stage_rows(
+        &mut self,
+        link: &mut Link,
+        layers: &Layers,
+        page: &Page,
+    ) -> Result<(), RequestError> {
+        let mut values = self.values_of(link, layers, page)?;
+        self.add_deletions(link, layers, page, &mut values)?;
+        let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
+        for (id, values) in values {
+            let mut layer = self.layer(id)?;
+            let written = self.write_values(id, &mut layer, &values, work_bytes_max)?;
+            self.transaction.put(&Key::Layer(id), &layer);
+            let received = link.received.get_or_insert_default();
+            received.records += written.rows as u64;
+            received.bytes += written.bytes;
+        }
+        Ok(())
+    }
+
+    /// The rows of a page, with expiry times by the clocks of this cluster.
+    fn values_of(
+        &self,
+        link: &mut Link,
+        layers: &Layers,
+        page: &Page,
+    ) -> Result<BTreeMap<LayerId, Values>, RequestError> {
+        let offset = link.offset.unwrap_or_default();
+        let mut values = BTreeMap::<LayerId, Values>::new();
+        for row in &page.rows {
+            if let Some(value) = &row.value {
+                self.require_content(&row.content_type, value)?;
+                let content_bytes = content_bytes(&chunks_of(&row.content_type, value)?);
+                let received = link.received.get_or_insert_default();
+                received.file_bytes = received.file_bytes.saturating_add(content_bytes);
+            }
+            let expires = row.expires.map(|expires| offset.to_local(expires));
+            let content_type = row.content_type.clone();
+            let value =
+                row.value.clone().map(|bytes| Value { version: 0, expires, content_type, bytes });
+            let layer = layers.get(&row.collection_id).ok_or_else(malformed)?;
+            values.entry(*layer).or_default().insert(row.key.clone(), value);
+        }
+        Ok(values)
+    }
+
+    /// Adds a deletion for each key of a copied range that the page does not have. The part of a range
+    /// that exceeds the budget is compared later.
+    fn add_deletions(
+        &self,
+        link: &mut Link,
+        layers: &Layers,
+        page: &Page,
+        values: &mut BTreeMap<LayerId, Values>,
+    ) -> Result<(), RequestError> {
+        let rows = page_size(page.page_bytes).rows * COPY_READS_PER_ROW;
+        let mut left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
+        for range in page.ranges.iter().flat_map(|sent| &sent.range) {
+            if range.kind() != Kind::Copy || !link.awaits(range) {
+                continue;
+            }
+            let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+            let staged = self.staged_view(id, BEFORE_EXPIRY)?;
+            let values = values.entry(id).or_default();
+            let RangeRead { rest, work, .. } = if left.rows > 0 && left.bytes > 0 {
+                range.read(&self.transaction, &staged, left, |record| {
+                    values.entry(record.key).or_insert(None);
+                })?
+            } else {
+                RangeRead { rest: Some(range.start.clone()), ..RangeRead::default() }
+            };
+            left = left.minus(work);
+            self.work_bytes.update(|bytes| bytes + work.bytes as usize);
+            advance(&mut link.wanted, range);
+            if let Some(start) = rest {
+                let kind = Kind::Compare.into();
+                want(&mut link.wanted, WantedRange { kind, start, ..range.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    fn staged_view(&self, id: LayerId, time: CommitTime) -> Result<ReadView, StateError> {
+        Ok(ReadView::of_layer(id, &self.layer(id)?, self.index(), time))
+    }
+
+    /// Wants a copy, or finer sums, of each range whose sum differs.
+    pub(super) fn compare_sums(
+        &self,
+        link: &mut Link,
+        layers: &Layers,
+        page: &Page,
+        time: CommitTime,
+    ) -> Result<(), RequestError> {
+        let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
+        let mut left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
+        let offset = link.offset.unwrap_or_default();
+        for sent in &page.ranges {
+            let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
+                continue;
+            };
+            let is_proof = range.kind() >= Kind::Prove;
+            // While other ranges are wanted, a difference would not be a defect.
+            let is_early = is_proof && link.wants_before(Kind::Prove);
+            if left.rows == 0 || left.bytes == 0 || is_early || !link.awaits(range) {
+                continue;
+            }
+            let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+            let staged = self.staged_view(id, time)?;
+            let mut sum = RangeSum::default();
+            let read =
+                range.read(&self.transaction, &staged, left, |record| sum.add(&record, offset))?;
+            left = left.minus(read.work);
+            self.work_bytes.update(|bytes| bytes + read.work.bytes as usize);
+            advance(&mut link.wanted, range);
+            if read.rest.is_some() || sum.finish() != sent.sum {
+                let received = link.received.get_or_insert_default();
+                if is_proof && read.rest.is_none() {
+                    received.repaired_ranges += 1;
+                }
+                let kind = kind_after_difference(range.kind(), &read).into();
+                want(&mut link.wanted, WantedRange { kind, ..range.clone() });
+            }
+            let is_first_copy = link.lineage.len() == 1 && !link.is_current;
+            let covers_everything = range.kind() == Kind::Verify || is_first_copy;
+            if covers_everything && link.wanted.iter().all(|range| range.kind() <= Kind::Refine) {
+                link.verified_ms = self.time().assumed_ms;
+            }
+        }
+        Ok(())
+    }
+
+    /// During a failback: wants the next keys and ranges that this cluster wrote after the promotion.
+    pub(super) fn want_own_changes(
+        &mut self,
+        scope: &Scope,
+        link: &mut Link,
+    ) -> Result<(), RequestError> {
+        let is_due = link.wanted.iter().all(|range| range.kind() >= Kind::Prove);
+        let Some(cursor) = link.tail.take_if(|_| is_due) else { return Ok(()) };
+        let page = match feed(&self.transaction, scope, &cursor, true, TAIL_SIZE) {
+            Ok(page) => page,
+            // Without the feed, any key may have been written here.
+            Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {
+                link.want_all(Kind::Compare);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        let mut source_ids = BTreeMap::new();
+        for member in link.members.iter().filter(|member| member.source_id() > 0) {
+            source_ids.insert(self.layer(member.layer)?.collection_id, member.source_id());
+        }
+        for event in page.events {
+            let Some(id) = source_ids.get(&event.collection_id) else { continue };
+            let (kind, end) = match event.kind {
+                Event::Put | Event::Delete => (Kind::Copy, [&event.key[..], &[0]].concat().into()),
+                Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
+                Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
+                Event::Configure | Event::Drop | Event::Unspecified => continue,
+            };
+            want(
+                &mut link.wanted,
+                WantedRange { start: event.key, end, ..WantedRange::whole(kind, *id) },
+            );
+        }
+        link.tail = (!page.caught_up).then_some(page.cursor);
+        if let Some(slot) = link.slot_of_source(scope).filter(|_| page.caught_up) {
+            self.remove_slot(slot);
+        }
+        Ok(())
+    }
+}
+
+impl Link {
+    /// Whether a range of a page answers the beginning of a wanted one.
+    fn awaits(&self, sent: &WantedRange) -> bool {
+        self.wanted.iter().any(|wanted| wanted.begins_with(sent))
+    }
+}
+
+/// Finer sums cost a round trip, which only a large range repays.
+fn kind_after_difference(compared: Kind, read: &RangeRead) -> Kind {
+    let is_large =
+        read.size.rows > 2 * REFINED_SIZE.rows || read.size.bytes > 2 * REFINED_SIZE.bytes;
+    if is_large && read.rest.is_none() && compared != Kind::Refine {
+        Kind::Refine
+    } else {
+        Kind::Copy
+    }
+}
