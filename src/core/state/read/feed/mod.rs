@@ -1,0 +1,204 @@
+//! The change feed of a scope, page by page.
+//!
+//! The events of collections divide the past into *spans*, in which a collection had one name and one
+//! layer. The feed merges the changes of all spans by the index at which readers first saw them. A page
+//! and the index that it vouches for come from the same view, so a heartbeat cannot overtake an event.
+
+mod reader;
+mod spans;
+
+use bytes::Bytes;
+
+use crate::codec::stored::{Cluster, Placement};
+use crate::kv::View;
+use crate::limits::KEY_BYTES_MAX;
+use crate::proto::internal::v1::FeedCursor;
+use crate::proto::v1::{self, event::Kind};
+use crate::types::{Code, CollectionId, CollectionName, Digest, Failure, Index, Moment, Scope};
+
+use super::lookup::Value;
+use super::merge_iterator::ScanBudget;
+use super::page_cursor::invalid;
+use super::read_view::{require_applied, tag_row};
+use crate::state::commits::{index_at, may_have_committed};
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::{catalog, read, rows};
+
+/// A change. `changes.proto` explains the fields.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct FeedEvent {
+    pub kind: Kind,
+    pub index: Index,
+    pub collection_id: CollectionId,
+    pub collection: String,
+    pub key: Bytes,
+    pub value: Option<Value>,
+    pub end: Bytes,
+    pub previous_name: String,
+}
+
+pub struct FeedPage {
+    pub events: Vec<FeedEvent>,
+    pub cursor: FeedCursor,
+    pub caught_up: bool,
+    /// What the page has read, as the bytes of records that take as long.
+    pub cost_bytes: u64,
+}
+
+/// The first bytes of a digest, where a collision does little harm.
+pub fn short_hash(bytes: &[u8]) -> u64 {
+    let digest = Digest::of(bytes).0;
+    u64::from_le_bytes(std::array::from_fn(|at| digest[at]))
+}
+
+/// Identifies a scope among all clusters.
+pub fn scope_hash(cluster: &[u8], scope: &Scope) -> u64 {
+    short_hash(&[cluster, scope.to_string().as_bytes()].concat())
+}
+
+pub fn own_hash(view: &dyn View, scope: &Scope) -> Result<u64, StateError> {
+    Ok(scope_hash(&rows::required::<Cluster>(view, &Key::Cluster)?.id, scope))
+}
+
+/// The cursor before the first change after an index.
+pub fn cursor_after(
+    view: &dyn View,
+    scope: &Scope,
+    index: Index,
+) -> Result<FeedCursor, RequestError> {
+    let (id, applied) = (catalog::scope_id(view, scope)?, require_applied(view, 0)?);
+    Ok(FeedCursor {
+        index: index.saturating_add(1),
+        scope_id: if scope.name.is_some() { id } else { 0 },
+        scope_hash: own_hash(view, scope)?,
+        min_index: index,
+        min_ms: if index == applied.index { applied.time.monotonic_ms } else { 0 },
+        ..FeedCursor::default()
+    })
+}
+
+/// The cursor with which a watch begins.
+pub fn start_watch(
+    view: &dyn View,
+    scope: &Scope,
+    from: &Moment,
+    with_content: bool,
+) -> Result<FeedCursor, RequestError> {
+    let index = match (from, scope.collection()) {
+        (Moment::Now, _) => read::applied(view)?,
+        (Moment::Index(index), _) => *index,
+        (Moment::Time(unix_ms), _) => index_at(view, *unix_ms)?.unwrap_or(0),
+        (Moment::Tag(tag), Some(name)) => {
+            tag_row(view, &name, catalog::scope_id(view, scope)?, tag)?.at.index
+        }
+        _ => {
+            let message = "a watch begins at an index, a time, or a tag of its collection";
+            return Err(Failure::new(Code::InvalidArgument, message).into());
+        }
+    };
+    let cursor = cursor_after(view, scope, index)?;
+    if let Some(name) = scope.collection() {
+        refuse_namesake(view, &name, &cursor)?;
+    }
+    let is_initial = with_content && index > 0;
+    // The content is sent as of `index` itself; changes begin after it.
+    let first_index = if is_initial { cursor.index - 1 } else { cursor.index };
+    Ok(FeedCursor { index: first_index, with_content, is_initial, ..cursor })
+}
+
+/// Fails if another collection had this name after a cursor: a watch would skip its last changes.
+fn refuse_namesake(
+    view: &dyn View,
+    name: &CollectionName,
+    cursor: &FeedCursor,
+) -> Result<(), RequestError> {
+    let has_name = |place: Placement| {
+        place.namespace == name.namespace.as_str() && place.name == name.name.as_str()
+    };
+    for row in
+        rows::events().starting_at(&Key::Event { index: cursor.index, collection_id: 0 }).rows(view)
+    {
+        let ((index, id), event) = row?;
+        if id != cursor.scope_id && event.before.is_some_and(has_name) {
+            let message = format!("{name} was another collection before index {index}");
+            let hint = "watch the whole namespace, or begin again with the content (--content)";
+            return Err(Failure::new(Code::CollectionNotFound, message).hint(hint).into());
+        }
+    }
+    Ok(())
+}
+
+/// One response of a watch.
+pub fn watch(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &mut FeedCursor,
+    is_latest: bool,
+    size: ScanBudget,
+) -> Result<v1::WatchResponse, RequestError> {
+    let page = feed(view, scope, cursor, is_latest, size)?;
+    let now = read::time(view)?;
+    *cursor = page.cursor;
+    let events = page.events.into_iter().map(|event| {
+        let FeedEvent { kind, index, collection_id, collection, key, value, end, previous_name } =
+            event;
+        let record = matches!(kind, Kind::Put | Kind::Delete | Kind::DeleteRange)
+            .then(|| value.unwrap_or_default().into_record(key, now));
+        v1::Event {
+            kind: kind.into(),
+            index,
+            collection_id,
+            collection,
+            record,
+            end,
+            previous_name,
+        }
+    });
+    Ok(v1::WatchResponse {
+        events: events.collect(),
+        cursor: prost::Message::encode_to_vec(cursor).into(),
+        index: if cursor.is_initial { 0 } else { cursor.index - 1 },
+        caught_up: page.caught_up,
+    })
+}
+
+/// The events from a cursor on: at most `size.rows`, and more than `size.bytes` only if it is one.
+///
+/// With `is_latest`, a change is omitted if its key was written again, and values are those of the view.
+pub fn feed(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+    is_latest: bool,
+    size: ScanBudget,
+) -> Result<FeedPage, RequestError> {
+    if cursor.scope_hash != own_hash(view, scope)? {
+        return Err(invalid("belongs to another scope or cluster").into());
+    }
+    if cursor.index == 0 || cursor.key.len() > KEY_BYTES_MAX {
+        return Err(invalid("is malformed").into());
+    }
+    let applied = require_applied(view, cursor.min_index.max(cursor.index - 1))?;
+    if cursor.min_ms > 0 && !may_have_committed(view, cursor.min_index, cursor.min_ms)? {
+        let message = format!(
+            "the log of {scope} has another entry at index {} than before",
+            cursor.min_index
+        );
+        let hint =
+            "if its cluster was started from old disks, the reader has changes that it has lost";
+        return Err(Failure::new(Code::Diverged, message).hint(hint).into());
+    }
+    reader::read_page(view, scope, cursor, applied, is_latest, size)
+}
+
+/// The refusal of a cursor after which changes up to the index `to` were deleted.
+fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
+    let from = cursor.index - 1;
+    let message = format!("some changes of {scope} between index {from} and {to} are gone");
+    let hint = format!(
+        "begin again with the content (--content), or accept the gap and watch from index {to}; a \
+         longer history or a slot keeps changes longer"
+    );
+    Failure::new(Code::BelowGcHorizon, message).hint(hint).into()
+}

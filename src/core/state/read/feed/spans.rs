@@ -1,0 +1,142 @@
+//! Divides the past of a scope into spans, by the events of its collections. It reads no records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::codec::stored::{CollectionEvent, Counters, Placement};
+use crate::kv::View;
+use crate::proto::internal::v1::FeedCursor;
+use crate::proto::v1::event::Kind;
+use crate::types::{Code, CollectionId, Failure, Index, Scope};
+
+use super::{FeedEvent, gap};
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::read::lookup::Value;
+use crate::state::{catalog, rows};
+
+/// A collection from one of its events to the next.
+pub struct Span {
+    /// The event that began it; of no kind if that was before the cursor.
+    pub opening: FeedEvent,
+    pub layer: u64,
+    /// Index of the next event.
+    pub until: Index,
+    /// The collection is still in the scope, with this layer.
+    pub is_current: bool,
+}
+
+impl Span {
+    fn new(collection_id: CollectionId, index: Index, kind: Kind, place: &Placement) -> Span {
+        let collection = place.name.clone();
+        let opening = FeedEvent { kind, index, collection_id, collection, ..FeedEvent::default() };
+        Span { opening, layer: place.layer, until: Index::MAX, is_current: false }
+    }
+
+    pub fn event(&self, kind: Kind, index: Index, key: Bytes, value: Option<Value>) -> FeedEvent {
+        FeedEvent { kind, index, key, value, previous_name: String::new(), ..self.opening.clone() }
+    }
+}
+
+/// The spans from a cursor on, by collection and then by index.
+pub struct Spans {
+    pub all: Vec<Span>,
+    /// The rows of events that were read, including those of other scopes.
+    pub event_rows: usize,
+}
+
+impl Spans {
+    pub fn load(
+        view: &dyn View,
+        scope: &Scope,
+        cursor: &FeedCursor,
+    ) -> Result<Spans, RequestError> {
+        // The initial content already includes the events at its own index.
+        let (first_kind, from) = if cursor.is_initial {
+            (Kind::Enter, cursor.index + 1)
+        } else {
+            (Kind::Unspecified, cursor.index)
+        };
+        let trimmed_to = rows::required::<Counters>(view, &Key::Counters)?.events_trimmed_to;
+        if trimmed_to >= from {
+            return Err(gap(scope, cursor, trimmed_to));
+        }
+        let first_span = |id, place: &Placement| Span::new(id, cursor.index, first_kind, place);
+        let mut spans: BTreeMap<CollectionId, Vec<Span>> = BTreeMap::new();
+        let mut event_rows = 0;
+        let events = rows::events().starting_at(&Key::Event { index: from, collection_id: 0 });
+        for row in events.rows(view) {
+            let ((index, id), CollectionEvent { before, after, is_empty }) = row?;
+            event_rows += 1;
+            let is_in_scope = |place: &Placement| {
+                place.namespace == scope.namespace.as_str() && [0, id].contains(&cursor.scope_id)
+            };
+            let (before, after) = (before.filter(is_in_scope), after.filter(is_in_scope));
+            let Some((kind, place)) = classify(before.as_ref(), after.as_ref(), is_empty) else {
+                continue;
+            };
+            let first = before.iter().map(|before| first_span(id, before));
+            let of_collection = spans.entry(id).or_insert_with(|| first.collect());
+            let mut span = Span::new(id, index, kind, place);
+            if let Some(previous) = of_collection.last_mut() {
+                previous.until = index;
+                if kind == Kind::Rename {
+                    span.opening.previous_name = previous.opening.collection.clone();
+                }
+            }
+            of_collection.push(span);
+        }
+        for (id, place) in current_places(view, scope, cursor)? {
+            let all = spans.entry(id).or_insert_with(|| vec![first_span(id, &place)]);
+            for span in all.iter_mut().rev().take_while(|span| span.opening.kind != Kind::Drop) {
+                span.is_current = span.layer == place.layer;
+            }
+        }
+        if spans.is_empty() {
+            catalog::require_namespace(view, &scope.namespace)?;
+            if scope.name.is_some() {
+                let message = format!("the watched collection {scope} was dropped");
+                return Err(Failure::new(Code::CollectionNotFound, message).into());
+            }
+        }
+        Ok(Spans { all: spans.into_values().flatten().collect(), event_rows })
+    }
+}
+
+/// What an event means to a reader of the scope. A side that is outside the scope is None.
+fn classify<'a>(
+    before: Option<&'a Placement>,
+    after: Option<&'a Placement>,
+    is_empty: bool,
+) -> Option<(Kind, &'a Placement)> {
+    Some(match (before, after) {
+        (None, None) => return None,
+        (None, Some(after)) if is_empty => (Kind::Create, after),
+        (None, Some(after)) => (Kind::Enter, after),
+        (Some(before), None) => (Kind::Drop, before),
+        (Some(before), Some(after)) if before.layer != after.layer => (Kind::Truncate, after),
+        (Some(before), Some(after)) if before.name != after.name => (Kind::Rename, after),
+        (Some(_), Some(after)) => (Kind::Configure, after),
+    })
+}
+
+/// The collections of the scope now. A watched collection is found by its id, so it may be renamed.
+fn current_places(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+) -> Result<BTreeMap<CollectionId, Placement>, StateError> {
+    let namespace = &scope.namespace;
+    if scope.name.is_some() {
+        let place = catalog::placement(view, cursor.scope_id)?;
+        let place = place.filter(|place| place.namespace == namespace.as_str());
+        return Ok(place.map(|place| (cursor.scope_id, place)).into_iter().collect());
+    }
+    let collections = rows::collections(Some(namespace)).rows(view).map(|row| {
+        let (name, entry) = row?;
+        let (namespace, name) = (namespace.to_string(), name.name.to_string());
+        Ok((entry.collection_id, Placement { namespace, name, layer: entry.layer }))
+    });
+    collections.collect()
+}
