@@ -70,10 +70,8 @@ pub fn published_at(
     layer: &Layer,
     version: Index,
 ) -> Result<Option<Index>, StateError> {
-    match version_at(view, id, layer, version)? < version {
-        true => next_cut(view, id, version),
-        false => Ok(Some(version)),
-    }
+    let was_staged = version_at(view, id, layer, version)? < version;
+    if was_staged { next_cut(view, id, version) } else { Ok(Some(version)) }
 }
 
 /// The newest cut of a mirror whose content the source had by a time of day.
@@ -86,12 +84,18 @@ pub fn cut_by_time(
     let Some(Frozen { reason: FreezeReason::Mirror, cut, .. }) = layer.frozen else {
         return Ok(None);
     };
-    let (mut low, mut high, mut found) = (layer.changes.first_cut, cut.index + 1, None);
+    // A binary search over indexes, because the times of cuts ascend.
+    let mut low = layer.changes.first_cut;
+    let mut high = cut.index + 1;
+    let mut found = None;
     while low < high {
         let middle = low + (high - low) / 2;
         match cut_at(view, id, layer, middle)? {
             Some(cut) if cut.time.unix_ms > unix_ms => high = cut.index,
-            cut => (low, found) = (middle + 1, cut.map(|cut| cut.index)),
+            cut => {
+                low = middle + 1;
+                found = cut.map(|cut| cut.index);
+            }
         }
     }
     Ok(found)
@@ -153,32 +157,43 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         let staged = rows::changes_from(id, from, Bytes::new()).rows(&self.transaction);
         let staged: Vec<_> = staged.take(rows_max + 1).collect::<Result<_, _>>()?;
-        let Some(frozen) = &mut layer.frozen else { return Ok(()) };
+        let Some(frozen) = layer.frozen else { return Ok(()) };
         let mut deleted_bytes = 0;
         for (position, ((index, key), _)) in staged.into_iter().enumerate() {
             if position == rows_max || deleted_bytes > GARBAGE_STEP_BYTES_MAX {
-                frozen.reason = FreezeReason::Rollback(index);
+                layer.frozen = Some(Frozen { reason: FreezeReason::Rollback(index), ..frozen });
                 return Ok(());
             }
-            let row = Key::Record { layer: id, key: key.clone(), index }.encode();
-            let stored = self.transaction.get(Family::Records, &row)?;
-            let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
-            let record = rows::decode_record(&stored)?;
-            self.count_references(&super::files::references(&record)?, -1)?;
-            let bytes = (key.len() + record.value_bytes()) as u64;
-            deleted_bytes += bytes;
-            layer.stored.versions = layer.stored.versions.saturating_sub(1);
-            layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);
-            layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&key));
-            self.transaction.single_delete(Family::Records, row);
-            let change = Key::Change { layer: id, index, key };
-            self.transaction.single_delete(Family::Changes, change.encode());
+            deleted_bytes += self.delete_staged(id, layer, key, index)?;
         }
         layer.counts = frozen.published_counts.unwrap_or(layer.counts);
         // A running pass may have taken a staged version for the newest one of its key.
         layer.counts.inexact |= layer.pass.is_some() && layer.stored.has_expiry;
         self.thaw(id, layer);
         Ok(())
+    }
+
+    /// Deletes one staged version and its change. Returns the bytes of its key and value.
+    fn delete_staged(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        key: Bytes,
+        index: Index,
+    ) -> Result<u64, StateError> {
+        let row = Key::Record { layer: id, key: key.clone(), index }.encode();
+        let stored = self.transaction.get(Family::Records, &row)?;
+        let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
+        let record = rows::decode_record(&stored)?;
+        self.count_references(&super::files::references(&record)?, -1)?;
+        let bytes = (key.len() + record.value_bytes()) as u64;
+        layer.stored.versions = layer.stored.versions.saturating_sub(1);
+        layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&key));
+        self.transaction.single_delete(Family::Records, row);
+        let change = Key::Change { layer: id, index, key };
+        self.transaction.single_delete(Family::Changes, change.encode());
+        Ok(bytes)
     }
 
     /// Deletes up to `rows_max` cuts that no reader of the index `to`, or of a later one, sees.

@@ -33,10 +33,10 @@ impl Slots {
         if self.0.is_empty() || layer.closed_at.is_some() {
             return Ok(Vec::new());
         }
-        let namespace = catalog::current_name(view, layer.collection_id)?.map(|it| it.namespace);
+        let namespace =
+            catalog::current_name(view, layer.collection_id)?.map(|name| name.namespace);
         let slots = self.0.iter().filter(|(name, slot)| {
-            Some(&name.namespace) == namespace.as_ref()
-                && [0, layer.collection_id].contains(&slot.collection_id)
+            Some(&name.namespace) == namespace.as_ref() && covers(slot.collection_id, layer)
         });
         Ok(slots.collect())
     }
@@ -50,9 +50,15 @@ impl Slots {
         now: CommitTime,
     ) -> Result<Index, StateError> {
         let slots = self.of(view, layer)?.into_iter().map(|(_, slot)| slot);
-        let slots = slots.filter(|it| layer.changes.bytes <= it.bytes_max && !is_idle(it, now));
+        let slots =
+            slots.filter(|slot| layer.changes.bytes <= slot.bytes_max && !is_idle(slot, now));
         cuts::version_at(view, id, layer, slots.map(|slot| slot.index).fold(horizon, Index::min))
     }
+}
+
+/// A slot or a guard of a whole namespace stores the id 0.
+fn covers(collection_id: u64, layer: &Layer) -> bool {
+    collection_id == 0 || collection_id == layer.collection_id
 }
 
 fn is_idle(slot: &Slot, now: CommitTime) -> bool {
@@ -66,8 +72,9 @@ pub fn list_slots(
     let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_read(&name.namespace));
     let slots = slots.map(|(name, slot)| {
         let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
-        let (name, lost, unix_ms) =
-            (name.name.to_string(), index < slot.lost_to, slot.set_at.unix_ms);
+        let name = name.name.to_string();
+        let lost = index < slot.lost_to;
+        let unix_ms = slot.set_at.unix_ms;
         v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max }
     });
     Ok(slots.collect())
@@ -121,13 +128,14 @@ impl Execution<'_> {
     }
 
     fn new_slot(&mut self, collection_id: u64, index: Index) -> Result<Slot, RequestError> {
-        let (now, mut slots) = (self.time(), Slots::load(&self.transaction)?.0);
+        let now = self.time();
+        let mut slots = Slots::load(&self.transaction)?.0;
         let is_full = |slots: &[(_, Slot)], client: &str| {
             let own = slots.iter().filter(|(_, slot)| slot.client == client);
             slots.len() >= SLOTS_MAX || own.count() >= SLOTS_OF_CLIENT_MAX
         };
         if is_full(&slots, self.client_name()) {
-            let idle = slots.extract_if(.., |(_, it)| is_idle(it, now) && it.lag_ms_max == 0);
+            let idle = slots.extract_if(.., |(_, slot)| is_idle(slot, now) && slot.lag_ms_max == 0);
             idle.for_each(|(name, _)| self.remove_slot(name));
         }
         if is_full(&slots, self.client_name()) {
@@ -159,7 +167,8 @@ impl Execution<'_> {
     fn own_slot(&self, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
         let slot = self.find::<Slot>(&Key::Slot(name.clone()))?;
         if let (Some(slot), Some(client)) = (&slot, &self.client)
-            && !["", client.name.as_str()].contains(&slot.client.as_str())
+            && !slot.client.is_empty()
+            && slot.client != client.name.as_str()
         {
             client.require(&name.namespace, Right::Own).map_err(|failure| {
                 failure.hint(format!("the slot {name} belongs to another client"))
@@ -182,7 +191,7 @@ impl Execution<'_> {
 
     fn remove_lag_guard(&mut self, CollectionName { namespace, name }: &CollectionName) {
         let guards = &mut self.state.counters.lag_guards;
-        guards.retain(|it| it.namespace != namespace.as_str() || it.slot != name.as_str());
+        guards.retain(|guard| guard.namespace != namespace.as_str() || guard.slot != name.as_str());
     }
 
     /// Marks the slots that needed changes which the layer no longer has.
@@ -202,7 +211,7 @@ impl Execution<'_> {
         let late = self.state.counters.lag_guards.iter().find(|guard| {
             guard.until_ms < self.time().monotonic_ms
                 && guard.namespace == name.namespace.as_str()
-                && [0, layer.collection_id].contains(&guard.collection_id)
+                && covers(guard.collection_id, layer)
         });
         let Some(LagGuard { namespace, slot, .. }) = late else { return Ok(()) };
         let message = format!("a mirror of {name} is further behind than its maximum lag");

@@ -25,6 +25,15 @@ use crate::state::read::read_view::ReadView;
 use crate::state::write::{Values, shown_key};
 use crate::state::{catalog, rows};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StepOutcome {
+    /// More steps follow.
+    Staged,
+    Published,
+    /// The staged rows are rolled back.
+    Abandoned,
+}
+
 /// The last merge or reset of a collection that took several entries.
 pub fn describe_merge(
     view: &dyn View,
@@ -38,11 +47,24 @@ fn layer_at(read_view: &ReadView) -> LayerAt {
     LayerAt { layer: read_view.layers[0].layer, index: read_view.layers[0].max_version }
 }
 
+/// A command with 0 rows asks for the largest step.
 fn step_size(rows: u32) -> usize {
     match rows as usize {
         0 => GARBAGE_STEP_ROWS_MAX,
         rows => rows.min(GARBAGE_STEP_ROWS_MAX),
     }
+}
+
+fn conflict(key: &Bytes) -> Failure {
+    let message = format!("{} was changed in the clone and in its source", shown_key(key));
+    Failure::new(Code::MergeConflict, message).hint("")
+}
+
+fn too_large(key: &Bytes, limit: u64) -> Failure {
+    let message =
+        format!("{} has a value over the collection's limit of {limit} bytes", shown_key(key));
+    Failure::new(Code::ValueTooLarge, message)
+        .hint("`ratoon collection set --value-bytes-max` raises the limit")
 }
 
 impl Execution<'_> {
@@ -57,8 +79,8 @@ impl Execution<'_> {
             client.require(&target.namespace, Right::Own)?;
         }
         let id = self.collection(clone)?.collection_id;
-        let (theirs, base) =
-            (self.current_read_view(id)?, merge_base(&self.transaction, clone, id)?);
+        let theirs = self.current_read_view(id)?;
+        let base = merge_base(&self.transaction, clone, id)?;
         let merge = Merge { on_conflict: on_conflict.into(), step_rows, ..Merge::default() };
         self.begin_merge(&target, merge, &theirs, Some(&base))
     }
@@ -92,6 +114,7 @@ impl Execution<'_> {
             }
             return Ok(Reply::Collections { count, index: self.index() });
         }
+        // The difference needs several entries. Garbage collection must keep both sides until the last.
         self.cut(id, &mut layer, FreezeReason::Merge, self.time());
         self.put_layer(id, &layer)?;
         for side in [theirs].into_iter().chain(base) {
@@ -114,8 +137,8 @@ impl Execution<'_> {
         let side = |LayerAt { layer, index }| {
             self.layer(layer).map(|row| ReadView::of_layer(layer, &row, index, ours.time))
         };
-        let (theirs, base) =
-            (side(merge.theirs.unwrap_or_default())?, merge.base.map(side).transpose()?);
+        let theirs = side(merge.theirs.unwrap_or_default())?;
+        let base = merge.base.map(side).transpose()?;
         let budget = ScanBudget { rows: step_size(merge.step_rows), bytes: GARBAGE_STEP_BYTES_MAX };
         // Even a merge that is refused may have read this much.
         self.work_bytes.update(|bytes| bytes + budget.bytes as usize);
@@ -123,27 +146,16 @@ impl Execution<'_> {
         let (differences, next) = comparison.page(&self.transaction, &merge.next_key, budget)?;
         let mut values = Values::new();
         for Difference { key, theirs, is_conflict, .. } in differences {
-            let limit = layer.settings.value_bytes_max;
-            let (code, problem, hint) = match merge.on_conflict() {
+            match merge.on_conflict() {
                 OnConflict::Ours if is_conflict => continue,
-                OnConflict::Refuse if is_conflict => (
-                    Code::MergeConflict,
-                    "was changed in the clone and in its source".to_owned(),
-                    "",
-                ),
-                _ if theirs.as_ref().is_some_and(|value| value.bytes.len() as u64 > limit) => (
-                    Code::ValueTooLarge,
-                    format!("has a value over the collection's limit of {limit} bytes"),
-                    "`ratoon collection set --value-bytes-max` raises the limit",
-                ),
-                _ => {
-                    values.insert(key, theirs);
-                    continue;
-                }
-            };
-            return Err(Failure::new(code, format!("{} {problem}", shown_key(&key)))
-                .hint(hint)
-                .into());
+                OnConflict::Refuse if is_conflict => return Err(conflict(&key).into()),
+                _ => {}
+            }
+            let limit = layer.settings.value_bytes_max;
+            if theirs.as_ref().is_some_and(|value| value.bytes.len() as u64 > limit) {
+                return Err(too_large(&key, limit).into());
+            }
+            values.insert(key, theirs);
         }
         Ok((values, next))
     }
@@ -164,43 +176,60 @@ impl Execution<'_> {
     }
 
     fn advance_merge(&mut self, step: &AdvanceLayer, mut layer: Layer) -> Result<(), RequestError> {
-        let (id, key) = (step.layer, Key::Merge(step.layer));
-        let merge = rows::message::<Merge>(&self.transaction, &key)?;
+        let id = step.layer;
+        let merge = rows::message::<Merge>(&self.transaction, &Key::Merge(id))?;
         let mut merge = merge.ok_or_else(|| StateError::corrupt("a merge has no row"))?;
-        let page = match step.is_disk_full {
+        let page = if step.is_disk_full {
             // Clients could not even delete records while the merge waits.
-            true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge").into()),
-            false => self.merge_page(id, &layer, &merge),
+            Err(Failure::new(Code::DiskFull, "a disk became full during the merge").into())
+        } else {
+            self.merge_page(id, &layer, &merge)
         };
         let status = merge.status.get_or_insert_default();
-        match page {
+        let outcome = match page {
             Ok((values, next)) => {
                 status.changed += self.write_values(id, &mut layer, &values, u64::MAX)?.rows as u64;
                 merge.next_key = next.unwrap_or_default();
                 if merge.next_key.is_empty() {
-                    status.index = self.index();
                     self.thaw(id, &mut layer);
+                    StepOutcome::Published
+                } else {
+                    StepOutcome::Staged
                 }
             }
-            Err(RequestError::Refused(failure)) => {
-                (status.index, status.changed) = (self.index(), 0);
-                status.failure = Some(failure_to_proto(&failure));
+            Err(RequestError::State(error)) => return Err(error.into()),
+            Err(refusal) => {
+                status.changed = 0;
+                status.failure = Some(failure_to_proto(&Failure::from(refusal)));
                 self.discard_staged(id, &mut layer);
+                StepOutcome::Abandoned
             }
-            Err(error) => return Err(error),
-        }
+        };
         self.put_layer(id, &layer)?;
-        if status.index > 0 {
-            let (theirs, owner) = (merge.theirs.unwrap_or_default(), RetainedBy::Merge(id));
-            if merge.base.is_some() && status.failure.is_none() {
-                let held = Key::Retention { layer: theirs.layer, index: theirs.index, owner };
-                self.move_merge_base(theirs, rows::required(&self.transaction, &held)?)?;
-            }
-            for LayerAt { layer, index } in [theirs].into_iter().chain(merge.base) {
-                self.release(layer, index, RetainedBy::Merge(id))?;
-            }
+        if outcome != StepOutcome::Staged {
+            status.index = self.index();
+            self.release_sides(id, &merge, outcome)?;
         }
-        self.transaction.put_message(&key, &merge);
+        self.transaction.put_message(&Key::Merge(id), &merge);
+        Ok(())
+    }
+
+    /// Ends the retention of what a merge has read. The clone's side of a published merge is the next base.
+    fn release_sides(
+        &mut self,
+        id: LayerId,
+        merge: &Merge,
+        outcome: StepOutcome,
+    ) -> Result<(), StateError> {
+        let theirs = merge.theirs.unwrap_or_default();
+        if merge.base.is_some() && outcome == StepOutcome::Published {
+            let owner = RetainedBy::Merge(id);
+            let retention = Key::Retention { layer: theirs.layer, index: theirs.index, owner };
+            self.move_merge_base(theirs, rows::required(&self.transaction, &retention)?)?;
+        }
+        for LayerAt { layer, index } in [theirs].into_iter().chain(merge.base) {
+            self.release(layer, index, RetainedBy::Merge(id))?;
+        }
         Ok(())
     }
 

@@ -4,23 +4,21 @@
 //! rows of its own layer; for two moments, the changes between them. So the cost follows what was
 //! written, not the size of the collection.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
-use crate::codec::stored::{Commit, LayerRef, RunningTime, Tag};
-use crate::kv::{Family, View};
-use crate::limits::{DIFF_CHANGES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
+use crate::codec::stored::{Commit, Layer, RunningTime, Tag};
+use crate::kv::View;
+use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use crate::proto::v1;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name};
+use crate::types::{Code, CollectionId, CollectionName, Failure, Moment, Name};
 
+use super::diff_candidates::Candidates;
 use super::lookup::{Lookup, Value};
 use super::merge_iterator::ScanBudget;
 use super::page_cursor::{PageCursor, invalid};
-use super::range_deletions::RangeDeletion;
 use super::read_view::{ReadView, read_view_at, resolve};
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::{Key, record_key, version_row, versions_of};
+use crate::state::key::Key;
 use crate::state::{catalog, rows};
 
 /// The tag of a clone that names the content which was last merged.
@@ -51,9 +49,9 @@ impl Comparison {
         start: &Bytes,
         budget: ScanBudget,
     ) -> Result<(Vec<Difference>, Option<Bytes>), StateError> {
-        let mut candidates = Candidates { view, start, budget, keys: BTreeSet::new(), end: None };
-        candidates.collect(self.base.as_ref().unwrap_or(&self.ours), &self.theirs)?;
-        let Candidates { keys, end, .. } = candidates;
+        let earlier = self.base.as_ref().unwrap_or(&self.ours);
+        let Candidates { keys, end } =
+            Candidates::find(view, [earlier, &self.theirs], start, budget)?;
         let mut lookup = Lookup::with_cursors(view, self.theirs.layers.len());
         let (mut differences, mut bytes) = (Vec::new(), 0);
         let keys = keys.into_iter().take_while(|key| end.as_ref().is_none_or(|end| key < end));
@@ -66,7 +64,8 @@ impl Comparison {
             if position > 0 && (position >= budget.rows || bytes > budget.bytes) {
                 return Ok((differences, Some(key)));
             }
-            if !is_same(&ours, &theirs) && !base.as_ref().is_some_and(|it| is_same(it, &theirs)) {
+            let is_unchanged = base.as_ref().is_some_and(|base| is_same(base, &theirs));
+            if !is_same(&ours, &theirs) && !is_unchanged {
                 let is_conflict = base.is_some_and(|base| !is_same(&base, &ours));
                 differences.push(Difference { key, ours, theirs, is_conflict });
             }
@@ -82,109 +81,6 @@ fn is_same(one: &Option<Value>, other: &Option<Value>) -> bool {
     one.bytes == other.bytes
         && one.content_type == other.content_type
         && (one.expires == other.expires || is_shifted)
-}
-
-/// The keys that may differ, from `start` up to `end`.
-struct Candidates<'a> {
-    view: &'a dyn View,
-    start: &'a Bytes,
-    /// For each layer.
-    budget: ScanBudget,
-    keys: BTreeSet<Bytes>,
-    /// Exclusive: the lowest key at which a budget was spent.
-    end: Option<Bytes>,
-}
-
-impl Candidates<'_> {
-    fn collect(&mut self, one: &ReadView, other: &ReadView) -> Result<(), StateError> {
-        let mut layers: BTreeMap<LayerId, [Option<&LayerRef>; 2]> = BTreeMap::new();
-        for (side, read_view) in [one, other].into_iter().enumerate() {
-            read_view
-                .layers
-                .iter()
-                .for_each(|it| layers.entry(it.layer).or_default()[side] = Some(it));
-        }
-        let mut deleted = Vec::new();
-        for (&id, sides) in &layers {
-            let layer = catalog::layer(self.view, id)?;
-            let [first, second] = sides.map(|side| side.map_or(0, |side| side.max_version));
-            let (low, high) = (first.min(second), first.max(second));
-            if layer.stored.ranges > 0 {
-                let ranges = RangeDeletion::all(self.view, id)?.into_iter();
-                deleted.extend(ranges.filter(|it| low < it.index && it.index <= high));
-            }
-            let [one_shift, other_shift] = sides.map(|side| side.map(|side| side.shift));
-            let everything = [(Bytes::new(), None)];
-            if layer.stored.has_expiry && (one.time != other.time || one_shift != other_shift) {
-                self.scan(id, &everything, 0, high)?;
-            } else if low < high {
-                let has_changes = low >= layer.stored.first_write.max(layer.changes.trimmed_to);
-                if !(low > 0 && has_changes && self.add_changes(id, low, high)?) {
-                    self.scan(id, &everything, low, high)?;
-                }
-            }
-        }
-        let mut deleted: Vec<_> = deleted.into_iter().map(|it| (it.start, it.end)).collect();
-        deleted.sort();
-        layers.keys().try_for_each(|id| self.scan(*id, &deleted, 0, Index::MAX))
-    }
-
-    /// Adds the keys written after `low` up to `high`. False if there are too many.
-    fn add_changes(&mut self, id: LayerId, low: Index, high: Index) -> Result<bool, StateError> {
-        let mut keys = Vec::new();
-        for row in rows::changes_from(id, low + 1, Bytes::new()).rows(self.view) {
-            match row? {
-                ((version, _), _) if version > high => break,
-                _ if keys.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) => return Ok(false),
-                ((_, key), _) => keys.push(key),
-            }
-        }
-        self.keys.extend(keys.into_iter().filter(|key| !key.is_empty() && key >= self.start));
-        Ok(true)
-    }
-
-    /// Adds the keys in `ranges`, which are sorted, that have a version after `low` up to `high`.
-    fn scan(
-        &mut self,
-        id: LayerId,
-        ranges: &[(Bytes, Option<Bytes>)],
-        low: Index,
-        high: Index,
-    ) -> Result<(), StateError> {
-        let (mut left, mut from) = (self.budget, self.start.clone());
-        for (start, end) in ranges {
-            let mut cursor = self.view.cursor(Family::Records);
-            cursor.seek(&versions_of(id, start.max(&from)));
-            let mut previous = None;
-            while let Some((row, value)) =
-                cursor.entry().filter(|it| it.0.starts_with(&id.to_be_bytes()))
-            {
-                let (key, version) = record_key(row)?;
-                if end.iter().chain(&self.end).any(|end| key >= *end) {
-                    break;
-                }
-                let is_repeated = previous.as_ref() == Some(&key);
-                if !is_repeated && (left.rows == 0 || left.bytes == 0) {
-                    self.end = Some(key);
-                    return Ok(());
-                }
-                left = left.minus(ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 });
-                if low < version && version <= high {
-                    self.keys.insert(key.clone());
-                }
-                match (version > high, is_repeated) {
-                    (true, _) => cursor.seek(&version_row(&versions_of(id, &key), high)),
-                    (false, true) => cursor.seek(&version_row(&versions_of(id, &key), 0)),
-                    (false, false) => cursor.next(),
-                }
-                previous = Some(key);
-            }
-            cursor.status()?;
-            let Some(end) = end else { break };
-            from = from.max(end.clone());
-        }
-        Ok(())
-    }
 }
 
 /// The collection that a clone is merged into.
@@ -217,7 +113,7 @@ pub fn merge_base(
     }
     let descriptor = catalog::newest_descriptor(view, id)?;
     // The first layer has the id of the collection. It retains the layers below, whatever its history.
-    let first = rows::find::<crate::codec::stored::Layer>(view, &Key::Layer(id))?;
+    let first = rows::find::<Layer>(view, &Key::Layer(id))?;
     if first.is_some_and(|layer| !layer.copies.complete && !layer.is_being_removed()) {
         return at(id, descriptor.created);
     }
@@ -225,11 +121,12 @@ pub fn merge_base(
     for (id, index) in [(id, descriptor.created.index)].into_iter().chain(origin) {
         match read_view_at(view, clone, id, index) {
             Ok(base)
-                if base.layers.first().is_some_and(|it| it.shift == RunningTime::default()) =>
+                if base.layers.first().is_some_and(|top| top.shift == RunningTime::default()) =>
             {
                 return Ok(base);
             }
-            Ok(_) | Err(RequestError::Refused(_)) => {}
+            // The other collection may still have this content.
+            Ok(_) | Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {}
             Err(error) => return Err(error),
         }
     }
@@ -273,17 +170,18 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
     let budget = ScanBudget { rows: SCAN_PAGE_RECORDS_MAX, bytes: SCAN_PAGE_BYTES_MAX as u64 };
     let (differences, next) = comparison.page(view, &start, budget)?;
     let Comparison { ours, theirs, .. } = comparison;
-    let differences = differences.into_iter().map(|it| {
+    let differences = differences.into_iter().map(|difference| {
         let record = |value: Option<Value>, time| {
-            let record = value?.into_record(it.key.clone(), time);
+            let record = value?.into_record(difference.key.clone(), time);
             Some(if options.keys_only {
                 v1::Record { value: Bytes::new(), ..record }
             } else {
                 record
             })
         };
-        let (from, to) = (record(it.ours, ours.time), record(it.theirs, theirs.time));
-        v1::Difference { key: it.key, from, to, conflict: it.is_conflict }
+        let (from, to) =
+            (record(difference.ours, ours.time), record(difference.theirs, theirs.time));
+        v1::Difference { key: difference.key, from, to, conflict: difference.is_conflict }
     });
     let cursor = next.map(|key| {
         let from = PageCursor { collection_id: from_id, position: ours.index, key: Bytes::new() };

@@ -4,6 +4,7 @@
 
 mod describe;
 pub(super) mod diff;
+mod diff_candidates;
 pub(super) mod feed;
 mod history;
 pub(super) mod lookup;
