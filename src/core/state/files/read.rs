@@ -20,10 +20,10 @@ use ratoon_api::files::{Chunk, ChunkRef};
 pub type Location = (PackId, PackRow, Vec<(u64, ChunkRef)>);
 
 impl ChunkRow {
-    /// Knowing a digest must reveal neither the content, nor that somebody else has stored it.
+    /// Knowing a digest must reveal neither the content, nor that another client has stored it.
     pub fn is_visible(&self, client: Option<&RegisteredClient>) -> bool {
-        let mut namespaces = self.namespaces.iter().flat_map(|it| Name::parse("namespace", it));
-        client.is_none_or(|client| namespaces.any(|it| client.has(&it, Right::Read)))
+        let mut namespaces = self.namespaces.iter().flat_map(|name| Name::parse("namespace", name));
+        client.is_none_or(|client| namespaces.any(|namespace| client.has(&namespace, Right::Read)))
     }
 }
 
@@ -32,13 +32,16 @@ impl PackRow {
     pub(in crate::state) fn count_in(&self, totals: &mut FileStorage, sign: i64) {
         let add =
             |total: &mut u64, count: u64| *total = total.saturating_add_signed(sign * count as i64);
-        let (packs, bytes) = match self.store.is_empty() {
-            true => (&mut totals.packs, &mut totals.bytes),
-            false => (&mut totals.store_packs, &mut totals.store_bytes),
+        let (packs, bytes) = if self.store.is_empty() {
+            (&mut totals.packs, &mut totals.bytes)
+        } else {
+            (&mut totals.store_packs, &mut totals.store_bytes)
         };
         add(packs, 1);
         add(bytes, self.bytes);
-        add(&mut totals.damaged_packs, self.is_damaged.into());
+        if self.is_damaged {
+            add(&mut totals.damaged_packs, 1);
+        }
         add(&mut totals.dead_bytes, self.bytes.saturating_sub(self.live_bytes));
         for node in &self.holders {
             add(totals.held_packs.entry(*node).or_default(), 1);
@@ -62,8 +65,9 @@ pub fn storage(view: &dyn View) -> Result<FileStorage, StateError> {
 
 pub fn describe_storage(view: &dyn View) -> Result<FileStorage, StateError> {
     let totals = storage(view)?;
-    let held =
-        read::nodes(view)?.into_iter().map(|it| (it.id.0, totals.packs - totals.lacking(it.id)));
+    let held = read::nodes(view)?
+        .into_iter()
+        .map(|node| (node.id.0, totals.packs - totals.lacking(node.id)));
     Ok(FileStorage { stores: stores(view)?.current, held_packs: held.collect(), ..totals })
 }
 
@@ -115,9 +119,10 @@ pub fn is_reusable(view: &dyn View, chunk: &ChunkRow, store: &str) -> Result<boo
         return Ok(true);
     }
     let (_, pack) = pack_of(view, chunk)?;
-    let is_durable = match pack.store.is_empty() {
-        true => is_majority(&read::conf_state(view)?.voters, &pack.holders),
-        false => !store.is_empty(),
+    let is_durable = if pack.store.is_empty() {
+        is_majority(&read::conf_state(view)?.voters, &pack.holders)
+    } else {
+        !store.is_empty()
     };
     Ok(is_durable && !pack.is_damaged)
 }
@@ -191,7 +196,8 @@ pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestErr
     if needed.is_empty() || others.is_empty() {
         return Ok(());
     }
-    let only = needed.iter().filter(|(_, row)| !others.iter().any(|it| row.holders.contains(it)));
+    let only =
+        needed.iter().filter(|(_, row)| !others.iter().any(|voter| row.holders.contains(voter)));
     let (count, lost_bytes) = (needed.len(), only.map(|(_, row)| row.live_bytes).sum::<u64>());
     let message = format!(
         "node {node} has {count} packs of files that no majority of the other voters has yet"
@@ -205,11 +211,13 @@ pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestErr
 
 /// Counts all references again, and fails if a stored number differs. Reads every record.
 pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
-    let (mut counts, mut live) = (BTreeMap::<Bytes, i64>::new(), BTreeMap::<Bytes, u64>::new());
+    // The references that were found, minus those that the rows claim.
+    let mut counts = BTreeMap::<Bytes, i64>::new();
+    let mut live = BTreeMap::<Bytes, u64>::new();
     let mut count = |chunks: Vec<ChunkRef>, by| {
-        chunks
-            .iter()
-            .for_each(|it| *counts.entry(Bytes::copy_from_slice(&it.digest)).or_default() += by)
+        for chunk in chunks {
+            *counts.entry(Bytes::copy_from_slice(&chunk.digest)).or_default() += by;
+        }
     };
     for (layer, _) in rows::layers().all(view)? {
         for chunks in
@@ -218,24 +226,23 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
             count(chunks?, 1);
         }
     }
-    let mut is_right = true;
+    let mut is_queue_complete = true;
     for row in rows::chunks().rows(view) {
-        let (digest, row): (_, ChunkRow) =
-            row.and_then(|it| Ok((it.0, rows::decode_message(it.1)?)))?;
+        let (digest, row) = row?;
+        let row: ChunkRow = rows::decode_message(row)?;
         if let Some(key) = row.queued(&digest) {
-            is_right &= rows::find::<Encoded>(view, &key)?.is_some();
+            is_queue_complete &= rows::find::<Encoded>(view, &key)?.is_some();
         }
         let chunk = ChunkRef { digest, size: row.size, level: row.level };
-        match chunk.is_list() {
-            true => count(list(view, &chunk)?.children(), 1),
-            false => *live.entry(row.pack).or_default() += row.size,
+        if chunk.is_list() {
+            count(list(view, &chunk)?.children(), 1);
+        } else {
+            *live.entry(row.pack).or_default() += row.size;
         }
         count(vec![chunk], -row.references.cast_signed());
     }
     let stored =
         packs(view, |_, _| true)?.into_iter().map(|(id, row)| (id.to_bytes(), row.live_bytes));
-    match is_right && stored.eq(live) && counts.values().all(|count| *count == 0) {
-        true => Ok(()),
-        false => Err(miscounted().into()),
-    }
+    let is_right = is_queue_complete && stored.eq(live) && counts.values().all(|count| *count == 0);
+    if is_right { Ok(()) } else { Err(miscounted().into()) }
 }

@@ -1,0 +1,156 @@
+//! The rows of packs: which chunks are still in each, and which nodes hold it.
+
+use crate::pack::{PackId, parse_index};
+use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
+use crate::types::{Code, Digest, Failure, Node, NodeId};
+use ratoon_api::files::ChunkRef;
+
+use super::{is_majority, is_reusable, miscounted, pack, pack_of, storage, too_late};
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::membership::node_not_found;
+
+/// What a node says about its copy of a pack.
+#[derive(Clone, Copy)]
+enum Report {
+    Held,
+    /// It lacks the pack, and could not fetch it yet.
+    Lost,
+    /// No place has an intact copy.
+    Damaged,
+}
+
+impl Execution<'_> {
+    pub(super) fn add_pack(&mut self, new: &NewPack, add: &AddChunks) -> Result<(), RequestError> {
+        let id = PackId { deadline_ms: new.deadline_ms, digest: Digest::of(&new.index) };
+        let index = parse_index(&new.index).ok_or_else(|| {
+            Failure::new(Code::InvalidArgument, "the index of a pack is malformed")
+        })?;
+        // After the deadline, nodes delete a pack that no row names.
+        if id.deadline_ms < self.time().monotonic_ms {
+            return Err(too_late("storing the content has taken too long"));
+        }
+        if new.store.is_empty() && !is_majority(&self.state.conf_state.voters, &new.holders) {
+            return Err(too_late("the voters have changed while the content was stored"));
+        }
+        let mut row = pack(&self.transaction, id)?.unwrap_or_else(|| PackRow {
+            chunks: index.len() as u32,
+            bytes: index.iter().map(|(_, chunk)| chunk.size).sum(),
+            holders: new.holders.clone(),
+            store: new.store.clone(),
+            ..PackRow::default()
+        });
+        let pack = id.to_bytes();
+        // Otherwise the leader has rewritten sparse packs, which must not revive swept chunks.
+        let is_upload = add.replaces.is_empty();
+        for (offset, ChunkRef { digest, size, .. }) in index {
+            let (mut chunk, moves) = match self.take_chunk(&digest)? {
+                None if is_upload => (ChunkRow { size, ..ChunkRow::default() }, true),
+                None => continue,
+                Some(old) if old.pack == pack || (old.level, old.size) != (0, size) => (old, false),
+                Some(old) => {
+                    let moves = add.replaces.contains(&old.pack)
+                        || (is_upload && !is_reusable(&self.transaction, &old, &new.store)?);
+                    if moves {
+                        self.leave_pack(&old)?;
+                    }
+                    (old, moves)
+                }
+            };
+            if moves {
+                chunk.pack = pack.clone();
+                chunk.offset = offset;
+                row.live_bytes += size;
+            }
+            if is_upload {
+                self.put_uploaded(&digest, chunk, &add.namespace);
+            } else {
+                self.put_chunk(&digest, &chunk);
+            }
+        }
+        Ok(self.put_pack(id, row)?)
+    }
+
+    pub(super) fn leave_pack(&mut self, chunk: &ChunkRow) -> Result<(), StateError> {
+        let (id, mut row) = pack_of(&self.transaction, chunk)?;
+        row.live_bytes = row.live_bytes.checked_sub(chunk.size).ok_or_else(miscounted)?;
+        self.put_pack(id, row)
+    }
+
+    /// Deletes the row if no chunk is left.
+    fn put_pack(&mut self, id: PackId, mut row: PackRow) -> Result<(), StateError> {
+        let mut totals = storage(&self.transaction)?;
+        if let Some(old) = pack(&self.transaction, id)? {
+            old.count_in(&mut totals, -1);
+        }
+        if row.live_bytes == 0 {
+            self.transaction.delete(&Key::Pack(id));
+        } else {
+            if row.live_bytes < row.bytes && row.sparse_ms == 0 {
+                row.sparse_ms = self.time().monotonic_ms;
+            }
+            row.holders.retain(|node| self.state.nodes.contains_key(&NodeId(*node)));
+            row.holders.sort_unstable();
+            row.holders.dedup();
+            row.count_in(&mut totals, 1);
+            self.transaction.put_message(&Key::Pack(id), &row);
+        }
+        totals.held_packs.retain(|node, _| self.state.nodes.contains_key(&NodeId(*node)));
+        totals.changed_index = self.index();
+        self.transaction.put_message(&Key::FileStorage, &totals);
+        Ok(())
+    }
+
+    pub(super) fn hold_packs(&mut self, hold: &HoldPacks) -> Result<(), RequestError> {
+        let reporter = NodeId(hold.node);
+        let node =
+            self.state.nodes.get(&reporter).cloned().ok_or_else(|| node_not_found(reporter))?;
+        let reports = [
+            (&hold.held, Report::Held),
+            (&hold.lost, Report::Lost),
+            (&hold.damaged, Report::Damaged),
+        ];
+        for (ids, report) in reports {
+            for id in ids.iter().filter_map(|id| PackId::from_bytes(id)) {
+                self.note_report(reporter, id, report)?;
+            }
+        }
+        if hold.is_complete {
+            self.put_node(Node { lacks_packs: false, ..node });
+        }
+        Ok(())
+    }
+
+    fn note_report(
+        &mut self,
+        reporter: NodeId,
+        id: PackId,
+        report: Report,
+    ) -> Result<(), StateError> {
+        let Some(mut row) = pack(&self.transaction, id)? else { return Ok(()) };
+        let has_other_holder = row
+            .holders
+            .iter()
+            .any(|holder| *holder != reporter.0 && self.state.nodes.contains_key(&NodeId(*holder)));
+        match report {
+            Report::Held => {
+                if has_other_holder {
+                    row.holders.retain(|holder| *holder != reporter.0);
+                }
+                if row.store.is_empty() {
+                    row.holders.push(reporter.0);
+                }
+                row.is_damaged = false;
+            }
+            Report::Lost if has_other_holder => row.holders.retain(|holder| *holder != reporter.0),
+            // A failed read does not prove that the last copy is gone.
+            Report::Lost => {}
+            Report::Damaged => {
+                row.holders.retain(|holder| *holder != reporter.0);
+                row.is_damaged = true;
+            }
+        }
+        self.put_pack(id, row)
+    }
+}
