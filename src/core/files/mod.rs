@@ -2,6 +2,7 @@
 //! chunks. docs/packs.md explains the design.
 
 mod local;
+mod reading;
 mod replica;
 mod replication;
 #[cfg(test)]

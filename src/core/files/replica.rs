@@ -1,34 +1,24 @@
-//! How a node stores and reads chunks. A pack is durable on a majority of the voters before an entry names
-//! it. Every read is verified, and goes to other nodes if this one lacks the right bytes.
+//! How a node stores chunks. A pack is durable on a majority of the voters before an entry names it.
+//! `reading.rs` reads them.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use data_encoding::HEXLOWER;
-use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::MutexGuard;
 
-use super::{Chunk, ChunkRef, ChunkSource, first_chunks};
 use crate::fault::{self, Point};
 use crate::host::{FileOptions, Host, Place};
 use crate::kv::View;
-use crate::limits::{CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
+use crate::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
 use crate::objects::PutMode;
-use crate::pack::{Pack, PackId, index_bytes, parse_index};
-use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack, PackRow};
+use crate::pack::{Pack, PackId};
+use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack};
 use crate::proto::v1::FileStorage;
-use crate::state::{files, read};
-use crate::types::{
-    Code, Command, Digest, Failure, FileCommand, Name, NodeId, RegisteredClient, Request,
-};
+use crate::types::{Command, Failure, FileCommand, Name, NodeId, RegisteredClient, Request};
 
-/// Concurrent reads of the chunks of one pack, their attempts, and the pause between these.
-const FETCH_READS: usize = 2;
-const FETCH_ATTEMPTS: usize = 3;
-const FETCH_PAUSE_MS: u64 = 1_000;
+use super::{Chunk, ChunkRef};
+use crate::state::{files, read};
+
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.
 const ADD_MS: u64 = 2_000;
 
@@ -45,7 +35,7 @@ impl User {
     fn has(&self, chunk: &ChunkRow) -> bool {
         match &self.client {
             Some(client) => chunk.is_visible(Some(client)),
-            None => chunk.namespaces.iter().any(|it| it == self.namespace.as_str()),
+            None => chunk.namespaces.iter().any(|namespace| namespace == self.namespace.as_str()),
         }
     }
 
@@ -82,9 +72,6 @@ pub struct Packs {
     pub host: Arc<dyn Host>,
 }
 
-/// Chunks that follow each other in a pack, with their offsets.
-type Run = [(u64, ChunkRef)];
-
 impl Packs {
     pub fn new(host: Arc<dyn Host>) -> Packs {
         Packs { host }
@@ -100,13 +87,18 @@ impl Packs {
 
     /// See `ChunkSink::missing`.
     pub async fn missing(&self, user: &User, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        let (view, mut known, mut missing) = (self.host.state()?, Vec::new(), Vec::new());
+        let view = self.host.state()?;
+        let mut known = Vec::new();
+        let mut missing = Vec::new();
         let (store, storage) = (user.store(&*view)?, files::storage(&*view)?);
         let opens_lists = may_lack_content(&storage, &read::conf_state(&*view)?.voters, &store);
         for chunk in chunks {
             let row = reusable(&*view, chunk, &store)?.filter(|row| user.has(row));
             missing.push(row.is_none() || (opens_lists && chunk.is_list()));
-            known.extend(row.filter(|row| self.is_expiring(row)).map(|_| chunk.digest.clone()));
+            // The upload will rely on this chunk, so it must not be swept meanwhile.
+            if row.is_some_and(|row| self.is_expiring(&row)) {
+                known.push(chunk.digest.clone());
+            }
         }
         self.add(user, AddChunks { known, ..AddChunks::default() }).await.map(|()| missing)
     }
@@ -120,11 +112,13 @@ impl Packs {
     /// visible yet if the collection is a clone from another namespace.
     pub async fn share(&self, user: &User, chunks: &[ChunkRef]) -> Result<(), Failure> {
         for chunks in chunks.chunks(CHUNKS_PER_CALL_MAX) {
-            let (view, mut known) = (self.host.state()?, Vec::new());
+            let view = self.host.state()?;
+            let mut known = Vec::new();
             for chunk in chunks {
-                let hidden = files::chunk(&*view, chunk)?
-                    .filter(|row| !row.is_visible(user.client.as_deref()));
-                known.extend(hidden.map(|_| chunk.digest.clone()));
+                let row = files::chunk(&*view, chunk)?;
+                if row.is_some_and(|row| !row.is_visible(user.client.as_deref())) {
+                    known.push(chunk.digest.clone());
+                }
             }
             self.add(
                 &User { client: None, ..user.clone() },
@@ -137,7 +131,9 @@ impl Packs {
 
     /// See `ChunkSink::store`.
     pub async fn store(&self, user: &User, chunks: Vec<Chunk>) -> Result<(), Failure> {
-        let (view, mut add, mut new) = (self.host.state()?, AddChunks::default(), Vec::new());
+        let view = self.host.state()?;
+        let mut add = AddChunks::default();
+        let mut new = Vec::new();
         let store = user.store(&*view)?;
         for chunk in chunks {
             match reusable(&*view, &chunk.reference, &store)? {
@@ -178,11 +174,12 @@ impl Packs {
             let began = self.host.now();
             let deadline_ms = began.monotonic_ms + allowed_ms;
             let pack = Pack::new(deadline_ms, chunks.clone());
-            let mut holders = Vec::new();
-            match store.is_empty() {
-                true => holders = self.replicate(&pack).await?,
-                false => self.put(self.store_place(&store)?, &pack).await?,
-            }
+            let holders = if store.is_empty() {
+                self.replicate(&pack).await?
+            } else {
+                self.put(self.store_place(&store)?, &pack).await?;
+                Vec::new()
+            };
             if let Some(longer_ms) = longer_time_ms(allowed_ms, self.host.now().since(began).ms) {
                 allowed_ms = longer_ms;
                 continue;
@@ -201,208 +198,6 @@ impl Packs {
             .objects(&place)?
             .put(&pack.id.to_string(), pack.pieces.clone(), PutMode::Overwrite)
             .await
-    }
-
-    /// Reads chunks that a client names by their digests.
-    pub async fn read_for(&self, user: &User, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let wanted = first_chunks(wanted, CHUNKS_READ_BYTES_MAX);
-        let check = || {
-            Ok::<_, Failure>(files::require_chunks(
-                &*self.host.state()?,
-                user.client.as_deref(),
-                wanted,
-            )?)
-        };
-        if check().is_err() {
-            self.host.catch_up().await?;
-            check()?;
-        }
-        let chunks = self.read(wanted).await?;
-        let children: Vec<_> = chunks.iter().flat_map(Chunk::children).collect();
-        self.share(user, &children).await.map(|()| chunks)
-    }
-
-    /// Reads the first chunks, as long as they follow each other in one pack.
-    async fn read_next(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let view = self.host.state()?;
-        if wanted[0].is_list() {
-            return Ok(vec![files::list(&*view, &wanted[0])?]);
-        }
-        let (id, row, run) = files::locate(&*view, wanted)?;
-        if row.store.is_empty() {
-            return self.read_run(id, &row, &run).await;
-        }
-        let cache = self.host.objects(&Place::Cache)?;
-        if let Ok(Some(bytes)) = cache.get(&HEXLOWER.encode(&wanted[0].digest), None).await
-            && let Some(chunk) = wanted[0].verify(bytes)
-        {
-            return Ok(vec![chunk]);
-        }
-        let chunks = self.read_run(id, &row, &run).await?;
-        for Chunk { reference, bytes, .. } in &chunks {
-            // Without the copy, the next read is only slower.
-            let _cached = cache
-                .put(&HEXLOWER.encode(&reference.digest), vec![bytes.clone()], PutMode::Overwrite)
-                .await;
-        }
-        Ok(chunks)
-    }
-
-    /// Takes each chunk from the first place that has it intact.
-    async fn read_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
-        let (start, mut chunks) = (run[0].0, vec![None; run.len()]);
-        let end = start + run.iter().map(|(_, it)| it.size).sum::<u64>();
-        self.read_range(id, row, start..end, |bytes| {
-            for ((offset, wanted), chunk) in run.iter().zip(&mut chunks).filter(|it| it.1.is_none())
-            {
-                let at = (offset - start) as usize;
-                *chunk = wanted.verify(bytes.slice(at..at + wanted.size as usize));
-            }
-            chunks.iter().cloned().collect()
-        })
-        .await
-    }
-
-    /// Tries one place after the other, until `verify` accepts the bytes.
-    async fn read_range<T>(
-        &self,
-        id: PackId,
-        row: &PackRow,
-        range: Range<u64>,
-        mut verify: impl FnMut(Bytes) -> Option<T>,
-    ) -> Result<T, Failure> {
-        let mut failure =
-            Failure::new(Code::Corrupt, format!("no intact copy of the pack {id} is left"))
-                .hint("upload the file again, or restore it from a backup");
-        for place in self.places(id, row)? {
-            match self.host.objects(&place)?.get(&id.to_string(), Some(range.clone())).await {
-                Ok(bytes) => {
-                    let bytes = bytes.filter(|it| it.len() as u64 == range.end - range.start);
-                    if let Some(verified) = bytes.and_then(&mut verify) {
-                        return Ok(verified);
-                    }
-                }
-                Err(unknown) => failure = unknown,
-            }
-            if place == Place::Node(self.host.id()) && row.holders.contains(&self.host.id().0) {
-                self.suspects().insert(id);
-            }
-        }
-        if failure.code == Code::Corrupt {
-            // The state of this node may be too old to know that the pack was replaced.
-            self.host.catch_up().await?;
-            if files::pack(&*self.host.state()?, id)?.as_ref() != Some(row) {
-                return Err(Failure::new(
-                    Code::Unavailable,
-                    format!("the pack {id} has just been moved"),
-                ));
-            }
-            self.suspects().extend((!row.is_damaged).then_some(id));
-        }
-        Err(failure)
-    }
-
-    /// This node, the holders, and then the other members. Different packs begin with different holders.
-    fn places(&self, id: PackId, row: &PackRow) -> Result<Vec<Place>, Failure> {
-        if !row.store.is_empty() {
-            return Ok(vec![self.store_place(&row.store)?; FETCH_ATTEMPTS]);
-        }
-        let members = read::conf_state(&*self.host.state()?)?;
-        let mut nodes = [members.voters, members.learners].concat();
-        nodes.sort_by_key(|it| {
-            (*it != self.host.id().0, !row.holders.contains(it), id.digest.0[*it as usize % 32])
-        });
-        Ok(nodes.into_iter().map(|node| Place::Node(NodeId(node))).collect())
-    }
-
-    async fn fetch_index(
-        &self,
-        id: PackId,
-        row: &PackRow,
-    ) -> Result<Vec<(u64, ChunkRef)>, Failure> {
-        let verify = |index: Bytes| parse_index(&index).filter(|_| Digest::of(&index) == id.digest);
-        self.read_range(id, row, 0..index_bytes(row.chunks), verify).await
-    }
-
-    /// Like `fetch_chunks`, but omits the chunks that cannot be read.
-    pub(super) async fn salvage(
-        &self,
-        id: PackId,
-        row: &PackRow,
-        is_wanted: impl Fn(&ChunkRef) -> bool,
-    ) -> Vec<Chunk> {
-        let mut chunks = Vec::new();
-        for entry in self.fetch_index(id, row).await.unwrap_or_default() {
-            if is_wanted(&entry.1) {
-                chunks.extend(self.read_run(id, row, &[entry]).await.unwrap_or_default());
-            }
-        }
-        chunks
-    }
-
-    /// The chunks of a pack for which `is_wanted` holds.
-    pub(super) async fn fetch_chunks(
-        &self,
-        id: PackId,
-        row: &PackRow,
-        is_wanted: impl Fn(&ChunkRef) -> bool,
-    ) -> Result<Vec<Chunk>, Failure> {
-        let mut index = self.fetch_index(id, row).await?;
-        index.retain(|(_, chunk)| is_wanted(chunk));
-        let runs = index.chunk_by(|one, next| one.0 + one.1.size == next.0);
-        let reads: Vec<_> = runs.map(|run| self.fetch_run(id, row, run)).collect();
-        stream::iter(reads).buffered(FETCH_READS).try_concat().await
-    }
-
-    async fn fetch_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
-        for _ in 1..FETCH_ATTEMPTS {
-            match self.read_run(id, row, run).await {
-                Err(failure) if failure.code != Code::Corrupt => {
-                    self.host.sleep(FETCH_PAUSE_MS).await
-                }
-                result => return result,
-            }
-        }
-        self.read_run(id, row, run).await
-    }
-
-    /// Reads this node's copy of a pack, if it should have one. False: it is damaged, and will be replaced.
-    pub async fn verify(&self, id: PackId) -> Result<bool, Failure> {
-        let held = || {
-            let row = files::pack(&*self.host.state()?, id)?;
-            Ok::<_, Failure>(row.filter(|row| row.holders.contains(&self.host.id().0)))
-        };
-        let Some(row) = held()? else { return Ok(true) };
-        let (own, name) = (self.host.objects(&Place::Node(self.host.id()))?, id.to_string());
-        let reading = async {
-            let index = own.get(&name, Some(0..index_bytes(row.chunks))).await.ok()??;
-            for (offset, chunk) in
-                parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?
-            {
-                chunk.verify(own.get(&name, Some(offset..offset + chunk.size)).await.ok()??)?;
-            }
-            Some(())
-        };
-        // The pack may have been deleted meanwhile.
-        let is_intact = reading.await.is_some() || held()?.is_none();
-        self.suspects().extend((!is_intact).then_some(id));
-        Ok(is_intact)
-    }
-
-    /// Reads and verifies a whole pack.
-    pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
-        Ok(Pack::new(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
-    }
-}
-
-#[async_trait]
-impl ChunkSource for Packs {
-    async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let (wanted, mut chunks) = (first_chunks(wanted, CHUNKS_READ_BYTES_MAX), Vec::new());
-        while chunks.len() < wanted.len() {
-            chunks.extend(self.read_next(&wanted[chunks.len()..]).await?);
-        }
-        Ok(chunks)
     }
 }
 

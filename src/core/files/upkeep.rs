@@ -18,7 +18,7 @@ use crate::host::{Host, Job, JobStep, Place};
 use crate::limits::{CHUNKS_PER_CALL_MAX, MIB, PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
 use crate::proto::internal::v1::{AddChunks, HoldPacks, PackRow, SweepChunks};
 use crate::state::{files, read};
-use crate::types::{Code, Command, Failure, FileCommand, Reply};
+use crate::types::{Code, Command, CommitTime, Failure, FileCommand, Reply};
 
 const PAUSE_MS: u64 = 1_000;
 /// Fetched packs that one entry reports.
@@ -61,20 +61,12 @@ impl Job for Upkeep {
             return Ok(JobStep::Idle { pause_ms: PAUSE_MS });
         }
         let host = self.packs.host.clone();
-        let note_join = || {
-            let view = host.state()?;
-            Ok::<_, Failure>(host.jobs().join.lock().update(
-                &*view,
-                host.id(),
-                host.local_time(),
-            )?)
-        };
-        note_join()?;
+        self.update_join_progress()?;
         let result = self.do_what_is_due().await;
         if let Err(failure) = &result {
             host.jobs().join.lock().handle_failure(failure.message.clone());
         }
-        note_join().and(result).map(|()| JobStep::Idle { pause_ms: PAUSE_MS })
+        self.update_join_progress().and(result).map(|()| JobStep::Idle { pause_ms: PAUSE_MS })
     }
 
     /// A part that keeps failing must not delay the others.
@@ -95,10 +87,16 @@ impl Upkeep {
         }
     }
 
+    fn update_join_progress(&self) -> Result<(), Failure> {
+        let host = &self.packs.host;
+        let view = host.state()?;
+        Ok(host.jobs().join.lock().update(&*view, host.id(), host.local_time())?)
+    }
+
     /// A failure of one part does not stop the others.
     async fn do_what_is_due(&mut self) -> Result<(), Failure> {
-        let (now_ms, grace_ms) =
-            (self.packs.host.now().monotonic_ms, self.packs.options().grace_ms);
+        let now_ms = self.packs.host.now().monotonic_ms;
+        let grace_ms = self.packs.options().grace_ms;
         let mut result = Ok(());
         if is_due(&mut self.disk_due_ms, now_ms, grace_ms / 4) {
             result = self.inspect_disk().await;
@@ -122,19 +120,21 @@ impl Upkeep {
         Ok(self.packs.host.commit(Command::File(command.into())).await?.1)
     }
 
-    /// Returns the packs that were there.
+    /// Deletes the packs that no row names and no entry can add any more. Returns all that were there.
     async fn delete_unused(&self, place: Place) -> Result<BTreeSet<PackId>, Failure> {
         let objects = self.packs.host.objects(&place)?;
         let found: BTreeSet<_> =
             objects.list("").await?.iter().filter_map(|name| PackId::from_name(name)).collect();
         let view = self.packs.host.state()?;
         let applied_ms = read::time(&*view)?.monotonic_ms;
-        let (now_ms, mut is_idle) = (self.packs.host.now().monotonic_ms, false);
+        let now_ms = self.packs.host.now().monotonic_ms;
+        let mut is_idle = false;
         for id in &found {
             if files::pack(&*view, *id)?.is_some() || self.packs.host.live().doubt().is_some() {
                 continue;
             }
             is_idle |= (applied_ms..now_ms).contains(&id.deadline_ms);
+            // Only the commit time proves it: by its own clock, this node may just be behind.
             if id.deadline_ms < applied_ms {
                 fault::point(Point::PackDoomed);
                 objects.delete(&id.to_string()).await?;
@@ -163,8 +163,9 @@ impl Upkeep {
 
     async fn fetch_packs(&mut self) -> Result<(), Failure> {
         let packs = self.packs.clone();
-        let (node, view, suspects) =
-            (packs.host.id(), packs.host.state()?, packs.suspects().clone());
+        let node = packs.host.id();
+        let view = packs.host.state()?;
+        let suspects = packs.suspects().clone();
         let is_joining = read::nodes(&*view)?.iter().any(|own| own.id == node && own.lacks_packs);
         let storage = files::storage(&*view)?;
         if suspects.is_empty() && !is_joining && storage.lacking(node) + storage.damaged_packs == 0
@@ -197,7 +198,8 @@ impl Upkeep {
         let packs = self.packs.clone();
         let node = packs.host.id();
         let mut fetched = fetched.ready_chunks(REPORTED_MAX);
-        let (mut result, mut is_complete) = (Ok(()), is_joining);
+        let mut result = Ok(());
+        let mut is_complete = is_joining;
         while let Some(results) = fetched.next().await {
             let mut hold = HoldPacks { node: node.0, ..HoldPacks::default() };
             for (id, outcome) in results {
@@ -213,7 +215,9 @@ impl Upkeep {
                 let Some(row) = files::pack(&*packs.host.state()?, id)? else { continue };
                 if failure.code == Code::Corrupt {
                     self.lost.insert(id);
-                    hold.damaged.extend((!row.is_damaged).then(|| id.to_bytes()));
+                    if !row.is_damaged {
+                        hold.damaged.push(id.to_bytes());
+                    }
                 } else if suspects.remove(&id)
                     && row.holders.contains(&node.0)
                     && row.holders.len() > 1
@@ -221,6 +225,7 @@ impl Upkeep {
                     // It stays a suspect, and does not count as a copy meanwhile.
                     hold.lost.push(id.to_bytes());
                 }
+                // A pack that exists nowhere must not keep a new node from voting.
                 is_complete &= failure.code == Code::Corrupt;
                 result = Err(failure);
             }
@@ -257,18 +262,14 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Rewrites a pack at once if it is damaged or a quarter of it is dead, else after the time of an upload.
     async fn repack(&mut self) -> Result<(), Failure> {
         let (view, began) = (self.packs.host.state()?, self.packs.host.now());
         let storage = files::storage(&*view)?;
         if storage.dead_bytes == 0 && storage.damaged_packs == 0 {
             return Ok(());
         }
-        let mut sparse = files::packs(&*view, |_, row| {
-            let is_old = row.sparse_ms + self.packs.options().upload_ms <= began.monotonic_ms;
-            row.is_damaged
-                || (row.live_bytes < row.bytes && (is_old || 4 * row.live_bytes <= 3 * row.bytes))
-        })?;
+        let upload_ms = self.packs.options().upload_ms;
+        let mut sparse = files::packs(&*view, |_, row| needs_rewrite(row, began, upload_ms))?;
         drop(view);
         sparse.sort_by(|one, other| one.1.store.cmp(&other.1.store));
         let mut result = Ok(());
@@ -295,10 +296,14 @@ impl Upkeep {
             row.store == store && (fits || bytes == 0)
         }) {
             // A chunk whose row cannot be read stays where it is.
-            let is_live = |chunk: &ChunkRef| matches!(files::chunk(&*view, chunk), Ok(Some(row)) if row.pack == id.to_bytes());
-            let live = match row.is_damaged {
-                true => Ok(self.packs.salvage(id, &row, is_live).await),
-                false => self.packs.fetch_chunks(id, &row, is_live).await,
+            let is_live = |chunk: &ChunkRef| {
+                files::chunk(&*view, chunk)
+                    .is_ok_and(|row| row.is_some_and(|row| row.pack == id.to_bytes()))
+            };
+            let live = if row.is_damaged {
+                Ok(self.packs.salvage(id, &row, is_live).await)
+            } else {
+                self.packs.fetch_chunks(id, &row, is_live).await
             };
             result = result.and(live.map(|live| chunks.extend(live)));
             replaces.push(id.to_bytes());
@@ -313,6 +318,13 @@ impl Upkeep {
         }
         result
     }
+}
+
+/// A pack is rewritten at once if it is damaged or a quarter of it is dead, else after the time of an upload.
+fn needs_rewrite(row: &PackRow, now: CommitTime, upload_ms: u64) -> bool {
+    let is_sparse = row.live_bytes < row.bytes;
+    let is_old = row.sparse_ms + upload_ms <= now.monotonic_ms;
+    row.is_damaged || (is_sparse && (is_old || 4 * row.live_bytes <= 3 * row.bytes))
 }
 
 /// Whether to begin the fetch of a pack of `bytes` beside those under way.
@@ -363,6 +375,18 @@ mod tests {
 
     fn fetched_at_a_time(bytes: u64) -> usize {
         (0..).take_while(|count| may_fetch(*count, *count as u64 * bytes, bytes)).count()
+    }
+
+    #[test]
+    fn a_pack_with_little_garbage_is_rewritten_late_and_a_full_one_only_if_it_is_damaged() {
+        let at = |monotonic_ms| CommitTime { monotonic_ms, assumed_ms: 0, unix_ms: 0 };
+        let row =
+            |live_bytes| PackRow { bytes: 100, live_bytes, sparse_ms: 5, ..PackRow::default() };
+        assert!(needs_rewrite(&row(75), at(5), 10));
+        assert!(!needs_rewrite(&row(76), at(14), 10));
+        assert!(needs_rewrite(&row(76), at(15), 10));
+        assert!(!needs_rewrite(&row(100), at(15), 10));
+        assert!(needs_rewrite(&PackRow { is_damaged: true, ..row(100) }, at(5), 10));
     }
 
     #[test]
