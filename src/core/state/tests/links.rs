@@ -10,10 +10,22 @@ use crate::proto::decode_bounded;
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::v1::{self, LinkState};
 use crate::state::testing::*;
-use crate::state::{RequestError, links};
+use crate::state::{RequestError, links, read};
 
+/// A collection of `default`, or with a trailing `/` a namespace.
 fn scope(name: &str) -> Scope {
-    (&collection(name)).into()
+    match name.strip_suffix('/') {
+        Some(namespace) => namespace.parse().unwrap(),
+        None => (&collection(name)).into(),
+    }
+}
+
+/// Copies `c` once.
+fn fetch(target: &str, overwrite: u64) -> Command {
+    let (scope, source) = (scope(target).to_string(), scope("c").to_string());
+    let options =
+        v1::StartLinkRequest { scope, source, remote: "r".into(), overwrite, ..Default::default() };
+    options.try_into().unwrap()
 }
 
 fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
@@ -235,6 +247,110 @@ fn a_source_that_was_started_from_an_old_disk_stops_its_mirror() {
         .unwrap();
     assert_eq!(replica.link("m").1, None);
     assert_refused(replica.run(start("m", "c", 0)), Code::Diverged);
+}
+
+#[test]
+fn a_copy_is_fetched_again_only_while_it_has_no_writes_of_its_own() {
+    let mut replica = Replica::mirrored(&[]);
+    for value in ["2", "3"] {
+        replica.put("a", value);
+        replica.run(fetch("m", 0)).unwrap();
+        replica.follow("m").unwrap();
+        assert_eq!(replica.link("m").0.state(), LinkState::Copied);
+        assert_eq!(replica.shown("m"), replica.shown("c"));
+    }
+    replica.edit("m", "own=1");
+    assert_refused(replica.run(fetch("m", 0)), Code::Diverged);
+}
+
+#[test]
+fn a_fetch_replaces_a_collection_only_if_it_names_its_id() {
+    let mut replica = Replica::mirrored(&[]);
+    replica.run(Command::create_collection(collection("m"))).unwrap();
+    replica.edit("m", "a=own z=own");
+    let id = replica.layer_of("m");
+    for overwrite in [0, id + 1] {
+        assert_refused(replica.run(fetch("m", overwrite)), Code::AlreadyExists);
+    }
+    replica.run(fetch("m", id)).unwrap();
+    replica.follow("m").unwrap();
+    replica.assert_shows("m", "a=1 b=1");
+}
+
+#[test]
+fn a_fetch_reserves_its_name_until_it_fails_for_good() {
+    let mut replica = Replica::mirrored(&[]);
+    replica.run(fetch("m", 0)).unwrap();
+    for (code, state) in
+        [(Code::Unavailable, LinkState::Disconnected), (Code::LinkRefused, LinkState::Failed)]
+    {
+        assert_refused(replica.run(Command::create_collection(collection("m"))), Code::ReadOnly);
+        let step = replica.link("m").1.unwrap().step;
+        let failure = Failure::new(code, "the source has not answered");
+        replica.run(Command::Link(scope("m"), LinkCommand::Fail { step, failure })).unwrap();
+        assert_eq!(replica.link("m").0.state(), state);
+    }
+    replica.run(Command::create_collection(collection("m"))).unwrap();
+}
+
+#[test]
+fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
+    let mut replica = Replica::mirrored(&[]);
+    let followed = |replica: &mut Replica| {
+        replica.follow("copy/").unwrap();
+        let names = read::collection_names(&replica.view(), &name("copy")).unwrap();
+        names.iter().map(|name| name.name.to_string()).collect::<Vec<_>>()
+    };
+    replica.run(start("copy/", "default/", 0)).unwrap();
+    assert_eq!(followed(&mut replica), ["c"]);
+    replica.run(rename("c", "d")).unwrap();
+    replica.run(Command::create_collection(collection("e"))).unwrap();
+    assert_eq!(followed(&mut replica), ["d", "e"]);
+    replica.run(Command::drop_collection(collection("d"))).unwrap();
+    assert_eq!(followed(&mut replica), ["e"]);
+}
+
+#[test]
+fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.clock_ms += 3_600_000;
+    assert_refused(replica.run(change("m", LinkAction::Promote)), Code::LinkRefused);
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.edit("m", "a=2");
+    let link = replica.link("m").0;
+    assert!(link.was_forced && link.fencing);
+}
+
+#[test]
+fn a_promotion_that_is_cancelled_in_time_leaves_the_source_writable() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(change("m", LinkAction::Promote)).unwrap();
+    replica.run(change("m", LinkAction::CancelPromotion)).unwrap();
+    replica.follow("m").unwrap();
+    replica.edit("c", "a=2");
+    assert_refused(replica.run(put_to("m", "a", "3")), Code::ReadOnly);
+}
+
+#[test]
+fn a_failback_keeps_the_writes_that_a_forced_promotion_has_missed_in_a_clone() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.edit("c", "a=2");
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.follow("m").unwrap();
+    assert_refused(replica.run(put_to("c", "a", "3")), Code::ReadOnly);
+    replica.run(start("c", "m", 0)).unwrap();
+    replica.follow("c").unwrap();
+    replica.assert_shows("c", "a=1 b=1");
+    replica.assert_shows("c.lost", "a=2 b=1");
+}
+
+#[test]
+fn a_dropped_mirror_keeps_its_content_and_accepts_writes() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(change("m", LinkAction::Drop)).unwrap();
+    replica.edit("m", "c=1");
+    replica.assert_shows("m", "a=1 b=1 c=1");
+    assert_refused(replica.run(change("m", LinkAction::Drop)), Code::LinkNotFound);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod changes;
+mod chunks;
 mod clients;
 mod clock;
 mod clone_life;
@@ -9,8 +10,10 @@ mod clones;
 mod collections;
 mod damage;
 mod describe;
+mod diffs;
 mod digest;
 mod entries;
+mod feeds;
 mod gc;
 mod gc_model;
 mod history;
@@ -18,6 +21,7 @@ mod keyring;
 mod links;
 mod materialize;
 mod membership;
+mod merges;
 mod planner;
 mod records;
 mod scans;

@@ -1,0 +1,166 @@
+//! Feeds: the events that each kind of change causes, and the cursors that are refused.
+
+use crate::proto::internal::v1::{AdvanceLayer, FeedCursor};
+use crate::proto::v1::{self, event::Kind};
+use crate::state::read::{self, ScanBudget};
+use crate::state::testing::*;
+
+const HISTORY_MS: u64 = 60_000;
+
+struct Watch {
+    scope: Scope,
+    cursor: FeedCursor,
+    is_latest: bool,
+}
+
+impl Watch {
+    fn start(replica: &Replica, scope: &str, from: Moment, with_content: bool) -> Watch {
+        let scope: Scope = scope.parse().unwrap();
+        let cursor = read::start_watch(&replica.view(), &scope, &from, with_content).unwrap();
+        Watch { scope, cursor, is_latest: false }
+    }
+
+    fn now(replica: &Replica, scope: &str) -> Watch {
+        Watch::start(replica, scope, Moment::Now, false)
+    }
+
+    fn read_in_pages(
+        &self,
+        replica: &Replica,
+        rows: usize,
+    ) -> Result<(Vec<v1::Event>, FeedCursor), Failure> {
+        let view = replica.view();
+        let size = ScanBudget { rows, bytes: 10_000 };
+        let mut cursor = self.cursor.clone();
+        let mut events = Vec::new();
+        for _ in 0..100 {
+            let page = read::watch(&view, &self.scope, &mut cursor, self.is_latest, size)?;
+            assert!(page.events.len() <= rows);
+            events.extend(page.events);
+            if page.caught_up {
+                return Ok((events, cursor));
+            }
+        }
+        panic!("the feed never catches up");
+    }
+
+    /// The events since the last call.
+    fn poll(&mut self, replica: &Replica) -> Result<String, Failure> {
+        let (events, cursor) = self.read_in_pages(replica, 100)?;
+        assert_eq!(self.read_in_pages(replica, 1)?.0, events, "pages may end anywhere");
+        self.cursor = cursor;
+        Ok(events.iter().map(shown).collect::<Vec<_>>().join(", "))
+    }
+}
+
+fn shown(event: &v1::Event) -> String {
+    let record = event.record.clone().unwrap_or_default();
+    let key = escape(&record.key);
+    match event.kind() {
+        Kind::Put => format!("{key}={}", escape(&record.value)),
+        Kind::Delete => format!("{key}-"),
+        Kind::DeleteRange => format!("{key}..{}", escape(&event.end)),
+        Kind::Rename => format!("Rename {} {}", event.previous_name, event.collection),
+        kind => format!("{kind:?} {}", event.collection),
+    }
+}
+
+#[test]
+fn a_feed_reports_each_write_once_and_in_order() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    let mut watch = Watch::now(&replica, "default/c");
+    replica.edit("c", "b=1 a=1 b-");
+    replica.run(delete_range("c", "a", "x")).unwrap();
+    replica.write(vec![put("y", "1"), put("x", "1")]).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "b=1, a=1, b-, a..x, x=1, y=1");
+    assert_eq!(watch.poll(&replica).unwrap(), "");
+}
+
+#[test]
+fn a_watch_with_content_begins_with_the_records_of_its_moment() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    replica.edit("c", "b=1 a=1 a=2");
+    replica.run(create_tag("c", "t", Moment::Now)).unwrap();
+    replica.edit("c", "a=3");
+    let mut watch = Watch::start(&replica, "default/c", Moment::Tag(name("t")), true);
+    assert_eq!(watch.poll(&replica).unwrap(), "Enter c, a=2, b=1, a=3");
+}
+
+#[test]
+fn a_watch_follows_its_collection_through_a_rename_and_ends_after_the_drop() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    let mut watch = Watch::now(&replica, "default/c");
+    replica.run(rename("c", "d")).unwrap();
+    replica.edit("d", "a=1");
+    assert_eq!(watch.poll(&replica).unwrap(), "Rename c d, a=1");
+    replica.run(Command::drop_collection(collection("d"))).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "Drop d");
+    assert_refused(watch.poll(&replica), Code::CollectionNotFound);
+}
+
+#[test]
+fn the_feed_of_a_namespace_merges_its_collections_by_index() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    let mut watch = Watch::now(&replica, "default");
+    replica.run(create_with_history("d", HISTORY_MS)).unwrap();
+    replica.edit("d", "a=1");
+    replica.edit("c", "b=1");
+    replica.run(set_history("d", 2 * HISTORY_MS)).unwrap();
+    replica.run(clone_now("c", "e")).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "Create d, a=1, b=1, Configure d, Enter e");
+}
+
+#[test]
+fn a_feed_of_the_latest_values_omits_what_a_truncation_has_removed() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    let mut all = Watch::now(&replica, "default/c");
+    let mut latest = Watch { is_latest: true, ..Watch::now(&replica, "default/c") };
+    replica.edit("c", "a=1");
+    replica.run(truncate("c")).unwrap();
+    replica.edit("c", "b=1 b=2");
+    assert_eq!(all.poll(&replica).unwrap(), "a=1, Truncate c, b=1, b=2");
+    assert_eq!(latest.poll(&replica).unwrap(), "Truncate c, b=2");
+}
+
+#[test]
+fn staged_rows_enter_the_feed_only_when_they_are_published() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    replica.run(clone_now("c", "d")).unwrap();
+    replica.edit("d", "a=1 b=1 c=1");
+    let mut watch = Watch::now(&replica, "default/c");
+    let (clone, on_conflict) = (collection("d"), OnConflict::Refuse);
+    replica.run(ChangeCommand::Merge { clone, on_conflict, step_rows: 1 }).unwrap();
+    let layer = replica.layer_of("c");
+    let step = || CollectCommand::Advance(AdvanceLayer { layer, rows: 0, is_disk_full: false });
+    replica.run(step()).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "");
+    for _ in 0..5 {
+        replica.run(step()).unwrap();
+    }
+    assert_eq!(watch.poll(&replica).unwrap(), "a=1, b=1, c=1");
+}
+
+#[test]
+fn a_gap_is_never_silent() {
+    let mut replica = Replica::with_history(0);
+    let mut watch = Watch::now(&replica, "default/c");
+    replica.edit("c", "a=1 b=1 a=2");
+    replica.run_steps_after(60_000);
+    assert_refused(watch.poll(&replica), Code::BelowGcHorizon);
+}
+
+#[test]
+fn a_replica_that_is_behind_the_last_page_does_not_continue_it() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    let behind = replica.fork();
+    replica.edit("c", "a=1");
+    assert_refused(Watch::now(&replica, "default/c").poll(&behind), Code::Unavailable);
+}
+
+#[test]
+fn a_cursor_serves_only_its_own_scope() {
+    let replica = Replica::with_history(HISTORY_MS);
+    let cursor = Watch::now(&replica, "default/c").cursor;
+    let mut watch = Watch { cursor, ..Watch::now(&replica, "default") };
+    assert_refused(watch.poll(&replica), Code::CursorInvalid);
+}

@@ -1,0 +1,107 @@
+//! Merges and resets: conflicts, steps, and the rollback of what was staged.
+
+use crate::kv::Family;
+use crate::proto::internal::v1::AdvanceLayer;
+use crate::state::read;
+use crate::state::testing::*;
+
+fn merge(on_conflict: OnConflict, step_rows: u32) -> ChangeCommand {
+    ChangeCommand::Merge { clone: collection("d"), on_conflict, step_rows }
+}
+
+/// `c` and its clone `d`, which have both changed the last key.
+fn conflicting() -> Replica {
+    let mut replica = Replica::with_history(60_000);
+    replica.edit("c", "a=1 b=1 z=1");
+    replica.run(clone_now("c", "d")).unwrap();
+    replica.edit("c", "z=ours");
+    replica.edit("d", "a=2 b- z=theirs");
+    replica
+}
+
+/// Steps after the end of a merge or rollback do nothing.
+fn advance(replica: &mut Replica, steps: usize) {
+    let layer = replica.layer_of("c");
+    for _ in 0..steps {
+        let step = AdvanceLayer { layer, rows: 1, is_disk_full: false };
+        replica.run(CollectCommand::Advance(step)).unwrap();
+    }
+}
+
+#[test]
+fn a_conflict_changes_nothing_unless_a_side_is_chosen() {
+    let mut replica = conflicting();
+    assert_refused(replica.run(merge(OnConflict::Refuse, 0)), Code::MergeConflict);
+    replica.assert_shows("c", "a=1 b=1 z=ours");
+    for (side, expected) in [(OnConflict::Ours, "a=2 z=ours"), (OnConflict::Theirs, "a=2 z=theirs")]
+    {
+        let mut replica = replica.fork();
+        replica.run(merge(side, 0)).unwrap();
+        replica.assert_shows("c", expected);
+    }
+}
+
+#[test]
+fn the_same_change_on_both_sides_is_no_conflict() {
+    let mut replica = conflicting();
+    replica.edit("c", "z=theirs");
+    replica.run(merge(OnConflict::Refuse, 0)).unwrap();
+    replica.assert_shows("c", "a=2 z=theirs");
+}
+
+#[test]
+fn readers_never_see_a_part_of_a_merge_even_afterwards() {
+    let mut replica = conflicting();
+    assert_eq!(replica.run(merge(OnConflict::Theirs, 1)), Ok(Reply::Started));
+    advance(&mut replica, 1);
+    let midway = Moment::Index(replica.state.applied());
+    replica.assert_shows("c", "a=1 b=1 z=ours");
+    advance(&mut replica, 10);
+    replica.assert_shows("c", "a=2 z=theirs");
+    assert_eq!(replica.shown_at("c", midway).unwrap(), "a=1 b=1 z=ours");
+    assert_eq!(read::describe_merge(&replica.view(), &collection("c")).unwrap().changed, 3);
+}
+
+#[test]
+fn a_conflict_in_a_late_step_deletes_the_staged_rows_and_keeps_the_base() {
+    let mut replica = conflicting();
+    let records = replica.rows(Family::Records);
+    assert_eq!(replica.run(merge(OnConflict::Refuse, 1)), Ok(Reply::Started));
+    advance(&mut replica, 10);
+    let status = read::describe_merge(&replica.view(), &collection("c")).unwrap();
+    assert_eq!(status.changed, 0);
+    assert_eq!(status.failure.unwrap().code, "merge_conflict");
+    assert_eq!(replica.rows(Family::Records), records);
+    replica.run(merge(OnConflict::Theirs, 0)).unwrap();
+    replica.assert_shows("c", "a=2 z=theirs");
+}
+
+#[test]
+fn a_merge_respects_the_limit_of_values_in_its_target() {
+    let mut replica = conflicting();
+    let settings = SettingsChange { value_bytes_max: Some(5), ..SettingsChange::default() };
+    replica.run(CollectionCommand::Configure { name: collection("c"), settings }).unwrap();
+    assert_refused(replica.run(merge(OnConflict::Theirs, 0)), Code::ValueTooLarge);
+}
+
+#[test]
+fn only_a_clone_can_be_merged() {
+    let mut replica = Replica::with_collection();
+    replica.run(Command::create_collection(collection("d"))).unwrap();
+    assert_refused(replica.run(merge(OnConflict::Refuse, 0)), Code::InvalidArgument);
+}
+
+#[test]
+fn a_reset_restores_a_moment_at_once_or_in_steps() {
+    for step_rows in [0, 1] {
+        let mut replica = Replica::with_history(60_000);
+        replica.edit("c", "a=1 b=1");
+        let moment = Moment::Index(replica.state.applied());
+        replica.edit("c", "a=2 b- c=1");
+        replica
+            .run(ChangeCommand::Reset { collection: collection("c"), moment, step_rows })
+            .unwrap();
+        advance(&mut replica, 10);
+        replica.assert_shows("c", "a=1 b=1");
+    }
+}
