@@ -2,6 +2,9 @@
 
 include!("../../proto/compile.rs");
 
+/// A message with a field of this type is a `WriteRequest`.
+const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
+
 /// Messages that the command line prints as JSON, and fields that are printed differently.
 const JSON: [(&str, &[(&str, &str)]); 32] = [
     ("Addresses", &[]),
@@ -61,6 +64,7 @@ const JSON: [(&str, &[(&str, &str)]); 32] = [
     ("Transfer", &[("eta_ms", r#"serialize_with = "crate::proto::json::unless_zero""#)]),
 ];
 
+#[expect(clippy::disallowed_methods, reason = "a build script writes the generated code")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.bytes(["."]).btree_map(["."]);
@@ -71,6 +75,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             config.field_attribute(format!("{path}.{field}"), format!("#[serde({attribute})]"));
         }
     }
-    config.compile_fds(descriptors("ratoon/v1")?)?;
+    let descriptors = descriptors("ratoon/v1")?;
+    let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
+    let write_requests: String = messages
+        .filter(|message| message.field.iter().any(|field| field.type_name() == SESSION_TYPE))
+        .map(|message| write_request(message.name()))
+        .collect();
+    std::fs::write(format!("{}/write_requests.rs", std::env::var("OUT_DIR")?), write_requests)?;
+    config.compile_fds(descriptors)?;
     Ok(())
+}
+
+fn write_request(message: &str) -> String {
+    format!(
+        "impl WriteRequest for v1::{message} {{
+            fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {{ &mut self.session }}
+        }}\n"
+    )
 }

@@ -9,24 +9,8 @@ pub trait WriteRequest {
     fn session_mut(&mut self) -> &mut Option<v1::SessionSequence>;
 }
 
-macro_rules! write_requests {
-    ($($request:ident)*) => {$(
-        impl WriteRequest for v1::$request {
-            fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {
-                &mut self.session
-            }
-        }
-    )*};
-}
-
-write_requests! {
-    BatchRequest PutRequest PatchRequest DeleteRequest DeleteRangeRequest CreateNamespaceRequest
-    DropNamespaceRequest CloneNamespaceRequest CreateCollectionRequest ConfigureCollectionRequest
-    RenameCollectionRequest DropCollectionRequest UndropCollectionRequest TruncateCollectionRequest
-    CloneCollectionRequest MaterializeCollectionRequest CreateTagRequest DropTagRequest
-    OpenLeaseRequest RenewLeaseRequest CloseLeaseRequest DropSlotRequest MergeRequest ResetRequest
-    SetRemoteRequest StartLinkRequest ChangeLinkRequest
-}
+// The build script implements it for every message that has a session.
+include!(concat!(env!("OUT_DIR"), "/write_requests.rs"));
 
 impl From<&Grants> for v1::Grants {
     fn from(grants: &Grants) -> Self {
