@@ -1,0 +1,51 @@
+//! Commands on slots and merges. `changes.proto` explains their fields.
+
+use super::{Plan, Rules, enumerated};
+use crate::limits::SLOT_BYTES_DEFAULT;
+use crate::proto::internal::v1 as internal;
+use crate::proto::{DecodeError, collection_from, moment_from, namespace_from, v1};
+use crate::state::audit::Audit;
+use crate::types::{CollectionName, Name, OnConflict, Right, SetSlot};
+
+pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
+    let internal::SetSlot { slot, lag_ms_max, published_ms } = message;
+    let v1::SetSlotRequest { scope, name, index, bytes_max } = slot.unwrap_or_default();
+    let (scope, name) = (scope.parse()?, Name::parse("slot", &name)?);
+    let slot = SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms };
+    let is_costly = lag_ms_max > 0 || bytes_max > SLOT_BYTES_DEFAULT;
+    let right = if is_costly { Right::Own } else { Right::Read };
+    Ok(Rules::needs(right, &slot.scope.namespace)
+        .metered()
+        .call(move |execution| execution.set_slot(&slot)))
+}
+
+pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
+    let namespace = namespace_from(&request.namespace)?;
+    let name = Name::parse("slot", &request.name)?;
+    Ok(Rules::needs(Right::Read, &namespace)
+        .metered()
+        .audit(Audit::data("drop slot", format!("{namespace}/{name}")))
+        .call(move |execution| execution.drop_slot(CollectionName { namespace, name })))
+}
+
+pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
+    let clone = collection_from(request.clone)?;
+    let on_conflict: OnConflict = enumerated("on_conflict", request.on_conflict)?;
+    let step_rows = request.step_rows;
+    Ok(Rules::needs(Right::Own, &clone.namespace)
+        .stores_data()
+        .metered()
+        .audit(Audit::data("merge clone", &clone))
+        .call(move |execution| execution.merge(&clone, on_conflict, step_rows)))
+}
+
+pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
+    let collection = collection_from(request.collection)?;
+    let moment = moment_from(request.moment)?;
+    let step_rows = request.step_rows;
+    Ok(Rules::needs(Right::Own, &collection.namespace)
+        .stores_data()
+        .metered()
+        .audit(Audit::data("reset collection", &collection))
+        .call(move |execution| execution.reset(&collection, &moment, step_rows)))
+}

@@ -1,0 +1,40 @@
+//! Commands on the content of files, and on backups. Their effects validate the fields.
+
+use super::{Plan, Rules, known};
+use crate::proto::DecodeError;
+use crate::proto::internal::v1 as internal;
+use crate::state::audit::Audit;
+use crate::types::{BackupCommand, FileCommand, Right};
+
+pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
+    let command = known(message.kind)?;
+    let rules = match &command {
+        FileCommand::Add(add) => {
+            let has_content = add.pack.is_some() || !add.lists.is_empty();
+            Rules::needs_in_unparsed(Right::Write, &add.namespace)
+                .stores_data_if(has_content && add.replaces.is_empty())
+        }
+        FileCommand::DropBucket(bucket) => Rules::needs_in_unparsed(Right::Own, &bucket.namespace)
+            .audit(Audit::data("drop namespace", &bucket.namespace)),
+        FileCommand::SetStore(store) => {
+            let object = format!("{} to {:?}", store.namespace, store.url);
+            Rules::admin().audit(Audit::access("set file store", object))
+        }
+        FileCommand::SetS3Key(key) => {
+            Rules::admin().audit(Audit::access("create s3 key", &key.client))
+        }
+        FileCommand::Hold(_) | FileCommand::Sweep(_) => Rules::admin(),
+    };
+    Ok(rules.metered().call(move |execution| execution.file_command(&command)))
+}
+
+pub fn backup(message: internal::BackupCommand) -> Result<Plan, DecodeError> {
+    let command = known(message.kind)?;
+    let audit = match &command {
+        BackupCommand::Set(set) => {
+            Some(Audit::access("set backup", format!("{} ({:?})", set.url, set.action())))
+        }
+        BackupCommand::Start(_) | BackupCommand::Report(_) => None,
+    };
+    Ok(Rules::admin().audit(audit).call(move |execution| execution.backup_command(&command)))
+}

@@ -1,0 +1,32 @@
+//! Commands of the leader: steps of garbage collection, of materializations and of merges.
+
+use super::{Plan, Rules};
+use crate::proto::DecodeError;
+use crate::proto::internal::v1::{AdvanceLayer, CopyBelow, EndCopy, Purge, TrimChanges, TrimTimes};
+
+pub fn purge(step: Purge) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(move |execution| execution.purge(&step)))
+}
+
+pub fn trim_changes(step: TrimChanges) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(move |execution| execution.trim_changes(step.layer, step.to)))
+}
+
+pub fn trim_times(step: TrimTimes) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(move |execution| execution.trim_times(step.to_ms)))
+}
+
+pub fn copy_below(step: CopyBelow) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().stores_data().call(move |execution| execution.copy_below(&step)))
+}
+
+pub fn end_copy(step: EndCopy) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(move |execution| execution.end_copy(step.layer, step.proved)))
+}
+
+/// Continues a merge, or the rollback of staged rows.
+pub fn advance_layer(step: AdvanceLayer) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin()
+        .stores_data_if(!step.is_disk_full)
+        .call(move |execution| execution.advance_layer(&step)))
+}

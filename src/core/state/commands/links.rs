@@ -1,0 +1,147 @@
+//! Commands on remotes and links.
+//!
+//! A `step` is the index of the link's last change: the command is refused if there was a later one.
+
+use prost::Message;
+
+use super::{Plan, Rules, enumerated};
+use crate::limits::{LAG_MS_MIN, LINK_RATE_MIN, NODES_MAX, REMOTE_BYTES_MAX};
+use crate::proto::internal::v1 as internal;
+use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, moment_from, v1};
+use crate::state::audit::Audit;
+use crate::types::{LinkAction, Moment, Name, Reply, Right, Scope};
+
+/// Also removes a remote that has no endpoints, and lets a restored cluster call a remote again.
+pub fn set_remote(request: v1::SetRemoteRequest) -> Result<Plan, DecodeError> {
+    let remote = request.remote.unwrap_or_default();
+    let endpoints = || remote.endpoints.split_terminator(',');
+    if remote.encoded_len() > REMOTE_BYTES_MAX || endpoints().count() > NODES_MAX {
+        return Err(invalid("the profile of the remote is too large").into());
+    }
+    endpoints()
+        .try_for_each(check_address)
+        .map_err(|problem| invalid(format!("endpoint {problem}")))?;
+    let name = Name::parse("remote", &remote.name)?;
+    if request.resume {
+        return Ok(Rules::admin()
+            .audit(Audit::access("resume remote", &name))
+            .call(move |execution| execution.resume_remote(&name)));
+    }
+    let action = if remote.endpoints.is_empty() { "drop remote" } else { "set remote" };
+    let replace = request.replace;
+    Ok(Rules::admin()
+        .audit(Audit::access(action, &name))
+        .call(move |execution| execution.set_remote(&name, &remote, replace)))
+}
+
+pub fn start_link(request: v1::StartLinkRequest) -> Result<Plan, DecodeError> {
+    // The link stores its options, and a session is not one of them.
+    let options = v1::StartLinkRequest { session: None, ..request };
+    let scope = validate_options(&options)?;
+    let rules = if options.remote.is_empty() {
+        owner_of(&scope).audit(Audit::data("receive push", &scope))
+    } else {
+        let action = if options.mirror { "create mirror" } else { "fetch" };
+        let object = format!("{}:{} to {scope}", options.remote, options.source);
+        // A remote has rights in another cluster, which the owner of a namespace may lack.
+        Rules::admin().metered().audit(Audit::data(action, object))
+    };
+    Ok(rules.call(move |execution| {
+        execution.start_link(&scope, &options)?;
+        Ok(Reply::Started)
+    }))
+}
+
+pub fn change_link(request: v1::ChangeLinkRequest) -> Result<Plan, DecodeError> {
+    let scope: Scope = request.scope.parse()?;
+    let action: LinkAction = enumerated("action", request.action)?;
+    let admin = || Rules::admin().metered();
+    let audit = |action| Audit::data(action, &scope);
+    let rules = match action {
+        LinkAction::Promote => admin().audit(audit("promote mirror")),
+        LinkAction::ForcePromote => admin().audit(audit("promote mirror by force")),
+        LinkAction::CancelPromotion => admin().audit(audit("cancel promotion")),
+        LinkAction::Drop => owner_of(&scope).audit(audit("drop link")),
+        LinkAction::Fence => owner_of(&scope).audit(audit("fence")),
+        _ => owner_of(&scope),
+    };
+    Ok(rules.call(move |execution| {
+        match action {
+            LinkAction::Fence => execution.fence(&scope, None)?,
+            other => execution.change_link(&scope, other)?,
+        }
+        Ok(Reply::Started)
+    }))
+}
+
+pub fn receive_page(message: internal::ReceivePage) -> Result<Plan, DecodeError> {
+    let scope: Scope = message.scope.parse()?;
+    Ok(owner_of(&scope)
+        .stores_data()
+        .call(move |execution| execution.receive_page(&scope, &message)))
+}
+
+pub fn link_progress(message: internal::LinkProgress) -> Result<Plan, DecodeError> {
+    let scope: Scope = message.scope.parse()?;
+    Ok(owner_of(&scope).call(move |execution| execution.note_link_progress(&scope, &message)))
+}
+
+pub fn report_link_failure(message: internal::ReportLinkFailure) -> Result<Plan, DecodeError> {
+    let scope: Scope = message.scope.parse()?;
+    let (step, failure) = (message.step, failure_from_proto(message.failure.unwrap_or_default()));
+    Ok(Rules::admin()
+        .metered()
+        .call(move |execution| execution.note_link_failure(&scope, step, &failure)))
+}
+
+/// Ends an epoch in favour of the mirror with this slot.
+pub fn fence(message: internal::Fence) -> Result<Plan, DecodeError> {
+    let slot = Name::parse("slot", &message.slot)?;
+    let scope: Scope = message.scope.parse()?;
+    let epoch = message.epoch.unwrap_or_default();
+    Ok(owner_of(&scope).audit(Audit::data("fence", &scope)).call(move |execution| {
+        execution.fence(&scope, Some((&epoch, &slot)))?;
+        Ok(Reply::Started)
+    }))
+}
+
+/// Begins to receive a new collection from a client, or removes the link of such an upload.
+pub fn upload(message: internal::Upload) -> Result<Plan, DecodeError> {
+    let scope: Scope = message.scope.parse()?;
+    let end_step = message.end_step;
+    let audit = end_step.is_none().then(|| Audit::data("receive push", &scope));
+    Ok(owner_of(&scope).audit(audit).call(move |execution| {
+        match end_step {
+            None => execution.start_upload(&scope)?,
+            Some(step) => execution.end_upload(&scope, Some(step))?,
+        }
+        Ok(Reply::Started)
+    }))
+}
+
+fn owner_of(scope: &Scope) -> Rules {
+    Rules::needs(Right::Own, &scope.namespace).metered()
+}
+
+/// Returns the scope that receives the data.
+fn validate_options(options: &v1::StartLinkRequest) -> Result<Scope, DecodeError> {
+    let (scope, source): (Scope, Scope) = (options.scope.parse()?, options.source.parse()?);
+    let is_earlier = moment_from(options.moment.clone())? != Moment::Now;
+    if !options.remote.is_empty() {
+        Name::parse("remote", &options.remote)?;
+    }
+    let problem = if scope.name.is_some() != source.name.is_some() {
+        "source and target must both be collections, or both be namespaces".to_owned()
+    } else if is_earlier && (options.mirror || scope.name.is_none()) {
+        "only one copy of one collection can show an earlier moment".to_owned()
+    } else if options.mirror && options.remote.is_empty() {
+        "a mirror needs a remote".to_owned()
+    } else if options.lag_ms_max > 0 && (!options.mirror || options.lag_ms_max < LAG_MS_MIN) {
+        format!("a maximum lag is for mirrors, and at least {} s", LAG_MS_MIN / 1000)
+    } else if (1..LINK_RATE_MIN).contains(&options.rate) {
+        format!("the rate is at least {LINK_RATE_MIN} bytes per second")
+    } else {
+        return Ok(scope);
+    };
+    Err(invalid(problem).into())
+}

@@ -1,0 +1,184 @@
+//! All replicated commands. A command is one protobuf message, from the API to the log and to apply.
+//!
+//! Each command has one function, which validates its message and returns a [`Plan`]. These functions
+//! never read the state: whether a collection exists is checked by the effect of the plan.
+
+mod changes;
+mod clients;
+mod cluster;
+mod collections;
+mod files;
+mod gc;
+mod links;
+mod plan;
+mod records;
+mod retention;
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use crate::codec::{DecodeError, decode_request};
+use crate::proto::internal::v1 as internal;
+use crate::proto::v1;
+use crate::types::{
+    Command, Failure, Principal, RegisteredClient, Request, SessionSequence, validate_writes,
+};
+
+pub(super) use plan::Effect;
+pub use plan::Plan;
+use plan::Rules;
+
+/// Generates `Plan::of`, and `From<Message> for Command` for each line that names a message.
+macro_rules! commands {
+    ($($variant:ident $(($message:ty))? => $plan:path;)*) => {
+        $($(impl From<$message> for Command {
+            fn from(message: $message) -> Command {
+                Command::$variant(message)
+            }
+        })?)*
+
+        impl Plan {
+            /// Validates a command. Every replica comes to the same result.
+            pub fn of(command: Command) -> Result<Plan, DecodeError> {
+                match command {
+                    $(Command::$variant(message) => $plan(message),)*
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    Write(v1::BatchRequest) => records::write;
+    DeleteRange(v1::DeleteRangeRequest) => records::delete_range;
+    OpenSession(v1::OpenSessionRequest) => records::open_session;
+
+    CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
+    DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;
+    CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
+    CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
+    ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
+    RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;
+    DropCollection(v1::DropCollectionRequest) => collections::drop_collection;
+    UndropCollection(v1::UndropCollectionRequest) => collections::undrop_collection;
+    TruncateCollection(v1::TruncateCollectionRequest) => collections::truncate_collection;
+    CloneCollection(v1::CloneCollectionRequest) => collections::clone_collection;
+    MaterializeCollection(v1::MaterializeCollectionRequest) => collections::materialize_collection;
+
+    CreateTag(v1::CreateTagRequest) => retention::create_tag;
+    DropTag(v1::DropTagRequest) => retention::drop_tag;
+    OpenLease(v1::OpenLeaseRequest) => retention::open_lease;
+    RenewLease(v1::RenewLeaseRequest) => retention::renew_lease;
+    CloseLease(v1::CloseLeaseRequest) => retention::close_lease;
+
+    SetSlot(internal::SetSlot) => changes::set_slot;
+    DropSlot(v1::DropSlotRequest) => changes::drop_slot;
+    Merge(v1::MergeRequest) => changes::merge;
+    Reset(v1::ResetRequest) => changes::reset;
+
+    SetRemote(v1::SetRemoteRequest) => links::set_remote;
+    StartLink(v1::StartLinkRequest) => links::start_link;
+    ChangeLink(v1::ChangeLinkRequest) => links::change_link;
+    ReceivePage(internal::ReceivePage) => links::receive_page;
+    LinkProgress(internal::LinkProgress) => links::link_progress;
+    ReportLinkFailure(internal::ReportLinkFailure) => links::report_link_failure;
+    Fence(internal::Fence) => links::fence;
+    Upload(internal::Upload) => links::upload;
+
+    File(internal::FileCommand) => files::file;
+    Backup(internal::BackupCommand) => files::backup;
+
+    Purge(internal::Purge) => gc::purge;
+    TrimChanges(internal::TrimChanges) => gc::trim_changes;
+    TrimTimes(internal::TrimTimes) => gc::trim_times;
+    CopyBelow(internal::CopyBelow) => gc::copy_below;
+    EndCopy(internal::EndCopy) => gc::end_copy;
+    AdvanceLayer(internal::AdvanceLayer) => gc::advance_layer;
+
+    CreateClient(internal::CreateClient) => clients::create_client;
+    UpdateClient(internal::UpdateClient) => clients::update_client;
+    DropClient(internal::DropClient) => clients::drop_client;
+
+    CreateToken(internal::CreateToken) => cluster::create_token;
+    RevokeToken(internal::RevokeToken) => cluster::revoke_token;
+    RedeemToken(internal::RedeemToken) => cluster::redeem_token;
+    RotateAuthority => cluster::rotate_authority;
+    SetNodeAddresses(internal::SetNodeAddresses) => cluster::set_node_addresses;
+    AddLearner(internal::AddLearner) => cluster::add_learner;
+    PromoteNode(internal::PromoteNode) => cluster::promote_node;
+    RemoveNode(internal::RemoveNode) => cluster::remove_node;
+    SetPin(internal::SetPin) => cluster::set_pin;
+    ReleasePin(internal::ReleasePin) => cluster::release_pin;
+    StepClock(internal::StepClock) => cluster::step_clock;
+    ComputeDigest(internal::ComputeDigest) => cluster::compute_digest;
+    Scrub(internal::ScrubCommand) => cluster::scrub;
+}
+
+/// A request whose command is valid.
+#[derive(Debug)]
+pub struct PlannedRequest {
+    pub session: Option<SessionSequence>,
+    pub client: Option<Principal>,
+    pub plan: Plan,
+}
+
+/// Decodes and validates a request. A leader also calls this before it proposes the request of
+/// another node, so that it never commits an entry that it cannot apply.
+pub fn plan_request(bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
+    let Request { session, client, command } = decode_request(bytes)?;
+    Ok(PlannedRequest { session, client, plan: Plan::of(command)? })
+}
+
+/// Checks the command of a client, and returns it as it goes into the log. The state repeats these
+/// checks, but a refusal here costs no log entry.
+pub fn admit(command: Command, client: &RegisteredClient) -> Result<Command, Failure> {
+    let plan = Plan::of(command.clone())?;
+    plan.permit(client)?;
+    if let Effect::Write(batch) = &plan.effect {
+        validate_writes(batch)?;
+    }
+    Ok(normalized(command))
+}
+
+/// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.
+pub fn stores_data(command: &Command) -> bool {
+    match command {
+        // Writes are too frequent to copy and parse them for this question.
+        Command::Write(batch) => records::stores_values(batch),
+        other => Plan::of(other.clone()).is_ok_and(|plan| plan.stores_data()),
+    }
+}
+
+/// Gives equivalent requests the same bytes, by which a session recognizes a retry.
+fn normalized(mut command: Command) -> Command {
+    match &mut command {
+        Command::CreateCollection(v1::CreateCollectionRequest { settings, .. })
+        | Command::CloneCollection(v1::CloneCollectionRequest { settings, .. }) => {
+            settings.get_or_insert_default();
+        }
+        Command::SetRemote(request) if request.resume => {
+            let name = request.remote.take().unwrap_or_default().name;
+            request.remote = Some(v1::Remote { name, ..v1::Remote::default() });
+            request.replace = false;
+        }
+        _ => {}
+    }
+    command
+}
+
+/// A kind that only a newer release knows decodes as None.
+fn known<T>(kind: Option<T>) -> Result<T, DecodeError> {
+    kind.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))
+}
+
+fn enumerated<T: TryFrom<i32>>(what: &'static str, number: i32) -> Result<T, DecodeError> {
+    T::try_from(number).map_err(|_| DecodeError::unknown(what, number))
+}
+
+fn hash_from(what: &'static str, bytes: &[u8]) -> Result<[u8; 32], DecodeError> {
+    <[u8; 32]>::try_from(bytes).map_err(|_| {
+        DecodeError::refused(format!("the {what} has {} bytes, expected 32", bytes.len()))
+    })
+}

@@ -1,0 +1,135 @@
+//! What a valid command needs and what it does. Building a plan changes nothing.
+
+use std::fmt;
+
+use crate::state::apply::Execution;
+use crate::state::audit::Audit;
+use crate::state::error::RequestError;
+use crate::types::{Failure, MembershipChange, Name, RegisteredClient, Reply, Right, WriteBatch};
+
+pub struct Plan {
+    pub(in crate::state) rules: Rules,
+    pub(in crate::state) effect: Effect,
+}
+
+pub(in crate::state) struct Rules {
+    /// Checked in this order.
+    needs: Vec<Need>,
+    stores_data: bool,
+    /// Refused while its client has taken too much of the applier's time; see `work.rs`.
+    pub is_metered: bool,
+    pub audit: Option<Audit>,
+}
+
+pub(in crate::state) enum Effect {
+    /// Needs the right to write in each namespace of the batch. Writes are frequent, so their plan
+    /// allocates neither a list of rights nor a closure.
+    Write(WriteBatch),
+    /// Valid only in a conf change entry.
+    Membership(MembershipChange),
+    Call(Call),
+}
+
+type Call = Box<dyn FnOnce(&mut Execution<'_>) -> Result<Reply, RequestError> + Send>;
+
+enum Need {
+    Admin,
+    Operate,
+    Right(Name, Right),
+    /// An invalid name is refused only after the client was authenticated.
+    RightInUnparsed(String, Right),
+}
+
+impl Plan {
+    /// Whether the command is refused while a disk is almost full. Everything that frees disk space,
+    /// or that only adds a few rows which are needed for that, is always accepted.
+    pub fn stores_data(&self) -> bool {
+        self.rules.stores_data
+    }
+
+    /// Fails if the client may not execute the command. Some commands concern further objects, which
+    /// only the state knows: their effects check those.
+    pub fn permit(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        for need in &self.rules.needs {
+            match need {
+                Need::Admin => client.require_admin()?,
+                Need::Operate => client.require_operate()?,
+                Need::Right(namespace, right) => client.require(namespace, *right)?,
+                Need::RightInUnparsed(namespace, right) => {
+                    client.require(&Name::parse("namespace", namespace)?, *right)?;
+                }
+            }
+        }
+        if let Effect::Write(batch) = &self.effect {
+            let mut last = None;
+            for namespace in batch.writes.iter().map(|write| &write.collection.namespace) {
+                if last.replace(namespace) != Some(namespace) {
+                    client.require(namespace, Right::Write)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Plan {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Plan").finish_non_exhaustive()
+    }
+}
+
+/// Every constructor states who may send the command, so that a new command cannot omit it.
+impl Rules {
+    pub fn any_client() -> Rules {
+        Rules { needs: Vec::new(), stores_data: false, is_metered: false, audit: None }
+    }
+
+    pub fn admin() -> Rules {
+        Rules { needs: vec![Need::Admin], ..Rules::any_client() }
+    }
+
+    pub fn operator() -> Rules {
+        Rules { needs: vec![Need::Operate], ..Rules::any_client() }
+    }
+
+    pub fn needs(right: Right, namespace: &Name) -> Rules {
+        Rules::any_client().and_needs(right, namespace)
+    }
+
+    pub fn needs_in_unparsed(right: Right, namespace: &str) -> Rules {
+        let need = Need::RightInUnparsed(namespace.to_owned(), right);
+        Rules { needs: vec![need], ..Rules::any_client() }
+    }
+
+    pub fn and_needs(mut self, right: Right, namespace: &Name) -> Rules {
+        self.needs.push(Need::Right(namespace.clone(), right));
+        self
+    }
+
+    pub fn stores_data(self) -> Rules {
+        self.stores_data_if(true)
+    }
+
+    pub fn stores_data_if(self, stores_data: bool) -> Rules {
+        Rules { stores_data, ..self }
+    }
+
+    pub fn metered(self) -> Rules {
+        Rules { is_metered: true, ..self }
+    }
+
+    pub fn audit(self, audit: impl Into<Option<Audit>>) -> Rules {
+        Rules { audit: audit.into(), ..self }
+    }
+
+    pub fn call(
+        self,
+        call: impl FnOnce(&mut Execution<'_>) -> Result<Reply, RequestError> + Send + 'static,
+    ) -> Plan {
+        self.effect(Effect::Call(Box::new(call)))
+    }
+
+    pub fn effect(self, effect: Effect) -> Plan {
+        Plan { rules: self, effect }
+    }
+}

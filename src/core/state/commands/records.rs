@@ -1,0 +1,37 @@
+//! Commands that write records, and the sessions that make their retries safe.
+
+use super::{Effect, Plan, Rules};
+use crate::proto::{DecodeError, v1};
+use crate::state::audit::Audit;
+use crate::types::{DeleteRange, Right, escape};
+
+pub fn write(request: v1::BatchRequest) -> Result<Plan, DecodeError> {
+    let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
+    Ok(rules.effect(Effect::Write(request.try_into()?)))
+}
+
+pub fn stores_values(request: &v1::BatchRequest) -> bool {
+    use v1::write::Action::{Patch, Put};
+    request.writes.iter().any(|write| matches!(write.action, Some(Put(_) | Patch(_))))
+}
+
+pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError> {
+    let range = DeleteRange::try_from(request)?;
+    let (start, end) = (shortened(&range.start), shortened(&range.end));
+    let object = format!("{} from {start:?} to {end:?}", range.collection);
+    Ok(Rules::needs(Right::Own, &range.collection.namespace)
+        .audit(Audit::data("delete range", object))
+        .call(move |execution| execution.delete_range(&range)))
+}
+
+pub fn open_session(_: v1::OpenSessionRequest) -> Result<Plan, DecodeError> {
+    Ok(Rules::any_client().call(|execution| Ok(execution.open_session())))
+}
+
+fn shortened(key: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 64;
+    match key.len() > SHOWN_BYTES_MAX {
+        true => escape(&key[..SHOWN_BYTES_MAX]) + "...",
+        false => escape(key),
+    }
+}

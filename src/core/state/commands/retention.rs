@@ -1,0 +1,75 @@
+//! Commands on tags and leases, which keep a moment of a collection readable.
+
+use super::{Plan, Rules};
+use crate::limits;
+use crate::proto::{DecodeError, collection_from, invalid, moment_from, v1};
+use crate::state::audit::Audit;
+use crate::types::{CreateTag, Failure, Name, OpenLease, Right};
+
+pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
+    let tag = CreateTag {
+        collection: collection_from(request.collection)?,
+        tag: Name::parse("tag", &request.tag)?,
+        moment: moment_from(request.moment)?,
+    };
+    Ok(Rules::needs(Right::Own, &tag.collection.namespace)
+        .audit(Audit::data("create tag", format!("{}@{}", tag.collection, tag.tag)))
+        .call(move |execution| execution.create_tag(&tag)))
+}
+
+pub fn drop_tag(request: v1::DropTagRequest) -> Result<Plan, DecodeError> {
+    let collection = collection_from(request.collection)?;
+    let tag = Name::parse("tag", &request.tag)?;
+    Ok(Rules::needs(Right::Own, &collection.namespace)
+        .audit(Audit::data("drop tag", format!("{collection}@{tag}")))
+        .call(move |execution| execution.drop_tag(&collection, &tag)))
+}
+
+pub fn open_lease(request: v1::OpenLeaseRequest) -> Result<Plan, DecodeError> {
+    let lease = OpenLease {
+        collection: collection_from(request.collection)?,
+        moment: moment_from(request.moment)?,
+        ttl_ms: ttl_from(request.ttl_ms)?,
+        bytes_max: growth_from(request.bytes_max)?,
+    };
+    Ok(Rules::needs(Right::Read, &lease.collection.namespace)
+        .call(move |execution| execution.open_lease(&lease)))
+}
+
+/// Only the state knows who has opened the lease, so the effect checks that.
+pub fn renew_lease(request: v1::RenewLeaseRequest) -> Result<Plan, DecodeError> {
+    let lease = lease_from(request.lease)?;
+    let ttl_ms = ttl_from(request.ttl_ms)?;
+    Ok(Rules::any_client().call(move |execution| execution.renew_lease(lease, ttl_ms)))
+}
+
+/// Only the state knows who has opened the lease, so the effect checks that.
+pub fn close_lease(request: v1::CloseLeaseRequest) -> Result<Plan, DecodeError> {
+    let lease = lease_from(request.lease)?;
+    Ok(Rules::any_client().call(move |execution| execution.close_lease(lease)))
+}
+
+fn lease_from(id: u64) -> Result<u64, Failure> {
+    match id {
+        0 => Err(invalid("a lease id is never 0").hint("use the id that OpenLease returned")),
+        id => Ok(id),
+    }
+}
+
+fn ttl_from(ttl_ms: u64) -> Result<u64, Failure> {
+    match ttl_ms {
+        1..=limits::LEASE_TTL_MS_MAX => Ok(ttl_ms),
+        _ => {
+            let limit = limits::LEASE_TTL_MS_MAX;
+            Err(invalid(format!("ttl_ms is {ttl_ms}, but must be 1 to {limit}")))
+        }
+    }
+}
+
+fn growth_from(bytes_max: u64) -> Result<u64, Failure> {
+    match bytes_max {
+        0 => Err(invalid("bytes_max is 0: the next write would end the lease")
+            .hint("set it to the number of bytes by which the collection may grow")),
+        bytes_max => Ok(bytes_max),
+    }
+}
