@@ -9,17 +9,31 @@ use super::DecodeError;
 use crate::limits::{BATCH_WRITES_MAX, ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::proto::fields::count_nested;
 use crate::proto::internal::v1 as wire;
-use crate::types::{Code, Failure, Reply, Request};
+use crate::proto::{client_from, session_from};
+use crate::types::{Code, Failure, Principal, Reply, Request};
 
 const WRITE_FIELD: u32 = 6;
 const WRITES_FIELD: u32 = 1;
 
+/// Returns the bytes of a `wire::Request`. That type would own a copy of the command, so the fields
+/// before and after the command are encoded separately.
 pub fn encode_request(request: &Request) -> Bytes {
-    wire::Request::from(request).encode_to_vec().into()
+    let before = wire::Request { session: request.session, ..Default::default() };
+    let after =
+        request.client.as_ref().map_or_else(wire::Request::default, |client| wire::Request {
+            client: client.name.to_string(),
+            client_key: u64::from_le_bytes(client.key),
+            ..Default::default()
+        });
+    let length = before.encoded_len() + request.command.encoded_len() + after.encoded_len();
+    let mut bytes = Vec::with_capacity(length);
+    before.encode(&mut bytes).expect("a vector grows as needed");
+    request.command.encode(&mut bytes);
+    after.encode(&mut bytes).expect("a vector grows as needed");
+    bytes.into()
 }
 
-/// A leader also calls this before it proposes `bytes`, so that it never commits an entry that
-/// cannot be applied.
+/// Does not validate the fields of the command; `state::plan_request` does.
 pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
     if bytes.len() > REQUEST_BYTES_MAX {
         return Err(DecodeError::Refused(Failure::new(
@@ -37,7 +51,15 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
             format!("the batch has more than {BATCH_WRITES_MAX} writes"),
         )));
     }
-    decode_message::<wire::Request>("request", bytes)?.try_into()
+    let message = decode_message::<wire::Request>("request", bytes)?;
+    // A command that only a newer release knows decodes as None.
+    let command =
+        message.command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))?;
+    let client = match &*message.client {
+        "" => None,
+        name => Some(Principal { name: client_from(name)?, key: message.client_key.to_le_bytes() }),
+    };
+    Ok(Request { session: session_from(message.session)?, client, command })
 }
 
 /// An entry with an empty request only advances the commit time. `monotonic_ms` is the time by the

@@ -1,174 +1,175 @@
-//! Converts requests about namespaces, collections, tags and leases to commands and back.
-//!
-//! Clients send the same messages that the log contains. Names, lengths and numbers are checked
-//! here; whether a collection exists is checked when the command is applied.
+//! Builds the commands that nodes send, from the types of this crate. Nothing here validates.
 
-use super::changes::{enumerated, set_remote, start_link};
-use super::{DecodeError, v1};
-use super::{collection_from, invalid, moment_from, settings_from};
-use crate::limits;
+use bytes::Bytes;
+
+use super::internal::v1 as internal;
+use super::keyring::encode_keyring;
+use super::{failure_to_proto, v1};
 use crate::types::{
-    ChangeCommand, CloneCollection, CollectionCommand, Command, CreateTag, Failure, LinkCommand,
-    Name, NamespaceCommand, OpenLease, RegisteredClient, RetentionCommand, SettingsChange,
+    Addresses, BackupCommand, CollectionName, Command, Failure, FileCommand, Grants, Index,
+    JoinKeys, Keyring, LayerId, LinkAction, Name, NodeId, Scope, ScrubCommand, SetSlot,
+    SettingsChange, SnapshotId, TokenId, WriteBatch,
 };
 
-/// Maps each request to its command.
-macro_rules! commands {
-    ($($type:ident => |$request:ident| $command:expr;)*) => {
-        $(impl TryFrom<v1::$type> for Command {
-            type Error = DecodeError;
+impl Command {
+    pub const OPEN_SESSION: Command = Command::OpenSession(v1::OpenSessionRequest {});
+    pub const COMPUTE_DIGEST: Command = Command::ComputeDigest(internal::ComputeDigest {});
 
-            fn try_from($request: v1::$type) -> Result<Self, DecodeError> {
-                Ok($command.into())
-            }
-        })*
-    };
-}
+    pub fn write(batch: WriteBatch) -> Command {
+        Command::Write((&batch).into())
+    }
 
-commands! {
-    CreateNamespaceRequest => |request| NamespaceCommand::Create(namespace_from(&request.name)?);
-    DropNamespaceRequest => |request| NamespaceCommand::Drop(namespace_from(&request.name)?);
-    CloneNamespaceRequest => |request| NamespaceCommand::Clone {
-        source: namespace_from(&request.source)?,
-        target: namespace_from(&request.target)?,
-        moment: moment_from(request.moment)?,
-    };
-    CreateCollectionRequest => |request| CollectionCommand::Create {
-        name: collection_from(request.collection)?,
-        settings: settings_from(request.settings)?,
-    };
-    ConfigureCollectionRequest => |request| CollectionCommand::Configure {
-        name: collection_from(request.collection)?,
-        settings: some_settings(request.settings)?,
-    };
-    RenameCollectionRequest => |request| CollectionCommand::Rename {
-        from: collection_from(request.from)?,
-        to: collection_from(request.to)?,
-    };
-    DropCollectionRequest => |request| CollectionCommand::Drop {
-        name: collection_from(request.collection)?,
-        dependants: enumerated("dependants", request.dependants)?,
-    };
-    UndropCollectionRequest => |request| CollectionCommand::Undrop {
-        name: collection_from(request.collection)?,
-        collection_id: (request.collection_id > 0).then_some(request.collection_id),
-    };
-    TruncateCollectionRequest => |request| {
-        CollectionCommand::Truncate(collection_from(request.collection)?)
-    };
-    CloneCollectionRequest => |request| CollectionCommand::Clone(CloneCollection {
-        source: collection_from(request.source)?,
-        moment: moment_from(request.moment)?,
-        target: collection_from(request.target)?,
-        settings: settings_from(request.settings)?,
-    });
-    MaterializeCollectionRequest => |request| CollectionCommand::Materialize {
-        name: collection_from(request.collection)?,
-        wanted: !request.cancel,
-    };
-    CreateTagRequest => |request| RetentionCommand::CreateTag(CreateTag {
-        collection: collection_from(request.collection)?,
-        tag: Name::parse("tag", &request.tag)?,
-        moment: moment_from(request.moment)?,
-    });
-    DropTagRequest => |request| RetentionCommand::DropTag {
-        collection: collection_from(request.collection)?,
-        tag: Name::parse("tag", &request.tag)?,
-    };
-    OpenLeaseRequest => |request| RetentionCommand::OpenLease(OpenLease {
-        collection: collection_from(request.collection)?,
-        moment: moment_from(request.moment)?,
-        ttl_ms: ttl_from(request.ttl_ms)?,
-        bytes_max: growth_from(request.bytes_max)?,
-    });
-    RenewLeaseRequest => |request| RetentionCommand::RenewLease {
-        lease: lease_from(request.lease)?,
-        ttl_ms: ttl_from(request.ttl_ms)?,
-    };
-    CloseLeaseRequest => |request| RetentionCommand::CloseLease(lease_from(request.lease)?);
-    DropSlotRequest => |request| ChangeCommand::DropSlot {
-        namespace: namespace_from(&request.namespace)?,
-        name: Name::parse("slot", &request.name)?,
-    };
-    MergeRequest => |request| ChangeCommand::Merge {
-        clone: collection_from(request.clone)?,
-        on_conflict: enumerated("on_conflict", request.on_conflict)?,
-        step_rows: request.step_rows,
-    };
-    ResetRequest => |request| ChangeCommand::Reset {
-        collection: collection_from(request.collection)?,
-        moment: moment_from(request.moment)?,
-        step_rows: request.step_rows,
-    };
-    SetRemoteRequest => |request| set_remote(request)?;
-    StartLinkRequest => |request| start_link(request)?;
-    ChangeLinkRequest => |request| Command::Link(
-        request.scope.parse()?,
-        LinkCommand::Change(enumerated("action", request.action)?),
-    );
-}
+    pub fn create_namespace(name: Name) -> Command {
+        let name = name.to_string();
+        Command::CreateNamespace(v1::CreateNamespaceRequest { name, session: None })
+    }
 
-pub fn namespace_from(text: &str) -> Result<Name, Failure> {
-    Name::parse("namespace", text)
-}
+    pub fn create_collection_with(name: CollectionName, settings: SettingsChange) -> Command {
+        Command::CreateCollection(v1::CreateCollectionRequest {
+            collection: Some((&name).into()),
+            settings: Some(settings),
+            session: None,
+        })
+    }
 
-pub fn client_from(text: &str) -> Result<Name, Failure> {
-    Name::parse("client", text)
-}
+    pub fn set_slot(slot: SetSlot) -> Command {
+        let SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms } = slot;
+        let (scope, name) = (scope.to_string(), name.to_string());
+        let slot = Some(v1::SetSlotRequest { scope, name, index, bytes_max });
+        Command::SetSlot(internal::SetSlot { slot, lag_ms_max, published_ms })
+    }
 
-impl From<&RegisteredClient> for v1::Client {
-    fn from(client: &RegisteredClient) -> Self {
-        let (name, grants) = (client.name.to_string(), client.grants.to_texts());
-        v1::Client { name, grants, disabled: client.disabled }
+    pub fn drop_slot(namespace: Name, name: Name) -> Command {
+        let (namespace, name) = (namespace.to_string(), name.to_string());
+        Command::DropSlot(v1::DropSlotRequest { namespace, name, session: None })
+    }
+
+    pub fn set_remote(remote: v1::Remote, replace: bool) -> Command {
+        let remote = Some(remote);
+        Command::SetRemote(v1::SetRemoteRequest { remote, replace, ..Default::default() })
+    }
+
+    pub fn change_link(scope: &Scope, action: LinkAction) -> Command {
+        let (scope, action) = (scope.to_string(), action.into());
+        Command::ChangeLink(v1::ChangeLinkRequest { scope, action, session: None })
+    }
+
+    pub fn report_link_failure(scope: &Scope, step: Index, failure: &Failure) -> Command {
+        let (scope, failure) = (scope.to_string(), Some(failure_to_proto(failure)));
+        Command::ReportLinkFailure(internal::ReportLinkFailure { scope, step, failure })
+    }
+
+    pub fn end_copy(layer: LayerId, proved: bool) -> Command {
+        Command::EndCopy(internal::EndCopy { layer, proved })
+    }
+
+    pub fn create_client(name: Name, key: [u8; 32], grants: Grants) -> Command {
+        Command::CreateClient(internal::CreateClient {
+            name: name.to_string(),
+            key: Bytes::copy_from_slice(&key),
+            grants: grants.to_texts(),
+        })
+    }
+
+    /// Changes what is not None.
+    pub fn update_client(
+        name: Name,
+        key: Option<[u8; 32]>,
+        grants: Option<Grants>,
+        disabled: Option<bool>,
+    ) -> Command {
+        Command::UpdateClient(internal::UpdateClient {
+            name: name.to_string(),
+            key: key.map(|key| Bytes::copy_from_slice(&key)),
+            grants: grants.as_ref().map(Into::into),
+            disabled,
+        })
+    }
+
+    pub fn drop_client(name: Name) -> Command {
+        Command::DropClient(internal::DropClient { name: name.to_string() })
+    }
+
+    pub fn create_token(
+        secret_hash: [u8; 32],
+        ttl_ms: u64,
+        learner: bool,
+        host: String,
+    ) -> Command {
+        let secret_hash = Bytes::copy_from_slice(&secret_hash);
+        Command::CreateToken(internal::CreateToken { secret_hash, ttl_ms, learner, host })
+    }
+
+    pub fn revoke_token(id: TokenId) -> Command {
+        Command::RevokeToken(internal::RevokeToken { id: Bytes::copy_from_slice(&id.0) })
+    }
+
+    pub fn redeem_token(secret_hash: [u8; 32], addresses: Addresses, keys: JoinKeys) -> Command {
+        Command::RedeemToken(internal::RedeemToken {
+            secret_hash: Bytes::copy_from_slice(&secret_hash),
+            addresses: Some(addresses),
+            keys: Some(keys),
+        })
+    }
+
+    pub fn rotate_authority(keyring: Keyring) -> Command {
+        Command::RotateAuthority(encode_keyring(&keyring).into())
+    }
+
+    pub fn set_node_addresses(node: NodeId, addresses: Addresses) -> Command {
+        let (node, addresses) = (node.0, Some(addresses));
+        Command::SetNodeAddresses(internal::SetNodeAddresses { node, addresses })
+    }
+
+    pub fn add_learner(node: NodeId) -> Command {
+        Command::AddLearner(internal::AddLearner { node: node.0 })
+    }
+
+    pub fn promote_node(node: NodeId) -> Command {
+        Command::PromoteNode(internal::PromoteNode { node: node.0 })
+    }
+
+    pub fn remove_node(node: NodeId) -> Command {
+        Command::RemoveNode(internal::RemoveNode { node: node.0 })
+    }
+
+    /// `snapshot`: the snapshot being pulled and its source, once known.
+    pub fn set_pin(
+        receiver: NodeId,
+        index: Index,
+        snapshot: Option<(SnapshotId, NodeId)>,
+    ) -> Command {
+        Command::SetPin(internal::SetPin {
+            receiver: receiver.0,
+            index,
+            snapshot_id: snapshot.map_or(Bytes::new(), |(id, _)| Bytes::copy_from_slice(&id.0)),
+            source: snapshot.map_or(0, |(_, source)| source.0),
+        })
+    }
+
+    pub fn release_pin(receiver: NodeId) -> Command {
+        Command::ReleasePin(internal::ReleasePin { receiver: receiver.0 })
+    }
+
+    pub fn step_clock(by_ms: i64, is_confirmed: bool) -> Command {
+        Command::StepClock(internal::StepClock { by_ms, is_confirmed })
     }
 }
 
-fn some_settings(message: Option<SettingsChange>) -> Result<SettingsChange, Failure> {
-    match settings_from(message)? {
-        change if change == SettingsChange::default() => {
-            Err(invalid("the request has no settings to change"))
-        }
-        change => Ok(change),
+impl From<FileCommand> for Command {
+    fn from(kind: FileCommand) -> Command {
+        Command::File(internal::FileCommand { kind: Some(kind) })
     }
 }
 
-fn lease_from(id: u64) -> Result<u64, Failure> {
-    match id {
-        0 => Err(invalid("a lease id is never 0").hint("use the id that OpenLease returned")),
-        id => Ok(id),
+impl From<BackupCommand> for Command {
+    fn from(kind: BackupCommand) -> Command {
+        Command::Backup(internal::BackupCommand { kind: Some(kind) })
     }
 }
 
-fn ttl_from(ttl_ms: u64) -> Result<u64, Failure> {
-    match ttl_ms {
-        1..=limits::LEASE_TTL_MS_MAX => Ok(ttl_ms),
-        _ => {
-            let limit = limits::LEASE_TTL_MS_MAX;
-            Err(invalid(format!("ttl_ms is {ttl_ms}, but must be 1 to {limit}")))
-        }
-    }
-}
-
-fn growth_from(bytes_max: u64) -> Result<u64, Failure> {
-    match bytes_max {
-        0 => Err(invalid("bytes_max is 0: the next write would end the lease")
-            .hint("set it to the number of bytes by which the collection may grow")),
-        bytes_max => Ok(bytes_max),
-    }
-}
-
-impl TryFrom<v1::BatchRequest> for Command {
-    type Error = DecodeError;
-
-    fn try_from(request: v1::BatchRequest) -> Result<Self, DecodeError> {
-        Ok(Command::Write(request.try_into()?))
-    }
-}
-
-impl TryFrom<v1::DeleteRangeRequest> for Command {
-    type Error = DecodeError;
-
-    fn try_from(request: v1::DeleteRangeRequest) -> Result<Self, DecodeError> {
-        Ok(Command::DeleteRange(request.try_into()?))
+impl From<ScrubCommand> for Command {
+    fn from(kind: ScrubCommand) -> Command {
+        Command::Scrub(internal::ScrubCommand { kind: Some(kind) })
     }
 }

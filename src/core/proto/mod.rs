@@ -1,14 +1,13 @@
 //! Converts between protobuf messages and the types of this crate. It includes `ratoon_api::proto`.
 //!
-//! A conversion from a message validates it. The API converts requests, and every node converts the
-//! entries of the log.
+//! A conversion from a message validates it. Commands stay messages: `state/commands` validates them.
 
-mod changes;
+mod bounded;
 mod commands;
-mod entry;
 pub mod fields;
 pub(crate) mod keyring;
 mod membership;
+mod names;
 mod reply;
 
 #[cfg(test)]
@@ -17,6 +16,6 @@ mod tests;
 pub use ratoon_api::proto::*;
 
 pub use crate::messages::internal;
-pub use changes::decode_bounded;
-pub use commands::{client_from, namespace_from};
+pub use bounded::decode_bounded;
 pub use membership::addresses_from;
+pub use names::{client_from, namespace_from};

@@ -6,8 +6,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::limits;
+use crate::state::Plan;
 use crate::types::{
-    Action, Code, CollectionName, Command, Condition, Consistency, DeleteRange, Expiry, Failure,
+    Action, Code, CollectionName, Condition, Consistency, DeleteRange, Expiry, Failure,
     HistoryOptions, Moment, ScanOptions, SessionSequence, SettingsChange, Write, WriteBatch,
 };
 
@@ -59,7 +60,7 @@ fn unknown_kinds_are_not_treated_as_unset() {
     let error = moment_from(Some(v1::Moment { kind: None })).unwrap_err();
     assert!(matches!(error, DecodeError::Unknown { .. }), "{error}");
     let drop = v1::DropCollectionRequest { collection: users(), dependants: 99, session: None };
-    assert!(matches!(Command::try_from(drop), Err(DecodeError::Unknown { .. })));
+    assert!(matches!(Plan::of(drop.into()), Err(DecodeError::Unknown { .. })));
 }
 
 #[test]
@@ -137,7 +138,7 @@ fn settings_above_their_limits_are_refused() {
         assert_eq!(code(settings_from(Some(settings))), Code::InvalidArgument);
     }
     let nothing = v1::ConfigureCollectionRequest { collection: users(), ..Default::default() };
-    assert_eq!(code(Command::try_from(nothing)), Code::InvalidArgument);
+    assert_eq!(code(Plan::of(nothing.into())), Code::InvalidArgument);
 }
 
 #[test]
@@ -145,14 +146,14 @@ fn the_limits_of_leases_are_checked() {
     let lease = |ttl_ms, bytes_max| {
         let collection = users();
         let request = v1::OpenLeaseRequest { collection, ttl_ms, bytes_max, ..Default::default() };
-        Command::try_from(request)
+        Plan::of(request.into())
     };
     assert!(lease(limits::LEASE_TTL_MS_MAX, 1).is_ok());
     for (ttl_ms, bytes_max) in [(0, 1), (limits::LEASE_TTL_MS_MAX + 1, 1), (1, 0)] {
         assert_eq!(code(lease(ttl_ms, bytes_max)), Code::InvalidArgument);
     }
     let close = v1::CloseLeaseRequest { lease: 0, session: None };
-    assert_eq!(code(Command::try_from(close)), Code::InvalidArgument);
+    assert_eq!(code(Plan::of(close.into())), Code::InvalidArgument);
 }
 
 #[test]
