@@ -9,13 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::codec::stored::{self, Applied, CommitTime, OwnedRow};
-use crate::codec::{DecodeError, decode_entry, decode_request};
-use crate::types::{
-    ChangeCommand, Code, CollectCommand, CollectionCommand, CollectionName, Command, Committed,
-    Failure, Index, Moment, NamespaceCommand, Payload, RegisteredClient, Reply, Request,
-    RetentionCommand,
-};
+use crate::codec::{DecodeError, decode_entry};
+use crate::types::{Code, Committed, Failure, Index, Moment, Payload, RegisteredClient, Reply};
 
+use super::commands::{Effect, Plan, PlannedRequest, plan_request};
 use super::commits::time_row;
 use super::error::{RequestError, StateError};
 use super::key::Key;
@@ -71,7 +68,7 @@ pub fn apply(
         Payload::Empty => (committed.index, Ok(Reply::Done)),
         Payload::Command(entry) => match execution.open(entry)? {
             Ok(Some((request, bytes))) => {
-                let executed = execution.run(&request, &bytes)?;
+                let executed = execution.run(request, &bytes)?;
                 execution.charge_work(bytes.len());
                 executed
             }
@@ -128,7 +125,7 @@ impl Execution<'_> {
         rows::find(&self.transaction, key)
     }
 
-    /// Sets the commit time, and returns the entry's request, decoded and encoded; None if the
+    /// Sets the commit time, and returns the entry's request, planned and encoded; None if the
     /// entry only advances the time.
     ///
     /// Every replica refuses malformed bytes in the same way. If only a newer release can read the
@@ -136,7 +133,7 @@ impl Execution<'_> {
     pub fn open(
         &mut self,
         entry: &Bytes,
-    ) -> Result<Result<Option<(Request, Bytes)>, Failure>, StateError> {
+    ) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
         let (monotonic_ms, request) = match decode_entry(entry.clone()) {
             Ok(entry) => entry,
             Err(error) => return self.refuse(error),
@@ -145,8 +142,8 @@ impl Execution<'_> {
         if request.is_empty() {
             return Ok(Ok(None));
         }
-        match decode_request(request.clone()) {
-            Ok(decoded) => Ok(Ok(Some((decoded, request)))),
+        match plan_request(request.clone()) {
+            Ok(planned) => Ok(Ok(Some((planned, request)))),
             Err(error) => self.refuse(error),
         }
     }
@@ -161,11 +158,11 @@ impl Execution<'_> {
     }
 
     /// Executes a command, regardless of its session.
-    pub fn execute(&mut self, command: &Command) -> Result<Result<Reply, Failure>, StateError> {
+    pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
         let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
-        match self.dispatch(command) {
+        match self.perform(plan.effect) {
             Ok(reply) => {
-                self.audit(command, &reply)?;
+                self.audit(plan.rules.audit, &reply)?;
                 Ok(Ok(reply))
             }
             Err(RequestError::State(error)) => Err(error),
@@ -177,113 +174,15 @@ impl Execution<'_> {
         }
     }
 
-    fn dispatch(&mut self, command: &Command) -> Result<Reply, RequestError> {
-        match command {
-            Command::Namespace(command) => self.namespace_command(command),
-            Command::Collection(command) => self.collection_command(command),
-            Command::Retention(command) => self.retention_command(command),
-            Command::Client(command) => self.client_command(command),
-            Command::Collect(CollectCommand::Purge(purge)) => self.purge(purge),
-            Command::Collect(CollectCommand::Trim(trim)) => self.trim(trim),
-            Command::Collect(CollectCommand::Copy(step)) => self.copy_below(step),
-            Command::Collect(CollectCommand::EndCopy { layer, proved }) => {
-                self.end_copy(*layer, *proved)
-            }
-            Command::Collect(CollectCommand::Advance(step)) => self.advance_layer(step),
-            Command::Change(command) => self.change_command(command),
-            Command::Link(scope, command) => self.link_command(scope, command),
-            Command::SetRemote { name, remote, replace } => self.set_remote(name, remote, *replace),
-            Command::ResumeRemote(name) => self.resume_remote(name),
-            Command::File(command) => self.file_command(command),
-            Command::Backup(command) => self.backup_command(command),
-            Command::Scrub(command) => self.scrub_command(command),
-            Command::DeleteRange(range) => self.delete_range(range),
-            Command::Write(batch) => self.write(batch),
-            Command::OpenSession => Ok(self.open_session()),
-            Command::CreateToken { secret_hash, ttl_ms, learner, host } => {
-                self.create_token(secret_hash, *ttl_ms, *learner, host)
-            }
-            Command::RevokeToken(id) => self.revoke_token(*id),
-            Command::RedeemToken { secret_hash, addresses, keys } => {
-                self.redeem_token(secret_hash, addresses, keys)
-            }
-            Command::RotateAuthority(keyring) => self.rotate_authority(keyring),
-            Command::SetNodeAddresses { node, addresses } => {
-                self.set_node_addresses(*node, addresses)
-            }
-            Command::AddLearner(_) | Command::PromoteNode(_) | Command::RemoveNode(_) => {
+    fn perform(&mut self, effect: Effect) -> Result<Reply, RequestError> {
+        match effect {
+            Effect::Write(batch) => self.write(&batch),
+            Effect::Call(call) => call(self),
+            Effect::Membership(_) => {
                 // An ordinary command would change this state, but not raft's membership.
-                Err(Failure::new(
-                    Code::InvalidArgument,
-                    "a membership change must be in a conf change entry",
-                )
-                .into())
+                let message = "a membership change must be in a conf change entry";
+                Err(Failure::new(Code::InvalidArgument, message).into())
             }
-            Command::SetPin { receiver, index, snapshot } => {
-                self.set_pin(*receiver, *index, *snapshot)
-            }
-            Command::ReleasePin(receiver) => Ok(self.release_pin(*receiver)),
-            Command::ComputeDigest => {
-                self.digest_due = true;
-                Ok(Reply::Done)
-            }
-            Command::StepClock { by_ms, is_confirmed } => {
-                // Before the first collection, there is nothing that could expire.
-                let is_confirmed = *is_confirmed || self.state.counters.next_layer == 1;
-                Ok(Reply::ClockConfirmed(self.state.applied.step(*by_ms, is_confirmed)))
-            }
-        }
-    }
-
-    fn namespace_command(&mut self, command: &NamespaceCommand) -> Result<Reply, RequestError> {
-        match command {
-            NamespaceCommand::Create(name) => self.create_namespace(name),
-            NamespaceCommand::Drop(name) => self.drop_namespace(name),
-            NamespaceCommand::Clone { source, target, moment } => {
-                self.clone_namespace(source, target, moment)
-            }
-        }
-    }
-
-    fn collection_command(&mut self, command: &CollectionCommand) -> Result<Reply, RequestError> {
-        match command {
-            CollectionCommand::Create { name, settings } => self.create_collection(name, settings),
-            CollectionCommand::Configure { name, settings } => {
-                self.configure_collection(name, settings)
-            }
-            CollectionCommand::Rename { from, to } => self.rename_collection(from, to),
-            CollectionCommand::Drop { name, dependants } => self.drop_collection(name, *dependants),
-            CollectionCommand::Undrop { name, collection_id } => {
-                self.undrop_collection(name, *collection_id)
-            }
-            CollectionCommand::Truncate(name) => self.truncate_collection(name),
-            CollectionCommand::Clone(clone) => self.clone_collection(clone),
-            CollectionCommand::Materialize { name, wanted } => self.materialize(name, *wanted),
-        }
-    }
-
-    fn change_command(&mut self, command: &ChangeCommand) -> Result<Reply, RequestError> {
-        match command {
-            ChangeCommand::SetSlot(slot) => self.set_slot(slot),
-            ChangeCommand::DropSlot { namespace, name } => {
-                self.drop_slot(CollectionName { namespace: namespace.clone(), name: name.clone() })
-            }
-            ChangeCommand::Merge { clone, on_conflict, step_rows } => {
-                self.merge(clone, *on_conflict, *step_rows)
-            }
-            ChangeCommand::Reset { collection, moment, step_rows } => {
-                self.reset(collection, moment, *step_rows)
-            }
-        }
-    }
-
-    fn retention_command(&mut self, command: &RetentionCommand) -> Result<Reply, RequestError> {
-        match command {
-            RetentionCommand::CreateTag(tag) => self.create_tag(tag),
-            RetentionCommand::DropTag { collection, tag } => self.drop_tag(collection, tag),
-            RetentionCommand::OpenLease(lease) => self.open_lease(lease),
-            RetentionCommand::RenewLease { lease, ttl_ms } => self.renew_lease(*lease, *ttl_ms),
-            RetentionCommand::CloseLease(lease) => self.close_lease(*lease),
         }
     }
 

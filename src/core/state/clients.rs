@@ -5,23 +5,22 @@ use std::sync::Arc;
 
 use crate::codec::stored;
 use crate::limits::CLIENTS_MAX;
-use crate::types::{
-    ClientCommand, Code, Command, Failure, Name, Principal, RegisteredClient, Reply,
-};
+use crate::types::{Code, Failure, Grants, Name, Principal, RegisteredClient, Reply};
 
 use super::apply::Execution;
+use super::commands::Plan;
 use super::error::RequestError;
 use super::key::Key;
 
 impl Execution<'_> {
     /// Fails unless the client may execute the command now. From then on, the entry runs with the
     /// rights of this client.
-    pub fn authorize(&mut self, sender: &Principal, command: &Command) -> Result<(), Failure> {
+    pub fn authorize(&mut self, sender: &Principal, plan: &Plan) -> Result<(), Failure> {
         let Principal { name, key } = sender;
         let client =
             self.state.register.clients.get(name).cloned().ok_or_else(|| client_not_found(name))?;
         client.require_key(key)?;
-        client.permit(command)?;
+        plan.permit(&client)?;
         self.client = Some(client);
         Ok(())
     }
@@ -36,60 +35,60 @@ impl Execution<'_> {
         self.client.as_ref().is_none_or(|it| it.grants.admin || it.name.as_str() == owner)
     }
 
-    pub fn client_command(&mut self, command: &ClientCommand) -> Result<Reply, RequestError> {
-        match command {
-            ClientCommand::Create { name, key, grants } => {
-                let client = RegisteredClient {
-                    name: name.clone(),
-                    key: *key,
-                    grants: grants.clone(),
-                    disabled: false,
-                };
-                match self.state.register.clients.get(name) {
-                    // The answer to the first attempt was lost.
-                    Some(known) if **known == client => return Ok(Reply::Done),
-                    Some(_) => {
-                        let message = format!("there is already a client {name}");
-                        return Err(Failure::new(Code::AlreadyExists, message).into());
-                    }
-                    // A node can always register an administrator from its data directory.
-                    None if self.client.is_some()
-                        && self.state.register.clients.len() >= CLIENTS_MAX =>
-                    {
-                        let message = format!("the cluster has its limit of {CLIENTS_MAX} clients");
-                        return Err(Failure::new(Code::LimitReached, message).into());
-                    }
-                    None => self.put_client(client)?,
-                }
+    /// Repeating it has no effect.
+    pub fn create_client(&mut self, client: RegisteredClient) -> Result<Reply, RequestError> {
+        let name = &client.name;
+        match self.state.register.clients.get(name) {
+            // The answer to the first attempt was lost.
+            Some(known) if **known == client => {}
+            Some(_) => {
+                let message = format!("there is already a client {name}");
+                return Err(Failure::new(Code::AlreadyExists, message).into());
             }
-            ClientCommand::Update { name, key, grants, disabled } => {
-                let known =
-                    self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
-                let mut client = RegisteredClient::clone(known);
-                client.key = key.unwrap_or(client.key);
-                client.grants = grants.clone().unwrap_or(client.grants);
-                client.disabled = disabled.unwrap_or(client.disabled);
-                // A thief must not keep access through tokens that were made with the stolen key.
-                if !client.is_administrator() || client.key != known.key {
-                    self.revoke_tokens(Some(name))?;
-                }
-                self.put_client(client)?;
+            // A node can always register an administrator from its data directory.
+            None if self.client.is_some() && self.state.register.clients.len() >= CLIENTS_MAX => {
+                let message = format!("the cluster has its limit of {CLIENTS_MAX} clients");
+                return Err(Failure::new(Code::LimitReached, message).into());
             }
-            ClientCommand::Drop(name) => {
-                if !self.state.register.clients.contains_key(name) {
-                    return Err(client_not_found(name).into());
-                }
-                self.require_other_administrator(name)?;
-                // A later client with this name inherits nothing.
-                self.end_sessions_of(name);
-                self.end_leases_of(name)?;
-                self.remove_slots(|_, slot| slot.client == name.as_str())?;
-                self.revoke_tokens(Some(name))?;
-                self.transaction.delete(&Key::S3Secret(name.clone()));
-                self.transaction.delete(&Key::Client(name.clone()));
-                Arc::make_mut(&mut self.state.register).clients.remove(name);
-            }
+            None => self.put_client(client)?,
         }
+        Ok(Reply::Done)
+    }
+
+    /// Changes what is not None. The old key is refused from then on.
+    pub fn update_client(
+        &mut self,
+        name: &Name,
+        key: Option<[u8; 32]>,
+        grants: Option<Grants>,
+        disabled: Option<bool>,
+    ) -> Result<Reply, RequestError> {
+        let known = self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
+        let mut client = RegisteredClient::clone(known);
+        client.key = key.unwrap_or(client.key);
+        client.grants = grants.unwrap_or(client.grants);
+        client.disabled = disabled.unwrap_or(client.disabled);
+        // A thief must not keep access through tokens that were made with the stolen key.
+        if !client.is_administrator() || client.key != known.key {
+            self.revoke_tokens(Some(name))?;
+        }
+        self.put_client(client)?;
+        Ok(Reply::Done)
+    }
+
+    pub fn drop_client(&mut self, name: &Name) -> Result<Reply, RequestError> {
+        if !self.state.register.clients.contains_key(name) {
+            return Err(client_not_found(name).into());
+        }
+        self.require_other_administrator(name)?;
+        // A later client with this name inherits nothing.
+        self.end_sessions_of(name);
+        self.end_leases_of(name)?;
+        self.remove_slots(|_, slot| slot.client == name.as_str())?;
+        self.revoke_tokens(Some(name))?;
+        self.transaction.delete(&Key::S3Secret(name.clone()));
+        self.transaction.delete(&Key::Client(name.clone()));
+        Arc::make_mut(&mut self.state.register).clients.remove(name);
         Ok(Reply::Done)
     }
 

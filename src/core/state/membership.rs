@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use crate::codec::stored::{self, AtIndex};
 use crate::types::{
-    Code, Command, ConfState, Failure, Index, Node, NodeId, Pin, Reply, Request, SnapshotId,
+    Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, Reply, SnapshotId,
 };
 
 use super::apply::Execution;
+use super::commands::{Effect, PlannedRequest};
 use super::error::{RequestError, StateError};
 use super::key::Key;
 
@@ -32,9 +33,9 @@ impl Execution<'_> {
             Ok(None) => return Ok(Ok(Reply::Done)),
             Err(failure) => return Ok(Err(failure)),
         };
-        let Request { client, command, .. } = request;
-        let changed = match command {
-            Command::AddLearner(node) => {
+        let PlannedRequest { client, plan, .. } = request;
+        let changed = match plan.effect {
+            Effect::Membership(MembershipChange::AddLearner(node)) => {
                 let has_packs = super::files::storage(&self.transaction)?.packs > 0;
                 if let Some(joining) = self.state.nodes.get(&node).filter(|_| has_packs) {
                     self.put_node(Node { lacks_packs: true, ..joining.clone() });
@@ -42,11 +43,13 @@ impl Execution<'_> {
                 self.note_uncompared(node)?;
                 self.add_learner(node, &before)
             }
-            Command::PromoteNode(node) => match self.state.nodes.contains_key(&node) {
-                true => Ok(Reply::Done),
-                false => Err(node_not_found(node)),
-            },
-            Command::RemoveNode(node) => {
+            Effect::Membership(MembershipChange::Promote(node)) => {
+                match self.state.nodes.contains_key(&node) {
+                    true => Ok(Reply::Done),
+                    false => Err(node_not_found(node)),
+                }
+            }
+            Effect::Membership(MembershipChange::Remove(node)) => {
                 self.remove_node_keys(node)?;
                 self.remove_node(node)
             }
@@ -59,7 +62,7 @@ impl Execution<'_> {
             // The node that received the request has checked the rights. Raft has made the change
             // anyway.
             self.client = client.and_then(|it| self.state.register.clients.get(&it.name).cloned());
-            self.audit(&command, reply)?;
+            self.audit(plan.rules.audit, reply)?;
         }
         Ok(changed)
     }

@@ -8,6 +8,7 @@
 //! | to | see |
 //! |---|---|
 //! | apply an entry | `State::apply`, `apply.rs` |
+//! | find what a command needs and does | `commands/` |
 //! | write records | `write/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, merge, materialize, retain and drop collections | `collections/` |
@@ -25,6 +26,7 @@ mod catalog;
 mod clients;
 mod clock;
 mod collections;
+mod commands;
 mod commits;
 mod cuts;
 mod digest;
@@ -64,6 +66,7 @@ use crate::types::{
     Reply, Term,
 };
 
+pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
 pub use gc::{Planner, Step, StepSizes};

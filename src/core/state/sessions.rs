@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use crate::codec::stored::{self, Answer};
 use crate::kv::Family;
 use crate::limits::SESSIONS_MAX;
-use crate::types::{Code, Digest, Failure, Index, Name, Reply, Request, SessionSequence};
+use crate::types::{Code, Digest, Failure, Index, Name, Reply, SessionSequence};
 
 use super::apply::Execution;
+use super::commands::PlannedRequest;
 use super::error::StateError;
 use super::key::Key;
 
@@ -40,21 +41,21 @@ impl stored::Session {
 impl Execution<'_> {
     /// Executes a request, or returns its earlier outcome. `bytes` is the request as encoded in the
     /// log.
-    pub fn run(&mut self, request: &Request, bytes: &[u8]) -> Result<Executed, StateError> {
+    pub fn run(&mut self, request: PlannedRequest, bytes: &[u8]) -> Result<Executed, StateError> {
         let index = self.index();
         // A refusal is not the outcome of a command: with more rights, the client may send it again.
         if let Some(client) = &request.client
-            && let Err(failure) = self.authorize(client, &request.command)
+            && let Err(failure) = self.authorize(client, &request.plan)
         {
             return Ok((index, Err(failure)));
         }
-        if let Err(failure) = self.require_work_left(&request.command)
-            && !self.is_repeated(request)?
+        if let Err(failure) = self.require_work_left(&request.plan)
+            && !self.is_repeated(&request)?
         {
             return Ok((index, Err(failure)));
         }
         let Some(position) = request.session else {
-            return Ok((index, self.execute(&request.command)?));
+            return Ok((index, self.execute(request.plan)?));
         };
         let key = Key::Session(position.session);
         let session = self.find::<stored::Session>(&key)?;
@@ -67,7 +68,7 @@ impl Execution<'_> {
         // Comes before the command, so that a command cannot evict its own session.
         self.touch(position.session, &mut session);
         let executed = if position.sequence > session.sequence {
-            let result = self.execute(&request.command)?;
+            let result = self.execute(request.plan)?;
             // These refusals end by themselves, and the client repeats the same request until then.
             let is_passing =
                 |it: &Failure| matches!(it.code, Code::CollectionBusy | Code::MirrorBehind);
@@ -94,7 +95,7 @@ impl Execution<'_> {
     }
 
     /// Whether the session has already used this sequence number. Such a request is not executed.
-    fn is_repeated(&self, request: &Request) -> Result<bool, StateError> {
+    fn is_repeated(&self, request: &PlannedRequest) -> Result<bool, StateError> {
         let Some(position) = request.session else { return Ok(false) };
         let session = self.find::<stored::Session>(&Key::Session(position.session))?;
         Ok(session.is_some_and(|session| position.sequence <= session.sequence))

@@ -5,16 +5,15 @@
 //! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
 
 use crate::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
-use crate::types::{Code, Command, Failure};
+use crate::types::{Code, Failure};
 
 use super::apply::Execution;
+use super::commands::Plan;
 
 impl Execution<'_> {
-    pub fn require_work_left(&self, command: &Command) -> Result<(), Failure> {
-        if !matches!(
-            command,
-            Command::Write(_) | Command::Change(_) | Command::Link(..) | Command::File(_)
-        ) || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX
+    pub fn require_work_left(&self, plan: &Plan) -> Result<(), Failure> {
+        if !plan.rules.is_metered
+            || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX
         {
             return Ok(());
         }

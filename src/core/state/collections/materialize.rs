@@ -18,7 +18,7 @@ use crate::codec::stored::{
     self, CollectionEntry, Copies, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
-use crate::types::{Code, CollectCommand, CollectionName, CopyBelow, Failure, LayerId, Reply};
+use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Reply};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
@@ -175,12 +175,12 @@ pub fn next_step(
     id: LayerId,
     layer: &Layer,
     budget: ScanBudget,
-) -> Result<CollectCommand, StateError> {
+) -> Result<Command, StateError> {
     if !is_last_range_equal(view, id, layer)? {
-        return Ok(CollectCommand::EndCopy { layer: id, proved: false });
+        return Ok(Command::end_copy(id, false));
     }
     let Some(next) = &layer.copies.next_key else {
-        return Ok(CollectCommand::EndCopy { layer: id, proved: true });
+        return Ok(Command::end_copy(id, true));
     };
     let from = Bytes::copy_from_slice(next);
     // Includes the clone's own layer. Comparing the copies will also read the clone's own writes,
@@ -195,7 +195,7 @@ pub fn next_step(
             Next::End => break Bytes::new(),
         }
     };
-    Ok(CollectCommand::Copy(CopyBelow { layer: id, from, to }))
+    Ok(Command::CopyBelow(CopyBelow { layer: id, from, to }))
 }
 
 /// Whether the copies in the last range equal what the clone read when it was created. Ignores

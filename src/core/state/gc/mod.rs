@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use crate::codec::stored::{Commit, CommitTime, Copies, Frozen, Layer, Pass, RunningTime};
 use crate::kv::{Family, View};
 use crate::limits::{GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
-use crate::types::{Code, Failure, Index, LayerId, Purge, Reply, Trim};
+use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, name_in};
@@ -291,14 +291,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn trim(&mut self, trim: &Trim) -> Result<Reply, RequestError> {
-        match *trim {
-            Trim::Changes { layer, to } => self.trim_changes(layer, to),
-            Trim::Times { to_ms } => self.trim_times(to_ms),
-        }
-    }
-
-    fn trim_changes(&mut self, id: LayerId, to: Index) -> Result<Reply, RequestError> {
+    pub fn trim_changes(&mut self, id: LayerId, to: Index) -> Result<Reply, RequestError> {
         let mut removed = Removed::default();
         let Some(mut layer) = self.find::<Layer>(&Key::Layer(id))? else {
             return Ok(removed.reply(true));
@@ -337,7 +330,7 @@ impl Execution<'_> {
     /// Deletes the commit times that are below the GC horizons of all layers. Keeps the newest of
     /// these times, because it tells the last index committed by the lowest horizon. Also moves the
     /// horizons of some layers, because layers without writes have no passes that would do this.
-    fn trim_times(&mut self, to_ms: u64) -> Result<Reply, RequestError> {
+    pub fn trim_times(&mut self, to_ms: u64) -> Result<Reply, RequestError> {
         let (mut to, mut moved, mut done) = (to_ms, 0, true);
         // Most layers have a history of the same length.
         let mut horizons = BTreeMap::new();

@@ -23,11 +23,11 @@ use crate::limits::{
     GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX, PASS_INTERVAL_MS_MIN,
     PASS_UNCOUNTED_ROWS_PER_MS, SUPERFLUOUS_SHARE, TIME_STEP_MS_MIN, TIMES_TRIMMED_MIN,
 };
-use crate::types::{CollectCommand, Command, Index, LayerId, Purge, Request, Trim};
+use crate::types::{Command, Index, LayerId, Purge, Request};
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::proto::internal::v1::AdvanceLayer;
+use crate::proto::internal::v1::{AdvanceLayer, TrimChanges, TrimTimes};
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
 use crate::state::cuts::cut_at;
@@ -44,11 +44,12 @@ use crate::state::slots::Slots;
 const ADVANCES_PER_TURN: u32 = 50;
 
 /// A step for the leader to propose.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "the planner returns one step at a time")]
 pub enum Step {
     /// An entry that only advances the time, which expires records and ends leases.
     Time,
-    Collect(CollectCommand),
+    Collect(Command),
 }
 
 impl Step {
@@ -56,7 +57,7 @@ impl Step {
     pub fn encode(self) -> Bytes {
         match self {
             Step::Time => Bytes::new(),
-            Step::Collect(step) => encode_request(&Request::from(Command::Collect(step))),
+            Step::Collect(step) => encode_request(&Request::from(step)),
         }
     }
 }
@@ -311,7 +312,7 @@ impl Inspector<'_> {
             rows: self.sizes.rows as u32,
             is_disk_full: self.is_disk_full,
         };
-        is_due.then_some(Step::Collect(CollectCommand::Advance(step)))
+        is_due.then_some(Step::Collect(Command::AdvanceLayer(step)))
     }
 
     /// The step that is due in one layer.
@@ -341,12 +342,7 @@ impl Inspector<'_> {
     }
 
     /// Deletes the records of a dead layer, then its changes, then the layer.
-    fn step_of_dead(
-        &self,
-        id: LayerId,
-        layer: &Layer,
-        pass: &Pass,
-    ) -> Result<CollectCommand, StateError> {
+    fn step_of_dead(&self, id: LayerId, layer: &Layer, pass: &Pass) -> Result<Command, StateError> {
         let start = position(id, &pass.next_key, pass.next_above);
         let left = KeyRange { start, ..rows::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
@@ -418,7 +414,7 @@ impl Inspector<'_> {
         below: &[LayerRef],
         from: &[u8],
         above: Index,
-    ) -> Result<CollectCommand, StateError> {
+    ) -> Result<Command, StateError> {
         let left = KeyRange { start: position(id, from, above), ..rows::records(id) };
         let from = Bytes::copy_from_slice(from);
         let mut purge = Purge { layer: id, from, to: Bytes::new(), to_above: 0 };
@@ -447,7 +443,7 @@ impl Inspector<'_> {
             first_key.get_or_insert(key);
             last_index = version.index;
         }
-        Ok(CollectCommand::Purge(purge))
+        Ok(Command::Purge(purge))
     }
 
     /// Whether changes have been unreadable for a minimum time. Without that minimum, every entry
@@ -470,7 +466,7 @@ impl Inspector<'_> {
     }
 
     /// Deletes the oldest changes of a layer, up to an index.
-    fn trim_changes(&self, layer: LayerId, to: Index) -> Result<CollectCommand, StateError> {
+    fn trim_changes(&self, layer: LayerId, to: Index) -> Result<Command, StateError> {
         let mut last = to;
         for (position, row) in rows::changes(layer, to).rows(self.view).enumerate() {
             let (index, _) = row?;
@@ -479,7 +475,7 @@ impl Inspector<'_> {
                 break;
             }
         }
-        Ok(CollectCommand::Trim(Trim::Changes { layer, to: last }))
+        Ok(Command::TrimChanges(TrimChanges { layer, to: last }))
     }
 
     /// The step that is due after all layers were inspected.
@@ -498,7 +494,7 @@ impl Inspector<'_> {
             times += 1;
             to_ms = time;
         }
-        let trim = CollectCommand::Trim(Trim::Times { to_ms });
+        let trim = Command::TrimTimes(TrimTimes { to_ms });
         Ok((times > self.sizes.times).then_some(Step::Collect(trim)))
     }
 

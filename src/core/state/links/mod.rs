@@ -19,11 +19,12 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::link::Role;
 use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Epoch, Link, Member, SourceCollection};
+use crate::proto::internal::v1::{
+    Epoch, Link, LinkProgress, Member, ReceivePage, SourceCollection,
+};
 use crate::proto::{failure_to_proto, v1};
 use crate::types::{
-    Code, CollectionName, Failure, Index, LinkAction, LinkCommand, Name, Reply, Retry, Scope,
-    SetSlot,
+    Code, CollectionName, Failure, Index, LinkAction, Name, Reply, Retry, Scope, SetSlot,
 };
 
 use super::apply::Execution;
@@ -186,48 +187,52 @@ impl Execution<'_> {
         Ok(Reply::Started)
     }
 
-    pub fn link_command(
+    pub fn receive_page(
         &mut self,
         scope: &Scope,
-        command: &LinkCommand,
+        message: &ReceivePage,
     ) -> Result<Reply, RequestError> {
-        match command {
-            LinkCommand::Start(options) => self.start_link(scope, options)?,
-            LinkCommand::StartUpload => self.start_upload(scope)?,
-            LinkCommand::EndUpload(step) => self.end_upload(scope, Some(*step))?,
-            LinkCommand::Change(LinkAction::Fence) => self.fence(scope, None)?,
-            LinkCommand::Change(action) => self.change_link(scope, *action)?,
-            LinkCommand::Fence { epoch, slot } => self.fence(scope, Some((epoch, slot)))?,
-            LinkCommand::Receive { step, page, age_ms, wire_bytes } => {
-                let mut link = self.link_at(scope, *step)?;
-                let received = link.received.get_or_insert_default();
-                received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
-                link.awaited = None;
-                self.receive(scope, &mut link, page, *age_ms)?;
-                self.put_link(scope, link)?;
-                return Ok(Reply::Done);
-            }
-            LinkCommand::Progress { step, awaited, new_bytes } => {
-                let mut link = self.link_at(scope, *step)?;
-                link.contact_ms = self.time().assumed_ms;
-                // Bytes that cross prove a connection, but not that this cluster will accept them.
-                link.failure
-                    .take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
-                link.awaited = Some(*awaited);
-                // Pages count when they are applied.
-                if awaited.is_files {
-                    let received = link.received.get_or_insert_default();
-                    received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
-                }
-                self.transaction.put_message(&Key::Link(scope.clone()), &link);
-                return Ok(Reply::Done);
-            }
-            LinkCommand::Fail { step, failure } => {
-                self.fail_link(scope, self.link_at(scope, *step)?, failure)?;
-                return Ok(Reply::Done);
-            }
+        let ReceivePage { step, page, age_ms, wire_bytes, .. } = message;
+        let mut link = self.link_at(scope, *step)?;
+        let received = link.received.get_or_insert_default();
+        received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
+        link.awaited = None;
+        self.receive(scope, &mut link, page, *age_ms)?;
+        self.put_link(scope, link)?;
+        Ok(Reply::Done)
+    }
+
+    /// A part of what the next page needs has arrived. The step stays the same.
+    pub fn note_link_progress(
+        &mut self,
+        scope: &Scope,
+        progress: &LinkProgress,
+    ) -> Result<Reply, RequestError> {
+        let LinkProgress { step, awaited, new_bytes, .. } = progress;
+        let awaited = awaited.unwrap_or_default();
+        let mut link = self.link_at(scope, *step)?;
+        link.contact_ms = self.time().assumed_ms;
+        // Bytes that cross prove a connection, but not that this cluster will accept them.
+        link.failure.take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
+        link.awaited = Some(awaited);
+        // Pages count when they are applied.
+        if awaited.is_files {
+            let received = link.received.get_or_insert_default();
+            received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
         }
-        Ok(Reply::Started)
+        self.transaction.put_message(&Key::Link(scope.clone()), &link);
+        Ok(Reply::Done)
+    }
+
+    /// Records why no page could be received.
+    pub fn note_link_failure(
+        &mut self,
+        scope: &Scope,
+        step: Index,
+        failure: &Failure,
+    ) -> Result<Reply, RequestError> {
+        self.fail_link(scope, self.link_at(scope, step)?, failure)?;
+        Ok(Reply::Done)
     }
 
     /// Fails unless the link waits for an answer to the request of this step.
@@ -268,7 +273,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    fn start_link(
+    pub fn start_link(
         &mut self,
         scope: &Scope,
         options: &v1::StartLinkRequest,
@@ -416,7 +421,7 @@ impl Execution<'_> {
         self.put_layer(member.layer, &layer)
     }
 
-    fn change_link(&mut self, scope: &Scope, action: LinkAction) -> Result<(), RequestError> {
+    pub fn change_link(&mut self, scope: &Scope, action: LinkAction) -> Result<(), RequestError> {
         let mut link = require_link(&self.transaction, scope)?;
         let state = status::state(&link, self.time());
         match (action, link.role()) {
@@ -484,7 +489,11 @@ impl Execution<'_> {
     }
 
     /// Ends the epoch of a source, for a certain mirror or for the first one that asks.
-    fn fence(&mut self, scope: &Scope, by: Option<(&Epoch, &Name)>) -> Result<(), RequestError> {
+    pub fn fence(
+        &mut self,
+        scope: &Scope,
+        by: Option<(&Epoch, &Name)>,
+    ) -> Result<(), RequestError> {
         let mut link = source::link_of_source(&self.transaction, scope)?;
         if by.is_some_and(|(epoch, _)| link.lineage.last() != Some(epoch)) {
             let message = format!("{scope} is in another epoch than the mirror that fences it");

@@ -14,14 +14,12 @@ use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::internal::v1::link::Role;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{
-    Clock, Epoch, FeedCursor, Link, Page, PageRequest, Row, SentRange, SourceCollection,
+    Clock, Epoch, FeedCursor, Fence, Link, Page, PageRequest, Row, SentRange, SourceCollection,
     WantedRange,
 };
 use crate::proto::moment_from;
 use crate::proto::v1::event::Kind as Event;
-use crate::types::{
-    ChangeCommand, Code, CollectionId, Command, Failure, LinkCommand, Name, Scope, SetSlot,
-};
+use crate::types::{Code, CollectionId, Command, Failure, Name, Scope, SetSlot};
 
 use super::ranges::{REFINED_SIZE, RangeSum, advance, page_size, want};
 use super::{collections_of, find_link, refused};
@@ -79,10 +77,10 @@ pub fn prepare(
         return Ok(commands);
     }
     if request.fence && (!link.is_fenced || link.fenced_for != request.slot) {
-        let (epoch, slot) = (request.epoch.clone().unwrap_or_default(), name.clone());
+        let (epoch, slot) = (request.epoch.clone().unwrap_or_default(), name.to_string());
         let is_needed = !(request.fence_only && link.is_fenced_by_hand());
-        commands
-            .push((Command::Link(scope.clone(), LinkCommand::Fence { epoch, slot }), is_needed));
+        let fence = Fence { scope: scope.to_string(), epoch: Some(epoch), slot };
+        commands.push((Command::Fence(fence), is_needed));
     }
     if request.fence || request.moment.is_some() {
         return Ok(commands);
@@ -93,7 +91,7 @@ pub fn prepare(
     match rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
         Some(slot) if slot.collection_id != cursor_after(view, &scope, 0)?.scope_id => {
             let (namespace, name) = (scope.namespace.clone(), name.clone());
-            commands.push((ChangeCommand::DropSlot { namespace, name }.into(), false));
+            commands.push((Command::drop_slot(namespace, name), false));
         }
         Some(slot)
             if slot.lag_ms_max == lag_ms_max && now_ms < slot.set_at.monotonic_ms + interval_ms =>
@@ -108,7 +106,7 @@ pub fn prepare(
         (published, _) => published,
     };
     let slot = SetSlot { lag_ms_max, published_ms, ..SetSlot::new(scope, name, index) };
-    commands.push((ChangeCommand::SetSlot(slot).into(), lag_ms_max > 0));
+    commands.push((Command::set_slot(slot), lag_ms_max > 0));
     Ok(commands)
 }
 

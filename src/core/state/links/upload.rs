@@ -59,7 +59,7 @@ impl UploadPages {
 
 impl Execution<'_> {
     /// Reserves a free name. An unfinished upload with this name fails.
-    pub(super) fn start_upload(&mut self, scope: &Scope) -> Result<(), RequestError> {
+    pub fn start_upload(&mut self, scope: &Scope) -> Result<(), RequestError> {
         let name = scope.collection();
         let name = name
             .ok_or_else(|| Failure::new(Code::InvalidArgument, "an upload needs a collection"))?;
@@ -69,11 +69,7 @@ impl Execution<'_> {
     }
 
     /// Removes the link of the upload that is at this step, or of any upload.
-    pub(super) fn end_upload(
-        &mut self,
-        scope: &Scope,
-        step: Option<Index>,
-    ) -> Result<(), RequestError> {
+    pub fn end_upload(&mut self, scope: &Scope, step: Option<Index>) -> Result<(), RequestError> {
         let is_meant = |link: Link| {
             link.options.is_some_and(|it| it.source.is_empty())
                 && step.is_none_or(|it| it == link.step)
