@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::types::{
-    Action, Addresses, ClientCommand, CollectionName, Command, Condition, Grants, Name,
-    NamespaceCommand, NodeId, SessionSequence, SnapshotId, TokenId, Write, WriteBatch,
+    Action, Addresses, CollectionName, Command, Condition, Grants, Name, NodeId, SessionSequence,
+    SnapshotId, TokenId, Write, WriteBatch,
 };
 
 fn collection() -> CollectionName {
@@ -31,11 +31,11 @@ fn commands() -> Vec<Command> {
     let namespace = Name::parse("namespace", "n").unwrap();
     let snapshot = Some((SnapshotId::of(b"manifest"), NodeId(4)));
     vec![
-        Command::Namespace(NamespaceCommand::Create(namespace.clone())),
-        Command::Namespace(NamespaceCommand::Drop(namespace)),
+        Command::create_namespace(namespace.clone()),
+        Command::drop_namespace(namespace),
         Command::create_collection(collection()),
         Command::drop_collection(collection()),
-        Command::Write(WriteBatch {
+        Command::write(WriteBatch {
             writes: vec![
                 write("a", Condition::Always, put("1")),
                 write("b", Condition::Always, Action::Delete),
@@ -43,43 +43,24 @@ fn commands() -> Vec<Command> {
                 write("d", Condition::Version(9), put("")),
             ],
         }),
-        Command::OpenSession,
-        Command::CreateToken {
-            secret_hash: [3; 32],
-            ttl_ms: 9,
-            learner: true,
-            host: String::new(),
-        },
-        Command::RevokeToken(TokenId([4; 8])),
-        Command::RedeemToken { secret_hash: [3; 32], addresses: addresses(), keys: Box::default() },
-        Command::RotateAuthority(crate::types::Keyring::of_node((NodeId(1), [2; 32])).into()),
-        Command::SetNodeAddresses { node: NodeId(2), addresses: addresses() },
-        Command::AddLearner(NodeId(2)),
-        Command::PromoteNode(NodeId(2)),
-        Command::RemoveNode(NodeId(2)),
-        Command::SetPin { receiver: NodeId(2), index: 8, snapshot },
-        Command::SetPin { receiver: NodeId(2), index: 0, snapshot: None },
-        Command::ReleasePin(NodeId(2)),
-        Command::ComputeDigest,
-        Command::StepClock { by_ms: -5, is_confirmed: true },
-        Command::Client(ClientCommand::Create {
-            name: client(),
-            key: [5; 32],
-            grants: Grants::admin(),
-        }),
-        Command::Client(ClientCommand::Update {
-            name: client(),
-            key: Some([6; 32]),
-            grants: Some(Grants::default()),
-            disabled: Some(false),
-        }),
-        Command::Client(ClientCommand::Update {
-            name: client(),
-            key: None,
-            grants: None,
-            disabled: None,
-        }),
-        Command::Client(ClientCommand::Drop(client())),
+        Command::OPEN_SESSION,
+        Command::create_token([3; 32], 9, true, String::new()),
+        Command::revoke_token(TokenId([4; 8])),
+        Command::redeem_token([3; 32], addresses(), Default::default()),
+        Command::rotate_authority(crate::types::Keyring::of_node((NodeId(1), [2; 32]))),
+        Command::set_node_addresses(NodeId(2), addresses()),
+        Command::add_learner(NodeId(2)),
+        Command::promote_node(NodeId(2)),
+        Command::remove_node(NodeId(2)),
+        Command::set_pin(NodeId(2), 8, snapshot),
+        Command::set_pin(NodeId(2), 0, None),
+        Command::release_pin(NodeId(2)),
+        Command::COMPUTE_DIGEST,
+        Command::step_clock(-5, true),
+        Command::create_client(client(), [5; 32], Grants::admin()),
+        Command::update_client(client(), Some([6; 32]), Some(Grants::default()), Some(false)),
+        Command::update_client(client(), None, None, None),
+        Command::drop_client(client()),
     ]
 }
 
@@ -88,6 +69,7 @@ fn commands_and_replies_round_trip() {
     for command in commands() {
         for session in [None, Some(SessionSequence { session: 5, sequence: 6 })] {
             let request = Request { session, client: None, command: command.clone() };
+            crate::state::plan_request(encode_request(&request)).unwrap();
             assert_eq!(decode_request(encode_request(&request)), Ok(request));
         }
     }
@@ -110,7 +92,7 @@ fn the_encoding_of_an_entry_is_stable() {
     let request = encode_request(&Request {
         client: Some(crate::types::Principal { name: client(), key: [7; 8] }),
         session: Some(SessionSequence { session: 5, sequence: 6 }),
-        command: Command::Write(WriteBatch {
+        command: Command::write(WriteBatch {
             writes: vec![write("k", Condition::Always, put("v"))],
         }),
     });

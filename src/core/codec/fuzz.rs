@@ -17,13 +17,12 @@ use crate::manifest::{Manifest, Part};
 use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
 use crate::types::{
-    Action, Addresses, ByteRange, ChunkHeader, ChunkSet, ClientCommand, CloneCollection, ClusterId,
-    CollectCommand, CollectionCommand, CollectionName, Command, Condition, ConfState, CopyBelow,
-    CreateTag, DeleteRange, Dependants, Digest, Expiry, Grants, IncompletePart, Moment, Name,
-    NamespaceCommand, NodeId, OpenLease, PartialChunk, PullCounters, PullRecord, PullRequest,
-    PullResponse, Purge, RefusalReason, Reply, Request, RetentionCommand, SessionSequence,
-    SettingsChange, SnapshotReference, SnapshotSource, TokenId, TransferState, TransferStatus,
-    Trim, Write, WriteBatch,
+    Action, Addresses, ByteRange, ChunkHeader, ChunkSet, CloneCollection, ClusterId,
+    CollectionName, Command, Condition, ConfState, CopyBelow, CreateTag, DeleteRange, Dependants,
+    Digest, Expiry, Grants, IncompletePart, Moment, Name, NodeId, OpenLease, PartialChunk,
+    PullCounters, PullRecord, PullRequest, PullResponse, Purge, RefusalReason, Reply, Request,
+    SessionSequence, SettingsChange, SnapshotReference, SnapshotSource, TokenId, TransferState,
+    TransferStatus, Write, WriteBatch,
 };
 use ratoon_fuzz::{Target, Verdict, bounded, canonical, round_trips};
 
@@ -285,50 +284,25 @@ fn commands() -> Vec<(&'static str, Command)> {
     ];
     let (secret_hash, node) = ([3; 32], NodeId(2));
     vec![
-        ("create-namespace", Command::Namespace(NamespaceCommand::Create(namespace.clone()))),
-        ("drop-namespace", Command::Namespace(NamespaceCommand::Drop(namespace))),
-        ("write", Command::Write(WriteBatch { writes })),
-        ("open-session", Command::OpenSession),
-        (
-            "create-token",
-            Command::CreateToken { secret_hash, ttl_ms: 9, learner: true, host: String::new() },
-        ),
-        (
-            "redeem-token",
-            Command::RedeemToken {
-                secret_hash,
-                addresses: addresses.clone(),
-                keys: Box::default(),
-            },
-        ),
-        ("set-node-addresses", Command::SetNodeAddresses { node, addresses }),
-        ("add-learner", Command::AddLearner(node)),
-        ("promote-node", Command::PromoteNode(node)),
-        ("remove-node", Command::RemoveNode(node)),
-        (
-            "set-pin",
-            Command::SetPin { receiver: node, index: 8, snapshot: Some((id(), NodeId(4))) },
-        ),
-        ("set-log-pin", Command::SetPin { receiver: node, index: 0, snapshot: None }),
-        ("release-pin", Command::ReleasePin(node)),
-        ("revoke-token", Command::RevokeToken(TokenId([4; 8]))),
-        ("compute-digest", Command::ComputeDigest),
-        ("step-clock", Command::StepClock { by_ms: -5, is_confirmed: true }),
-        (
-            "create-client",
-            ClientCommand::Create { name: tag(), key: [5; 32], grants: grants() }.into(),
-        ),
-        (
-            "update-client",
-            ClientCommand::Update {
-                name: tag(),
-                key: Some([6; 32]),
-                grants: Some(grants()),
-                disabled: Some(true),
-            }
-            .into(),
-        ),
-        ("drop-client", ClientCommand::Drop(tag()).into()),
+        ("create-namespace", Command::create_namespace(namespace.clone())),
+        ("drop-namespace", Command::drop_namespace(namespace)),
+        ("write", Command::write(WriteBatch { writes })),
+        ("open-session", Command::OPEN_SESSION),
+        ("create-token", Command::create_token(secret_hash, 9, true, String::new())),
+        ("redeem-token", Command::redeem_token(secret_hash, addresses.clone(), Default::default())),
+        ("set-node-addresses", Command::set_node_addresses(node, addresses)),
+        ("add-learner", Command::add_learner(node)),
+        ("promote-node", Command::promote_node(node)),
+        ("remove-node", Command::remove_node(node)),
+        ("set-pin", Command::set_pin(node, 8, Some((id(), NodeId(4))))),
+        ("set-log-pin", Command::set_pin(node, 0, None)),
+        ("release-pin", Command::release_pin(node)),
+        ("revoke-token", Command::revoke_token(TokenId([4; 8]))),
+        ("compute-digest", Command::COMPUTE_DIGEST),
+        ("step-clock", Command::step_clock(-5, true)),
+        ("create-client", Command::create_client(tag(), [5; 32], grants())),
+        ("update-client", Command::update_client(tag(), Some([6; 32]), Some(grants()), Some(true))),
+        ("drop-client", Command::drop_client(tag())),
     ]
 }
 
@@ -348,38 +322,37 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         target: target.clone(),
         settings: settings.clone(),
     };
-    let namespaces = NamespaceCommand::Clone {
-        source: name.namespace.clone(),
-        target: Name::parse("namespace", "n").unwrap(),
-        moment: Moment::Time(8),
-    };
+    let namespaces = Command::clone_namespace(
+        name.namespace.clone(),
+        Name::parse("namespace", "n").unwrap(),
+        Moment::Time(8),
+    );
     let range = DeleteRange { collection: name.clone(), start: "a".into(), end: "b".into() };
     let copy = CopyBelow { layer: 5, from: "a".into(), to: "b".into() };
     let materialized = name.clone();
-    use CollectionCommand as Of;
     let usual = SettingsChange::default();
     let dependants = Dependants::Cascade;
     vec![
-        ("create-collection", Of::Create { name: name.clone(), settings: usual }.into()),
-        ("configure-collection", Of::Configure { name: name.clone(), settings }.into()),
-        ("rename-collection", Of::Rename { from: name.clone(), to: target }.into()),
-        ("drop-collection", Of::Drop { name: name.clone(), dependants }.into()),
-        ("undrop-collection", Of::Undrop { name: name.clone(), collection_id: Some(3) }.into()),
-        ("truncate-collection", Of::Truncate(name.clone()).into()),
-        ("clone-collection", Of::Clone(clone).into()),
-        ("clone-namespace", namespaces.into()),
-        ("delete-range", Command::DeleteRange(range)),
-        ("create-tag", create_tag(&name, moment.clone()).into()),
-        ("drop-tag", RetentionCommand::DropTag { collection: name.clone(), tag: tag() }.into()),
-        ("open-lease", open_lease(name, moment).into()),
-        ("renew-lease", RetentionCommand::RenewLease { lease: 4, ttl_ms: 5 }.into()),
-        ("close-lease", RetentionCommand::CloseLease(4).into()),
-        ("purge", purge().into()),
-        ("trim-changes", CollectCommand::Trim(Trim::Changes { layer: 5, to: 6 }).into()),
-        ("materialize-collection", Of::Materialize { name: materialized, wanted: true }.into()),
-        ("copy-below", CollectCommand::Copy(copy).into()),
-        ("end-copy", CollectCommand::EndCopy { layer: 5, proved: true }.into()),
-        ("trim-times", CollectCommand::Trim(Trim::Times { to_ms: 7 }).into()),
+        ("create-collection", Command::create_collection_with(name.clone(), usual)),
+        ("configure-collection", Command::configure_collection(name.clone(), settings)),
+        ("rename-collection", Command::rename_collection(name.clone(), target)),
+        ("drop-collection", Command::drop_collection_with(name.clone(), dependants)),
+        ("undrop-collection", Command::undrop_collection(name.clone(), Some(3))),
+        ("truncate-collection", Command::truncate_collection(name.clone())),
+        ("clone-collection", Command::clone_collection(clone)),
+        ("clone-namespace", namespaces),
+        ("delete-range", Command::delete_range(range)),
+        ("create-tag", create_tag(&name, moment.clone())),
+        ("drop-tag", Command::drop_tag(name.clone(), tag())),
+        ("open-lease", open_lease(name, moment)),
+        ("renew-lease", v1::RenewLeaseRequest { lease: 4, ttl_ms: 5, session: None }.into()),
+        ("close-lease", Command::close_lease(4)),
+        ("purge", purge()),
+        ("trim-changes", wire::TrimChanges { layer: 5, to: 6 }.into()),
+        ("materialize-collection", Command::materialize_collection(materialized, true)),
+        ("copy-below", Command::CopyBelow(copy)),
+        ("end-copy", Command::end_copy(5, true)),
+        ("trim-times", wire::TrimTimes { to_ms: 7 }.into()),
     ]
 }
 
@@ -391,16 +364,16 @@ fn tag() -> Name {
     Name::parse("tag", "t").unwrap()
 }
 
-fn create_tag(collection: &CollectionName, moment: Moment) -> RetentionCommand {
-    RetentionCommand::CreateTag(CreateTag { collection: collection.clone(), tag: tag(), moment })
+fn create_tag(collection: &CollectionName, moment: Moment) -> Command {
+    Command::create_tag(CreateTag { collection: collection.clone(), tag: tag(), moment })
 }
 
-fn open_lease(collection: CollectionName, moment: Moment) -> RetentionCommand {
-    RetentionCommand::OpenLease(OpenLease { collection, moment, ttl_ms: 5, bytes_max: 6 })
+fn open_lease(collection: CollectionName, moment: Moment) -> Command {
+    Command::open_lease(OpenLease { collection, moment, ttl_ms: 5, bytes_max: 6 })
 }
 
-fn purge() -> CollectCommand {
-    CollectCommand::Purge(Purge { layer: 5, from: "a".into(), to: "b".into(), to_above: 6 })
+fn purge() -> Command {
+    Command::Purge(Purge { layer: 5, from: "a".into(), to: "b".into(), to_above: 6 })
 }
 
 #[test]
@@ -411,11 +384,15 @@ fn requests() {
         .into_iter()
         .map(|(name, command)| (name, encode_request(&Request::from(command)).to_vec()))
         .collect();
-    let command = Command::OpenSession;
+    let command = Command::OPEN_SESSION;
     examples
         .push(("in-session", encode_request(&Request { session, client: None, command }).to_vec()));
     Target::new("request", examples).run(|input| {
-        let decode = |bytes: &[u8]| decode_request(Bytes::copy_from_slice(bytes));
+        let decode = |bytes: &[u8]| {
+            let bytes = Bytes::copy_from_slice(bytes);
+            crate::state::plan_request(bytes.clone())?;
+            decode_request(bytes)
+        };
         round_trips(input, decode, encode_request)
     });
 }

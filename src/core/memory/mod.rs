@@ -1,6 +1,7 @@
 //! Clusters in memory, for unit tests and for drills of the simulation. Their entries are applied
 //! at once, and their clock jumps to the next timer.
 
+mod commands;
 mod machine;
 mod node;
 mod objects;

@@ -68,9 +68,9 @@ impl Cluster {
         let mut founder = Replica { store, state, clock_ms: 0, ..Replica::new() };
         for number in 2..=voters {
             let (node, earlier) = (founder.enrol(&format!("n{number}")), Vec::from_iter(1..number));
-            founder.conf_change(Command::AddLearner(node), members(&earlier, &[number]));
+            founder.conf_change(Command::add_learner(node), members(&earlier, &[number]));
             let all = members(&Vec::from_iter(1..=number), &[]);
-            founder.conf_change(Command::PromoteNode(node), all).reply.unwrap();
+            founder.conf_change(Command::promote_node(node), all).reply.unwrap();
         }
         founder.write_batch();
         let mut nodes = vec![machine.resume(founder.store)];
@@ -151,7 +151,7 @@ impl Cluster {
 
     pub fn write_file(&self, key: &'static str, content: &[u8]) {
         let write = Write::new(&collection("c"), key, self.upload(content).unwrap().put());
-        self.run(Command::Write([write].into())).unwrap();
+        self.run(Command::write([write].into())).unwrap();
     }
 
     pub fn read_file(&self, key: &str) -> Result<Vec<u8>, Failure> {
@@ -186,8 +186,7 @@ impl Cluster {
             v1::Remote { name: remote.into(), endpoints: "other:1".into(), ..Default::default() };
         let direct = Direct::new(self.host(), Arc::new(other.host()), profile.clone());
         self.machine.add_remote(remote, Arc::new(direct));
-        self.run(Command::SetRemote { name: name(remote), remote: profile.into(), replace: false })
-            .unwrap();
+        self.run(Command::set_remote(profile, false)).unwrap();
     }
 
     /// The jobs of the leader with this name.

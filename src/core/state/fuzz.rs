@@ -88,9 +88,9 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
     };
     let plain = |command| entry(None, command);
     let writes = vec![put("a", "1"), delete("b"), write("c", Condition::Absent, put_action("3"))];
-    let batch = || Command::Write(WriteBatch { writes: writes.clone() });
+    let batch = || Command::write(WriteBatch { writes: writes.clone() });
     let secret_hash = [5; 32];
-    let pin = Command::SetPin { receiver: NodeId(2), index: 1, snapshot: None };
+    let pin = Command::set_pin(NodeId(2), 1, None);
     vec![
         (
             "writes",
@@ -98,7 +98,7 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
                 plain(Command::create_collection(collection("c"))),
                 plain(batch()),
                 plain(batch()),
-                plain(Command::ComputeDigest),
+                plain(Command::COMPUTE_DIGEST),
                 plain(Command::drop_collection(collection("c"))),
             ]),
         ),
@@ -106,7 +106,7 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
             "session",
             log_of(&[
                 plain(Command::create_collection(collection("c"))),
-                plain(Command::OpenSession),
+                plain(Command::OPEN_SESSION),
                 entry(Some((3, 1)), batch()),
                 entry(Some((3, 1)), batch()),
                 entry(Some((3, 9)), batch()),
@@ -115,29 +115,20 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
         (
             "nodes",
             log_of(&[
-                plain(Command::CreateToken {
-                    secret_hash,
-                    ttl_ms: 1_000,
-                    learner: false,
-                    host: String::new(),
-                }),
-                plain(Command::RedeemToken {
-                    secret_hash,
-                    addresses: addresses("two"),
-                    keys: join_keys(),
-                }),
-                plain(Command::SetNodeAddresses { node: NodeId(2), addresses: addresses("x") }),
+                plain(Command::create_token(secret_hash, 1_000, false, String::new())),
+                plain(Command::redeem_token(secret_hash, addresses("two"), join_keys())),
+                plain(Command::set_node_addresses(NodeId(2), addresses("x"))),
                 plain(pin),
-                plain(Command::ReleasePin(NodeId(2))),
-                plain(Command::AddLearner(NodeId(2))),
+                plain(Command::release_pin(NodeId(2))),
+                plain(Command::add_learner(NodeId(2))),
             ]),
         ),
         (
             "clock",
             log_of(&[
-                plain(Command::StepClock { by_ms: 86_400_000, is_confirmed: false }),
-                plain(Command::StepClock { by_ms: -7_200_000, is_confirmed: false }),
-                plain(Command::StepClock { by_ms: 0, is_confirmed: true }),
+                plain(Command::step_clock(86_400_000, false)),
+                plain(Command::step_clock(-7_200_000, false)),
+                plain(Command::step_clock(0, true)),
             ]),
         ),
         ("empty", log_of(&[vec![], encode_entry(9, b"").to_vec()])),

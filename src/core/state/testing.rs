@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::codec::{encode_entry, encode_request};
 use crate::kv::{Batch, Family, View};
+pub use crate::proto::internal::v1::{TrimChanges, TrimTimes};
 use crate::proto::v1;
 use crate::storage::StateStorage;
 use crate::storage::memory::MemoryState;
@@ -140,11 +141,11 @@ impl Replica {
     pub fn with_all_rows() -> Replica {
         let mut replica = Replica::with_collection();
         let node = replica.enrol("two");
-        replica.conf_change(Command::AddLearner(node), members(&[1], &[2]));
+        replica.conf_change(Command::add_learner(node), members(&[1], &[2]));
         let other = replica.enrol("three");
-        replica.conf_change(Command::RemoveNode(other), members(&[1], &[2]));
-        replica.run(Command::SetPin { receiver: node, index: 3, snapshot: None }).unwrap();
-        replica.run(Command::OpenSession).unwrap();
+        replica.conf_change(Command::remove_node(other), members(&[1], &[2]));
+        replica.run(Command::set_pin(node, 3, None)).unwrap();
+        replica.run(Command::OPEN_SESSION).unwrap();
         let session = replica.state.applied();
         replica.run_in(session, 1, Command::drop_collection(collection("none"))).reply.unwrap_err();
         replica.put("a", "1");
@@ -189,7 +190,7 @@ impl Replica {
     }
 
     pub fn write(&mut self, writes: Vec<Write>) -> Result<Reply, Failure> {
-        self.run(Command::Write(WriteBatch { writes }))
+        self.run(Command::write(WriteBatch { writes }))
     }
 
     /// Applies writes to a collection, each in its own log entry. `key=value` puts, `key-` deletes.
@@ -211,16 +212,9 @@ impl Replica {
 
     pub fn enrol(&mut self, host: &str) -> NodeId {
         let secret_hash = *blake3::hash(host.as_bytes()).as_bytes();
-        self.run(Command::CreateToken {
-            secret_hash,
-            ttl_ms: 1000,
-            learner: false,
-            host: String::new(),
-        })
-        .unwrap();
+        self.run(Command::create_token(secret_hash, 1000, false, String::new())).unwrap();
         let addresses = addresses(host);
-        match self.run(Command::RedeemToken { secret_hash, addresses, keys: join_keys() }).unwrap()
-        {
+        match self.run(Command::redeem_token(secret_hash, addresses, join_keys())).unwrap() {
             Reply::Node(node) => node,
             other => panic!("a token gave {other:?}"),
         }
@@ -334,10 +328,10 @@ impl Replica {
         }
         let secret_hash = [5; 32];
         for command in [
-            Command::Write(WriteBatch { writes: vec![put("a", "3"), delete("b")] }),
-            Command::OpenSession,
-            Command::CreateToken { secret_hash, ttl_ms: 5, learner: false, host: String::new() },
-            Command::RedeemToken { secret_hash, addresses: addresses("four"), keys: join_keys() },
+            Command::write(WriteBatch { writes: vec![put("a", "3"), delete("b")] }),
+            Command::OPEN_SESSION,
+            Command::create_token(secret_hash, 5, false, String::new()),
+            Command::redeem_token(secret_hash, addresses("four"), join_keys()),
             Command::drop_collection(collection("c")),
         ] {
             let request = Request::from(command);
@@ -367,8 +361,8 @@ pub fn name(text: &str) -> Name {
 }
 
 /// The keys of a node that joins through node 1.
-pub fn join_keys() -> Box<JoinKeys> {
-    Box::new(JoinKeys { sponsor: 1, ..JoinKeys::default() })
+pub fn join_keys() -> JoinKeys {
+    JoinKeys { sponsor: 1, ..JoinKeys::default() }
 }
 
 pub fn addresses(host: &str) -> Addresses {
@@ -406,7 +400,7 @@ pub fn expiring_action(after_ms: u64) -> Action {
 
 pub fn write_to(name: &str, write: Write) -> Command {
     let write = Write { collection: collection(name), ..write };
-    Command::Write(WriteBatch { writes: vec![write] })
+    Command::write(WriteBatch { writes: vec![write] })
 }
 
 pub fn put_to(name: &str, key: &str, value: &str) -> Command {
@@ -428,7 +422,7 @@ pub fn patch_in(name: &str, key: &str, patch: &str) -> Command {
 
 pub fn delete_range(name: &str, start: &'static str, end: &'static str) -> Command {
     let (start, end) = (start.into(), end.into());
-    Command::DeleteRange(DeleteRange { collection: collection(name), start, end })
+    Command::delete_range(DeleteRange { collection: collection(name), start, end })
 }
 
 pub fn history(history_ms: u64) -> SettingsChange {
@@ -437,12 +431,12 @@ pub fn history(history_ms: u64) -> SettingsChange {
 
 pub fn create_with_history(name: &str, history_ms: u64) -> Command {
     let (name, settings) = (collection(name), history(history_ms));
-    CollectionCommand::Create { name, settings }.into()
+    Command::create_collection_with(name, settings)
 }
 
 pub fn set_history(name: &str, history_ms: u64) -> Command {
     let (name, settings) = (collection(name), history(history_ms));
-    CollectionCommand::Configure { name, settings }.into()
+    Command::configure_collection(name, settings)
 }
 
 pub fn clone_at(source: &str, target: &str, moment: Moment) -> Command {
@@ -455,47 +449,47 @@ pub fn clone_now(source: &str, target: &str) -> Command {
 
 pub fn clone_with(source: &str, target: &str, moment: Moment, settings: SettingsChange) -> Command {
     let (source, target) = (collection(source), collection(target));
-    CollectionCommand::Clone(CloneCollection { source, moment, target, settings }).into()
+    Command::clone_collection(CloneCollection { source, moment, target, settings })
 }
 
 pub fn drop_with(name: &str, dependants: Dependants) -> Command {
-    CollectionCommand::Drop { name: collection(name), dependants }.into()
+    Command::drop_collection_with(collection(name), dependants)
 }
 
 pub fn undrop(name: &str, collection_id: Option<CollectionId>) -> Command {
-    CollectionCommand::Undrop { name: collection(name), collection_id }.into()
+    Command::undrop_collection(collection(name), collection_id)
 }
 
 pub fn truncate(name: &str) -> Command {
-    CollectionCommand::Truncate(collection(name)).into()
+    Command::truncate_collection(collection(name))
 }
 
 pub fn rename(from: &str, to: &str) -> Command {
-    CollectionCommand::Rename { from: collection(from), to: collection(to) }.into()
+    Command::rename_collection(collection(from), collection(to))
 }
 
 pub fn create_tag(of: &str, tag: &str, moment: Moment) -> Command {
     let (collection, tag) = (collection(of), name(tag));
-    RetentionCommand::CreateTag(CreateTag { collection, tag, moment }).into()
+    Command::create_tag(CreateTag { collection, tag, moment })
 }
 
 pub fn drop_tag(of: &str, tag: &str) -> Command {
-    RetentionCommand::DropTag { collection: collection(of), tag: name(tag) }.into()
+    Command::drop_tag(collection(of), name(tag))
 }
 
 pub fn open_lease(of: &str, moment: Moment, ttl_ms: u64, bytes_max: u64) -> Command {
     let collection = collection(of);
-    RetentionCommand::OpenLease(OpenLease { collection, moment, ttl_ms, bytes_max }).into()
+    Command::open_lease(OpenLease { collection, moment, ttl_ms, bytes_max })
 }
 
 /// One step of a pass over a range of keys; empty bounds mean the first and last key.
 pub fn purge(layer: LayerId, from: &'static str, to: &'static str) -> Command {
     let (from, to) = (from.into(), to.into());
-    CollectCommand::Purge(Purge { layer, from, to, to_above: 0 }).into()
+    Command::Purge(Purge { layer, from, to, to_above: 0 })
 }
 
 pub fn trim_changes(layer: LayerId, to: Index) -> Command {
-    CollectCommand::Trim(Trim::Changes { layer, to }).into()
+    Command::TrimChanges(TrimChanges { layer, to })
 }
 
 #[track_caller]

@@ -10,12 +10,12 @@ fn scope() -> Scope {
     (&collection("c")).into()
 }
 
-fn set_slot(bytes_max: u64) -> ChangeCommand {
-    ChangeCommand::SetSlot(SetSlot { bytes_max, ..SetSlot::new(scope(), name("s"), 0) })
+fn set_slot(bytes_max: u64) -> Command {
+    Command::set_slot(SetSlot { bytes_max, ..SetSlot::new(scope(), name("s"), 0) })
 }
 
-fn merge(step_rows: u32) -> ChangeCommand {
-    ChangeCommand::Merge { clone: collection("d"), on_conflict: OnConflict::Refuse, step_rows }
+fn merge(step_rows: u32) -> Command {
+    Command::merge_clone(collection("d"), OnConflict::Refuse, step_rows)
 }
 
 /// The events after an index, as `key=value`.
@@ -98,7 +98,7 @@ fn merging() -> Replica {
 #[test]
 fn a_write_that_a_merge_has_refused_succeeds_when_its_session_repeats_it() {
     let mut replica = merging();
-    replica.run(Command::OpenSession).unwrap();
+    replica.run(Command::OPEN_SESSION).unwrap();
     let session = replica.state.applied();
     assert_refused(replica.run_in(session, 1, put_to("c", "a", "2")).reply, Code::CollectionBusy);
     replica.assert_shows("c", "");
@@ -111,7 +111,7 @@ fn a_write_that_a_merge_has_refused_succeeds_when_its_session_repeats_it() {
 fn a_full_disk_ends_a_merge_without_a_change() {
     let mut replica = merging();
     let step = AdvanceLayer { layer: replica.layer_of("c"), rows: 0, is_disk_full: true };
-    replica.run(CollectCommand::Advance(step)).unwrap();
+    replica.run(Command::AdvanceLayer(step)).unwrap();
     replica.run_steps();
     let failure = read::describe_merge(&replica.view(), &collection("c")).unwrap().failure;
     assert_eq!(failure.unwrap().code, "disk_full");

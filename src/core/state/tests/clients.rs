@@ -4,18 +4,17 @@ use crate::limits::{AUDIT_ENTRIES_MAX, LEASES_OF_CLIENT_MAX, SESSIONS_MAX};
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
 use crate::types::{
-    ClientCommand, Code, CollectionCommand, Command, Dependants, Failure, Grants, Moment,
-    Principal, Reply, Request, RetentionCommand, SessionSequence,
+    Code, Command, Dependants, Failure, Grants, Moment, Principal, Reply, Request, SessionSequence,
 };
 
 fn create(replica: &mut Replica, client: &str, grants: &[&str]) {
     let (name, grants) = (name(client), Grants::parse(grants).unwrap());
-    replica.run(ClientCommand::Create { name, key: [0; 32], grants }).unwrap();
+    replica.run(Command::create_client(name, [0; 32], grants)).unwrap();
 }
 
-fn update(client: &str, grants: Option<&[&str]>, disabled: Option<bool>) -> ClientCommand {
+fn update(client: &str, grants: Option<&[&str]>, disabled: Option<bool>) -> Command {
     let grants = grants.map(|grants| Grants::parse(grants).unwrap());
-    ClientCommand::Update { name: name(client), key: None, grants, disabled }
+    Command::update_client(name(client), None, grants, disabled)
 }
 
 fn sender(client: &str) -> Option<Principal> {
@@ -50,7 +49,7 @@ fn nothing_that_a_client_sent_is_applied_after_it_was_disabled() {
     replica.assert_shows("c", "k=1");
     replica.run(update("app", None, Some(false))).unwrap();
     run_as(&mut replica, "app", put_to("c", "k", "2")).unwrap();
-    replica.run(ClientCommand::Drop(name("app"))).unwrap();
+    replica.run(Command::drop_client(name("app"))).unwrap();
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "3")), Code::ClientNotFound);
     replica.assert_shows("c", "k=2");
 }
@@ -62,7 +61,7 @@ fn a_command_needs_a_right_in_every_namespace_that_it_concerns() {
     create(&mut replica, "app", &["default=own", "lab=read"]);
     run_as(&mut replica, "app", clone_now("c", "d")).unwrap();
     let lab = |name: &str| crate::types::CollectionName::parse("lab", name).unwrap();
-    let rename = CollectionCommand::Rename { from: collection("d"), to: lab("d") };
+    let rename = Command::rename_collection(collection("d"), lab("d"));
     assert_refused(run_as(&mut replica, "app", rename), Code::PermissionDenied);
     // The answer does not tell whether a namespace or collection exists.
     for namespace in ["lab", "none"] {
@@ -71,14 +70,14 @@ fn a_command_needs_a_right_in_every_namespace_that_it_concerns() {
         assert_refused(run_as(&mut replica, "app", drop), Code::PermissionDenied);
     }
     // A clone in another namespace is not dropped with its source.
-    replica.run(crate::types::NamespaceCommand::Create(name("lab"))).unwrap();
+    replica.run(Command::create_namespace(name("lab"))).unwrap();
     let clone = crate::types::CloneCollection {
         source: collection("d"),
         moment: Moment::Now,
         target: lab("e"),
         settings: Default::default(),
     };
-    replica.run(CollectionCommand::Clone(clone)).unwrap();
+    replica.run(Command::clone_collection(clone)).unwrap();
     let cascade = || drop_with("c", Dependants::Cascade);
     assert_refused(run_as(&mut replica, "app", cascade()), Code::PermissionDenied);
     assert_eq!(listed(&replica, None).unwrap().len(), 3, "nothing was dropped");
@@ -89,7 +88,7 @@ fn a_command_needs_a_right_in_every_namespace_that_it_concerns() {
 fn a_refused_command_can_be_repeated_with_more_rights() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &[]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OpenSession) else {
+    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
         panic!("every client may open sessions");
     };
     let put = put_to("c", "k", "1");
@@ -104,7 +103,7 @@ fn sessions_and_leases_belong_to_their_client() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=own"]);
     create(&mut replica, "other", &["default=own"]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OpenSession) else {
+    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
         panic!("every client may open sessions");
     };
     let foreign = run_in(&mut replica, "other", session, put_to("c", "k", "1")).reply;
@@ -113,7 +112,7 @@ fn sessions_and_leases_belong_to_their_client() {
     let Ok(Reply::Moment { lease: id, .. }) = run_as(&mut replica, "app", lease()) else {
         panic!("the lease is refused");
     };
-    let close = || RetentionCommand::CloseLease(id);
+    let close = || Command::close_lease(id);
     assert_refused(run_as(&mut replica, "other", close()), Code::LeaseExpired);
     run_as(&mut replica, "admin", close()).unwrap();
     // A client that takes many leaves some for the others.
@@ -128,13 +127,11 @@ fn sessions_and_leases_belong_to_their_client() {
 fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["admin"]);
-    let sessions = [(); 2].map(|()| match run_as(&mut replica, "app", Command::OpenSession) {
+    let sessions = [(); 2].map(|()| match run_as(&mut replica, "app", Command::OPEN_SESSION) {
         Ok(Reply::Session(session)) => session,
         other => panic!("{other:?}"),
     });
-    run_in(&mut replica, "app", sessions[0], ClientCommand::Drop(name("app")).into())
-        .reply
-        .unwrap();
+    run_in(&mut replica, "app", sessions[0], Command::drop_client(name("app"))).reply.unwrap();
     create(&mut replica, "app", &["default=write"]);
     for session in sessions {
         let inherited = run_in(&mut replica, "app", session, put_to("c", "k", "1")).reply;
@@ -146,11 +143,11 @@ fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
 fn a_client_with_many_sessions_evicts_its_own() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=write"]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OpenSession) else {
+    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
         panic!("every client may open sessions");
     };
     for _ in 0..=SESSIONS_MAX {
-        run_as(&mut replica, "admin", Command::OpenSession).unwrap();
+        run_as(&mut replica, "admin", Command::OPEN_SESSION).unwrap();
     }
     run_in(&mut replica, "app", session, put_to("c", "k", "1")).reply.unwrap();
 }
@@ -162,7 +159,7 @@ fn the_last_administrator_cannot_be_removed() {
         [
             update("admin", None, Some(true)),
             update("admin", Some(&[]), None),
-            ClientCommand::Drop(name("admin")),
+            Command::drop_client(name("admin")),
         ]
     };
     for command in attempts() {
@@ -188,7 +185,7 @@ fn creating_a_client_twice_has_one_effect() {
     create(&mut replica, "app", &["a=read"]);
     create(&mut replica, "app", &["a=read"]);
     let grants = Grants::admin();
-    let other = ClientCommand::Create { name: name("app"), key: [1; 32], grants };
+    let other = Command::create_client(name("app"), [1; 32], grants);
     assert_refused(replica.run(other), Code::AlreadyExists);
     let missing = replica.run(update("missing", None, None));
     assert_refused(missing, Code::ClientNotFound);
@@ -232,11 +229,9 @@ fn a_new_client_with_an_old_name_inherits_neither_requests_nor_leases() {
         ttl_ms: 60_000,
         bytes_max: 1 << 20,
     };
-    run_as(&mut replica, "app", RetentionCommand::OpenLease(lease)).unwrap();
-    replica.run(ClientCommand::Drop(name("app"))).unwrap();
-    replica
-        .run(ClientCommand::Create { name: name("app"), key: [2; 32], grants: Grants::admin() })
-        .unwrap();
+    run_as(&mut replica, "app", Command::open_lease(lease)).unwrap();
+    replica.run(Command::drop_client(name("app"))).unwrap();
+    replica.run(Command::create_client(name("app"), [2; 32], Grants::admin())).unwrap();
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "1")), Code::Unauthenticated);
     replica.write_batch();
     assert_eq!(read::list_leases(&replica.view()).unwrap(), []);
@@ -263,11 +258,11 @@ fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not(
     replica.put("k", &nested(&format!("{:?}", "x".repeat(3_000_000))));
     let c = collection("c");
     let attack = || {
-        Command::Write(
+        Command::write(
             [Write::patch(&c, "k", nested("1")), Write::delete(&c, "none").if_version(1)].into(),
         )
     };
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OpenSession) else {
+    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
         panic!("every client may open sessions");
     };
     run_in(&mut replica, "app", session, put_to("c", "early", "1")).reply.unwrap();
@@ -285,27 +280,17 @@ fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not(
 
 #[test]
 fn the_tokens_of_an_administrator_end_with_its_key_or_its_rights() {
-    let new_key = ClientCommand::Update {
-        name: name("bob"),
-        key: Some([2; 32]),
-        grants: None,
-        disabled: None,
-    };
+    let new_key = Command::update_client(name("bob"), Some([2; 32]), None, None);
     for change in [
         update("bob", None, Some(true)),
         update("bob", Some(&[]), None),
         new_key,
-        ClientCommand::Drop(name("bob")),
+        Command::drop_client(name("bob")),
     ] {
         let mut replica = Replica::new();
         create(&mut replica, "bob", &["admin"]);
         for (client, secret_hash) in [("admin", [1; 32]), ("bob", [2; 32])] {
-            let token = Command::CreateToken {
-                secret_hash,
-                ttl_ms: 1000,
-                learner: false,
-                host: String::new(),
-            };
+            let token = Command::create_token(secret_hash, 1000, false, String::new());
             run_as(&mut replica, client, token).unwrap();
         }
         replica.run(change).unwrap();

@@ -11,7 +11,7 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 
 impl Replica {
     fn step_clock(&mut self, by_ms: i64, is_confirmed: bool) -> u64 {
-        let reply = self.run(Command::StepClock { by_ms, is_confirmed }).unwrap();
+        let reply = self.run(Command::step_clock(by_ms, is_confirmed)).unwrap();
         self.clock_ms = self.state.time().monotonic_ms;
         match reply {
             Reply::ClockConfirmed(ahead_ms) => ahead_ms,
@@ -30,7 +30,7 @@ impl Replica {
 
     fn pass(&mut self, ms: u64) {
         self.run_steps_after(ms);
-        self.run(Command::OpenSession).unwrap();
+        self.run(Command::OPEN_SESSION).unwrap();
         // A leader continues from the time of the state.
         self.clock_ms = self.clock_ms.max(self.state.time().monotonic_ms);
     }
@@ -221,17 +221,8 @@ fn an_expired_record_does_not_return_when_the_clock_is_set_back() {
 #[test]
 fn an_unconfirmed_step_refuses_a_token_but_does_not_forget_it() {
     let mut replica = Replica::with_collection();
-    let create = |hash| Command::CreateToken {
-        secret_hash: hash,
-        ttl_ms: HOUR_MS,
-        learner: false,
-        host: String::new(),
-    };
-    let redeem = || Command::RedeemToken {
-        secret_hash: [1; 32],
-        addresses: addresses("two"),
-        keys: join_keys(),
-    };
+    let create = |hash| Command::create_token(hash, HOUR_MS, false, String::new());
+    let redeem = || Command::redeem_token([1; 32], addresses("two"), join_keys());
     replica.run(create([1; 32])).unwrap();
     replica.go_ahead(40 * DAY_MS);
     replica.run(create([2; 32])).unwrap();
@@ -240,11 +231,7 @@ fn an_unconfirmed_step_refuses_a_token_but_does_not_forget_it() {
     replica.run(redeem()).unwrap();
     // A token of the time when the clock was ahead expires after its hour.
     replica.pass(HOUR_MS);
-    let late = Command::RedeemToken {
-        secret_hash: [2; 32],
-        addresses: addresses("three"),
-        keys: join_keys(),
-    };
+    let late = Command::redeem_token([2; 32], addresses("three"), join_keys());
     assert_refused(replica.run(late), Code::TokenExpired);
 }
 

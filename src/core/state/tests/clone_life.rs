@@ -112,8 +112,8 @@ fn a_read_before_all_known_commit_times_names_the_gc_horizon() {
     }
     let layer = replica.layer_of("c");
     replica.collect(layer);
-    let trim = Trim::Times { to_ms: replica.clock_ms };
-    replica.run(CollectCommand::Trim(trim)).unwrap();
+    let trim = TrimTimes { to_ms: replica.clock_ms };
+    replica.run(trim).unwrap();
     let info = read::describe(&replica.view(), &collection("c")).unwrap();
     let moment = Moment::Time(gone_ms);
     let read = read::get(&replica.view(), &collection("c"), b"a", &moment).unwrap_err();
@@ -213,7 +213,7 @@ fn a_clone_supports_counts_batches_and_range_deletions() {
     replica.run(clone_now("c", "d")).unwrap();
     let of_clone = |write: Write| Write { collection: collection("d"), ..write };
     let writes = vec![of_clone(put("a", "2")), of_clone(delete("b")), put("z", "source")];
-    replica.run(Command::Write(WriteBatch { writes })).unwrap();
+    replica.run(Command::write(WriteBatch { writes })).unwrap();
     let count = |replica: &mut Replica| {
         let options = ScanOptions { show: ScanShow::Count, ..ScanOptions::default() };
         read::scan(&replica.view(), &collection("d"), &options).unwrap().count

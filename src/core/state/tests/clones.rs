@@ -275,7 +275,7 @@ fn a_refused_clone_changes_nothing() {
 
 fn clone_namespace(target: &str, moment: Moment) -> Command {
     let (source, target) = (name("default"), name(target));
-    NamespaceCommand::Clone { source, target, moment }.into()
+    Command::clone_namespace(source, target, moment)
 }
 
 #[test]
@@ -315,10 +315,10 @@ fn reading_a_clone_as_of_a_moment_before_its_creation_shows_content_truncated_si
 #[test]
 fn a_clone_of_a_namespace_includes_collections_moved_away_since() {
     let mut replica = Replica::with_records();
-    replica.run(NamespaceCommand::Create(name("old"))).unwrap();
+    replica.run(Command::create_namespace(name("old"))).unwrap();
     let then = replica.state.applied();
     let to = CollectionName::parse("old", "moved").unwrap();
-    replica.run(CollectionCommand::Rename { from: collection("c"), to }).unwrap();
+    replica.run(Command::rename_collection(collection("c"), to)).unwrap();
     let reply = replica.run(clone_namespace("lab", Moment::Index(then))).unwrap();
     assert_eq!(reply, Reply::Collections { count: 1, index: then });
     let reply = replica.run(clone_namespace("now", Moment::Now)).unwrap();

@@ -12,19 +12,19 @@ fn a_namespace_is_created_once_and_dropped_only_when_empty() {
     let users = CollectionName::parse("prod", "users").unwrap();
     assert_refused(replica.run(Command::create_collection(users.clone())), Code::NamespaceNotFound);
     replica.clock_ms += 5;
-    replica.run(NamespaceCommand::Create(prod.clone())).unwrap();
-    assert_refused(replica.run(NamespaceCommand::Create(prod.clone())), Code::AlreadyExists);
+    replica.run(Command::create_namespace(prod.clone())).unwrap();
+    assert_refused(replica.run(Command::create_namespace(prod.clone())), Code::AlreadyExists);
     replica.run(Command::create_collection(users.clone())).unwrap();
-    assert_refused(replica.run(NamespaceCommand::Drop(prod.clone())), Code::NamespaceNotEmpty);
+    assert_refused(replica.run(Command::drop_namespace(prod.clone())), Code::NamespaceNotEmpty);
     let listed = read::list_namespaces(&replica.view()).unwrap();
     assert_eq!(listed[1].name, "prod");
     assert_eq!((listed[1].created_index, listed[1].created_unix_ms), (3, FOUNDED_MS + 5));
     // `pro` is empty, although its name is a prefix of `prod`.
-    replica.run(NamespaceCommand::Create(name("pro"))).unwrap();
-    replica.run(NamespaceCommand::Drop(name("pro"))).unwrap();
+    replica.run(Command::create_namespace(name("pro"))).unwrap();
+    replica.run(Command::drop_namespace(name("pro"))).unwrap();
     replica.run(Command::drop_collection(users)).unwrap();
-    replica.run(NamespaceCommand::Drop(prod.clone())).unwrap();
-    assert_refused(replica.run(NamespaceCommand::Drop(prod)), Code::NamespaceNotFound);
+    replica.run(Command::drop_namespace(prod.clone())).unwrap();
+    assert_refused(replica.run(Command::drop_namespace(prod)), Code::NamespaceNotFound);
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn a_new_collection_does_not_see_records_of_a_dropped_one() {
 fn the_number_of_namespaces_is_limited() {
     let mut replica = Replica::new();
     for number in 1..NAMESPACES_MAX {
-        replica.run(NamespaceCommand::Create(name(&format!("n{number}")))).unwrap();
+        replica.run(Command::create_namespace(name(&format!("n{number}")))).unwrap();
     }
-    assert_refused(replica.run(NamespaceCommand::Create(name("one-more"))), Code::LimitReached);
-    replica.run(NamespaceCommand::Drop(name("n1"))).unwrap();
-    replica.run(NamespaceCommand::Create(name("one-more"))).unwrap();
+    assert_refused(replica.run(Command::create_namespace(name("one-more"))), Code::LimitReached);
+    replica.run(Command::drop_namespace(name("n1"))).unwrap();
+    replica.run(Command::create_namespace(name("one-more"))).unwrap();
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn impossible_counts_halt_a_write() {
             replica.put_row(Family::Meta, key, value);
         }
     }
-    let request = Request::from(Command::Write(WriteBatch { writes: vec![delete("a")] }));
+    let request = Request::from(Command::write(WriteBatch { writes: vec![delete("a")] }));
     let entry = crate::codec::encode_entry(0, &crate::codec::encode_request(&request));
     let error = replica.apply(Payload::Command(entry)).unwrap_err();
     assert!(matches!(error, StateError::Corrupt { .. }));

@@ -22,7 +22,7 @@ fn a_clone_inherits_settings_and_lists_its_lineage() {
     };
     let (name, expected) =
         (collection("c"), SettingsChange { history_ms: Some(0), ..settings.clone() });
-    replica.run(CollectionCommand::Create { name, settings }).unwrap();
+    replica.run(Command::create_collection_with(name, settings)).unwrap();
     let then = replica.put("a", "1");
     replica.clock_ms += 10;
     replica.run(clone_with("c", "d", Moment::Index(then), history(0))).unwrap();

@@ -21,7 +21,7 @@ fn digests_of(one: Command, other: Command) -> (ContentDigest, ContentDigest) {
 
 #[test]
 fn a_digest_depends_on_keys_values_and_content_types() {
-    let written = |write: Write| Command::Write(WriteBatch { writes: vec![write] });
+    let written = |write: Write| Command::write(WriteBatch { writes: vec![write] });
     let typed =
         |content_type: &str| Write { action: Action::put("v", content_type), ..put("a", "") };
     for (one, other) in [
@@ -58,7 +58,7 @@ fn a_digest_covers_only_visible_versions() {
 fn a_digest_ignores_the_wording_of_refusals() {
     use crate::codec::stored::{self, Outcome, Session};
     let mut replica = Replica::with_collection();
-    replica.run(Command::OpenSession).unwrap();
+    replica.run(Command::OPEN_SESSION).unwrap();
     let session = replica.state.applied();
     replica.run_in(session, 1, Command::drop_collection(collection("nope"))).reply.unwrap_err();
     let before = digest(&mut replica);

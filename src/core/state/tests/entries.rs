@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::codec::{decode_request, encode_entry, encode_request};
+use crate::codec::{encode_entry, encode_request};
 use crate::kv::{Family, View};
 use crate::limits::REQUEST_BYTES_MAX;
+use crate::state::plan_request;
 use crate::state::testing::*;
 use crate::state::{State, StateError, applied_key, decode_applied, read};
 use crate::storage::StateStorage;
@@ -98,7 +99,7 @@ fn a_command_of_a_newer_release_halts_the_node() {
     assert!(matches!(error, StateError::TooOld { .. }));
     // Field 15 of `Write` in place of `check`, an unknown action.
     let check = vec![write("k", Condition::Always, Action::Check)];
-    let request = Request::from(Command::Write(WriteBatch { writes: check }));
+    let request = Request::from(Command::write(WriteBatch { writes: check }));
     let mut bytes = encode_request(&request).to_vec();
     let position = bytes.windows(2).rposition(|field| field == [0x32, 0]).unwrap();
     bytes[position] = 0x7a;
@@ -112,18 +113,18 @@ fn a_command_of_a_newer_release_halts_the_node() {
 fn an_invalid_request_is_refused_by_the_decoder_and_by_apply() {
     // CreateNamespace with the name NO.
     let bytes = Bytes::from_static(b"\x12\x04\x0a\x02NO");
-    assert_refused(decode_request(bytes.clone()), Code::InvalidName);
+    assert_refused(plan_request(bytes.clone()), Code::InvalidName);
     let mut replica = Replica::new();
     let outcome = replica.apply(Payload::Command(encode_entry(FOUNDED_MS, &bytes))).unwrap();
     assert_refused(outcome.reply, Code::InvalidName);
     let long = Bytes::from(vec![0; REQUEST_BYTES_MAX + 1]);
-    assert_refused(decode_request(long), Code::BatchTooLarge);
+    assert_refused(plan_request(long), Code::BatchTooLarge);
 }
 
 #[test]
 fn compute_digest_changes_nothing_but_the_index() {
     let mut replica = Replica::new();
-    assert_eq!(replica.run(Command::ComputeDigest), Ok(Reply::Done));
+    assert_eq!(replica.run(Command::COMPUTE_DIGEST), Ok(Reply::Done));
     let loaded = State::load(&replica.view()).unwrap();
     assert_eq!(replica.state.nodes(), loaded.nodes());
     assert_eq!(replica.batch.len(), 2, "the applied row and the time");

@@ -54,7 +54,7 @@ fn a_layer_that_is_being_removed_is_not_cloned() {
     // The layer still has changes, so the pass has not ended.
     assert_eq!(replica.collect(layer), 1);
     let (source, target, moment) = (name("default"), name("lab"), Moment::Index(tagged));
-    let clone = NamespaceCommand::Clone { source, target, moment };
+    let clone = Command::clone_namespace(source, target, moment);
     assert_refused(replica.run(clone), Code::BelowGcHorizon);
 }
 
@@ -96,7 +96,7 @@ fn a_version_is_kept_until_the_last_clone_tag_or_lease_releases_it() {
     assert_eq!(replica.value_at("a", Moment::Tag(name("t"))), Ok(Some("retained".into())));
     replica.run(drop_tag("c", "t")).unwrap();
     assert_eq!(replica.collect(layer), 0);
-    let renew = || RetentionCommand::RenewLease { lease, ttl_ms: 100 };
+    let renew = || crate::proto::v1::RenewLeaseRequest { lease, ttl_ms: 100, session: None };
     replica.run(renew()).unwrap();
     replica.clock_ms += 100;
     assert_eq!(replica.collect(layer), 0, "the clone still retains it");
@@ -188,7 +188,7 @@ fn commit_times_below_every_gc_horizon_are_deleted() {
     }
     let layer = replica.layer_of("c");
     replica.collect(layer);
-    replica.run(CollectCommand::Trim(Trim::Times { to_ms: u64::MAX })).unwrap();
+    replica.run(Command::TrimTimes(TrimTimes { to_ms: u64::MAX })).unwrap();
     assert!(replica.count(Family::Times) <= 3);
     let now = replica.state.time().unix_ms;
     assert_eq!(replica.value_at("a", Moment::Time(now)), Ok(Some("9".into())));
@@ -372,7 +372,7 @@ fn a_step_may_end_between_two_versions_of_a_key_of_a_dead_layer() {
     replica.clock_ms += 1;
     for (from, to, to_above) in [("", "a", older), ("a", "", 0)] {
         let (from, to) = (from.into(), to.into());
-        let step = CollectCommand::Purge(Purge { layer, from, to, to_above });
+        let step = Command::Purge(Purge { layer, from, to, to_above });
         let reply = replica.run(step).unwrap();
         assert!(matches!(reply, Reply::Purged { rows: 1, .. }), "{reply:?}");
     }

@@ -87,7 +87,7 @@ fn command(event: &Event) -> Option<Command> {
         Event::Delete(name, of) => write(name, of, Action::Delete),
         Event::DeleteRange(name, from, to) => {
             let (start, end) = (key(from.min(to)), key(from.max(to) + 1));
-            Command::DeleteRange(DeleteRange { collection: named(name), start, end })
+            Command::delete_range(DeleteRange { collection: named(name), start, end })
         }
         Event::Clone(from, to) => {
             clone_with(&text("c", from), &text("c", to), Moment::Now, settings(to))
@@ -98,9 +98,7 @@ fn command(event: &Event) -> Option<Command> {
         Event::Lease(name, ttl_ms) => open_lease(&text("c", name), Moment::Now, ttl_ms, u64::MAX),
         Event::Drop(name, true) => drop_with(&text("c", name), Dependants::Cascade),
         Event::Drop(name, false) => drop_with(&text("c", name), Dependants::Detach),
-        Event::Create(name) => {
-            CollectionCommand::Create { name: named(name), settings: settings(name) }.into()
-        }
+        Event::Create(name) => Command::create_collection_with(named(name), settings(name)),
         Event::Truncate(name) => truncate(&text("c", name)),
         Event::Wait(_) | Event::Collect => return None,
     })

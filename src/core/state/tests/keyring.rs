@@ -6,12 +6,12 @@ use crate::types::{JoinKeys, Keyring};
 
 fn rotation(replica: &Replica) -> Command {
     let current = Keyring::clone(&replica.state.register().keyring);
-    Command::RotateAuthority(Box::new(Keyring { rotations: current.rotations + 1, ..current }))
+    Command::rotate_authority(Keyring { rotations: current.rotations + 1, ..current })
 }
 
 fn create_token(replica: &mut Replica) {
     let (secret_hash, host) = ([1; 32], String::new());
-    replica.run(Command::CreateToken { secret_hash, ttl_ms: 1000, learner: false, host }).unwrap();
+    replica.run(Command::create_token(secret_hash, 1000, false, host)).unwrap();
 }
 
 #[test]
@@ -41,10 +41,12 @@ fn a_join_needs_the_current_secret_and_an_enrolled_sponsor() {
     let mut replica = Replica::new();
     replica.run(rotation(&replica)).unwrap();
     create_token(&mut replica);
-    let join = |sponsor, rotations| Command::RedeemToken {
-        secret_hash: [1; 32],
-        addresses: addresses("two"),
-        keys: Box::new(JoinKeys { sponsor, rotations, ..JoinKeys::default() }),
+    let join = |sponsor, rotations| {
+        Command::redeem_token(
+            [1; 32],
+            addresses("two"),
+            JoinKeys { sponsor, rotations, ..JoinKeys::default() },
+        )
     };
     assert_refused(replica.run(join(1, 0)), Code::MembershipBusy);
     assert_refused(replica.run(join(7, 1)), Code::MembershipBusy);

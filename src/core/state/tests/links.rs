@@ -7,6 +7,7 @@ use ratoon_fuzz::{Target, Verdict};
 
 use crate::kv::Family;
 use crate::proto::decode_bounded;
+use crate::proto::internal::v1::{LinkProgress, ReceivePage};
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::v1::{self, LinkState};
 use crate::state::testing::*;
@@ -26,11 +27,11 @@ fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
         lag_ms_max,
         ..Default::default()
     };
-    options.try_into().unwrap()
+    options.into()
 }
 
 fn change(name: &str, action: LinkAction) -> Command {
-    Command::Link(scope(name), LinkCommand::Change(action))
+    Command::change_link(&scope(name), action)
 }
 
 impl Replica {
@@ -39,9 +40,7 @@ impl Replica {
         let mut replica = Replica::with_history(0);
         replica.edit("c", "a=1 b=1");
         let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
-        replica
-            .run(Command::SetRemote { name: name("r"), remote: remote.into(), replace: false })
-            .unwrap();
+        replica.run(Command::set_remote(remote, false)).unwrap();
         for mirror in mirrors {
             replica.run(start(mirror, "c", 0)).unwrap();
             replica.follow(mirror).unwrap();
@@ -57,10 +56,13 @@ impl Replica {
 
     fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
         let (step, page) = (self.link(name).1.unwrap().step, Bytes::copy_from_slice(page));
-        self.run(Command::Link(
-            scope(name),
-            LinkCommand::Receive { step, page, age_ms: 0, wire_bytes: 0 },
-        ))
+        self.run(ReceivePage {
+            scope: scope(name).to_string(),
+            step,
+            page,
+            age_ms: 0,
+            wire_bytes: 0,
+        })
     }
 
     /// Runs a few exchanges. Returns the number of rows that were sent.
@@ -89,7 +91,7 @@ fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
     replica.run_steps_after(86_400_000);
     assert_eq!(replica.follow("m"), Ok(2));
     let slot = name(&replica.link("m").0.slot);
-    replica.run(ChangeCommand::DropSlot { namespace: name("default"), name: slot }).unwrap();
+    replica.run(Command::drop_slot(name("default"), slot)).unwrap();
     replica.edit("c", "a-");
     replica.run_steps_after(86_400_000);
     assert!((1..=12).contains(&replica.follow("m").unwrap()));
@@ -101,8 +103,9 @@ fn progress_shows_what_a_link_waits_for_until_its_next_page_and_keeps_its_step()
     let mut replica = Replica::mirrored(&["m"]);
     let (before, step) = (replica.link("m").0.copied_bytes(), replica.link("m").1.unwrap().step);
     let awaited = v1::Awaited { arrived_bytes: 17, ..v1::Awaited::files(20) };
-    let progress = LinkCommand::Progress { step, awaited, new_bytes: 5 };
-    replica.run(Command::Link(scope("m"), progress)).unwrap();
+    let progress =
+        LinkProgress { scope: scope("m").to_string(), step, awaited: Some(awaited), new_bytes: 5 };
+    replica.run(progress).unwrap();
     let (link, request) = replica.link("m");
     assert_eq!(link.copied_bytes(), (before.0 + 17, before.1 + 20));
     assert_eq!((link.received.unwrap().wire_bytes, request.unwrap().step), (5, step));
@@ -230,9 +233,7 @@ fn a_source_that_was_started_from_an_old_disk_stops_its_mirror() {
     restored.edit("c", &["b=new"; 20].join(" "));
     let request = replica.link("m").1.unwrap();
     let failure = Failure::from(links::read_pages(&restored.view(), &request, 0).unwrap_err());
-    replica
-        .run(Command::Link(scope("m"), LinkCommand::Fail { step: request.step, failure }))
-        .unwrap();
+    replica.run(Command::report_link_failure(&scope("m"), request.step, &failure)).unwrap();
     assert_eq!(replica.link("m").1, None);
     assert_refused(replica.run(start("m", "c", 0)), Code::Diverged);
 }

@@ -9,7 +9,7 @@ use crate::state::testing::*;
 use crate::state::{Planner, content_digest, read};
 
 fn materialize(name: &str, wanted: bool) -> Command {
-    CollectionCommand::Materialize { name: collection(name), wanted }.into()
+    Command::materialize_collection(collection(name), wanted)
 }
 
 fn layer(replica: &Replica, name: &str) -> Layer {
@@ -106,7 +106,7 @@ fn the_next_leader_continues_a_materialization() {
             let before = layer(&replica, "d");
             if before.copies.next_key.as_deref() != Some(from.as_bytes()) {
                 let step = CopyBelow { layer: id, from: from.into(), to: "09".into() };
-                replica.run(CollectCommand::Copy(step)).unwrap();
+                replica.run(Command::CopyBelow(step)).unwrap();
                 assert_eq!(layer(&replica, "d"), before);
             }
         }
@@ -367,13 +367,13 @@ fn replicas_are_equal_at_every_step_of_a_materialization() {
         let mut digests = Vec::new();
         for (from, to) in [("", "05"), ("05", "11"), ("11", "")] {
             let step = CopyBelow { layer: id, from: from.into(), to: to.into() };
-            replica.run(CollectCommand::Copy(step)).unwrap();
+            replica.run(Command::CopyBelow(step)).unwrap();
             if writes_each {
                 replica.write_batch();
                 digests.push(content_digest(&replica.view()).unwrap());
             }
         }
-        replica.run(CollectCommand::EndCopy { layer: id, proved: true }).unwrap();
+        replica.run(Command::end_copy(id, true)).unwrap();
         digests.push(content_digest(&replica.view()).unwrap());
         (digests.pop(), replica.all_rows())
     });

@@ -11,13 +11,13 @@ const TWO: NodeId = NodeId(2);
 fn with_learner() -> Replica {
     let mut replica = Replica::new();
     replica.enrol("two");
-    let outcome = replica.conf_change(Command::AddLearner(TWO), members(&[1], &[2]));
+    let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
     assert_eq!(outcome.reply, Ok(Reply::Done));
     replica
 }
 
 fn set_pin(index: u64, snapshot: Option<(SnapshotId, NodeId)>) -> Command {
-    Command::SetPin { receiver: TWO, index, snapshot }
+    Command::set_pin(TWO, index, snapshot)
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn adding_a_learner_pins_the_log_from_the_entry_that_adds_it() {
     let mut replica = Replica::new();
     replica.enrol("two");
     replica.clock_ms += 8;
-    let outcome = replica.conf_change(Command::AddLearner(TWO), members(&[1], &[2]));
+    let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
     assert!(outcome.pins_changed);
     let pin =
         Pin { receiver: TWO, index: outcome.index, snapshot: None, renewed_ms: FOUNDED_MS + 8 };
@@ -39,8 +39,8 @@ fn adding_a_learner_pins_the_log_from_the_entry_that_adds_it() {
 #[test]
 fn adding_a_member_again_takes_no_new_pin() {
     let mut replica = with_learner();
-    replica.run(Command::ReleasePin(TWO)).unwrap();
-    let outcome = replica.conf_change(Command::AddLearner(TWO), members(&[1], &[2]));
+    replica.run(Command::release_pin(TWO)).unwrap();
+    let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
     assert_eq!((outcome.reply, outcome.pins_changed), (Ok(Reply::Done), false));
     assert!(replica.state.pins().is_empty());
 }
@@ -48,7 +48,7 @@ fn adding_a_member_again_takes_no_new_pin() {
 #[test]
 fn a_promoted_node_keeps_its_record_and_its_pin() {
     let mut replica = with_learner();
-    let outcome = replica.conf_change(Command::PromoteNode(TWO), members(&[1, 2], &[]));
+    let outcome = replica.conf_change(Command::promote_node(TWO), members(&[1, 2], &[]));
     assert_eq!(outcome.reply, Ok(Reply::Done));
     assert_eq!(replica.state.conf_state(), &members(&[1, 2], &[]));
     assert_eq!(replica.state.nodes().len(), 2);
@@ -58,7 +58,7 @@ fn a_promoted_node_keeps_its_record_and_its_pin() {
 #[test]
 fn removing_a_node_releases_its_pin_and_records_the_removal() {
     let mut replica = with_learner();
-    let outcome = replica.conf_change(Command::RemoveNode(TWO), members(&[1], &[]));
+    let outcome = replica.conf_change(Command::remove_node(TWO), members(&[1], &[]));
     assert!(outcome.pins_changed && outcome.nodes_changed);
     assert_eq!(replica.state.nodes().len(), 1);
     assert!(replica.state.pins().is_empty());
@@ -100,17 +100,19 @@ fn the_conf_state_is_stored_even_if_the_command_is_invalid() {
         assert_eq!(replica.state.conf_state(), &members(&[1], &[5]));
     }
     let mut replica = Replica::new();
-    let outcome = replica.conf_change(Command::AddLearner(NodeId(5)), members(&[1], &[5]));
+    let outcome = replica.conf_change(Command::add_learner(NodeId(5)), members(&[1], &[5]));
     assert_refused(outcome.reply, Code::NodeNotFound);
     assert!(replica.state.conf_state().contains(NodeId(5)));
-    let outcome = replica.conf_change(Command::OpenSession, members(&[1], &[]));
+    let outcome = replica.conf_change(Command::OPEN_SESSION, members(&[1], &[]));
     assert_refused(outcome.reply, Code::InvalidArgument);
 }
 
 #[test]
 fn membership_commands_outside_of_conf_changes_are_refused() {
     let mut replica = with_learner();
-    for command in [Command::AddLearner(TWO), Command::PromoteNode(TWO), Command::RemoveNode(TWO)] {
+    for command in
+        [Command::add_learner(TWO), Command::promote_node(TWO), Command::remove_node(TWO)]
+    {
         assert_refused(replica.run(command), Code::InvalidArgument);
     }
     assert_eq!(replica.state.nodes().len(), 2);
@@ -150,7 +152,7 @@ fn pins_ahead_of_the_log_and_of_unknown_nodes_are_refused() {
     let mut replica = with_learner();
     let next = replica.state.applied() + 1;
     assert_refused(replica.run(set_pin(next + 1, None)), Code::InvalidArgument);
-    let unknown = Command::SetPin { receiver: NodeId(9), index: 1, snapshot: None };
+    let unknown = Command::set_pin(NodeId(9), 1, None);
     assert_refused(replica.run(unknown), Code::NodeNotFound);
     assert_eq!(replica.state.pins().len(), 1);
 }
@@ -158,8 +160,8 @@ fn pins_ahead_of_the_log_and_of_unknown_nodes_are_refused() {
 #[test]
 fn releasing_a_pin_twice_is_harmless() {
     let mut replica = with_learner();
-    assert_eq!(replica.run(Command::ReleasePin(TWO)), Ok(Reply::Done));
-    assert_eq!(replica.run(Command::ReleasePin(TWO)), Ok(Reply::Done));
+    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(Reply::Done));
+    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(Reply::Done));
     assert!(State::load(&replica.view()).unwrap().pins().is_empty());
     // A member that falls behind later is pinned again.
     replica.run(set_pin(1, None)).unwrap();

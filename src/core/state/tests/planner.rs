@@ -7,7 +7,7 @@ use crate::state::{Planner, Step, key, read, rows};
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()
         .filter_map(|done| match &done.step {
-            Step::Collect(CollectCommand::Purge(purge)) => Some(purge),
+            Step::Collect(Command::Purge(purge)) => Some(purge),
             _ => None,
         })
         .collect()
@@ -322,12 +322,11 @@ fn commit_times_are_trimmed_in_bounded_steps() {
     let mut replica = Replica::new();
     for _ in 0..40 {
         replica.clock_ms += 10;
-        replica.run(Command::OpenSession).unwrap();
+        replica.run(Command::OPEN_SESSION).unwrap();
     }
     replica.planner = Planner::new(SMALL);
     let done = replica.run_steps();
-    let is_trim =
-        |done: &Done| matches!(done.step, Step::Collect(CollectCommand::Trim(Trim::Times { .. })));
+    let is_trim = |done: &Done| matches!(done.step, Step::Collect(Command::TrimTimes(_)));
     assert!(done.len() >= 8 && done.iter().all(is_trim), "{done:?}");
     assert!(done.iter().all(|done| done.rows <= 4), "{done:?}");
 }

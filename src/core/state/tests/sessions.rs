@@ -5,14 +5,14 @@ use crate::state::testing::*;
 use crate::state::{State, read};
 
 fn open(replica: &mut Replica) -> u64 {
-    match replica.run(Command::OpenSession).unwrap() {
+    match replica.run(Command::OPEN_SESSION).unwrap() {
         Reply::Session(session) => session,
         other => panic!("opening a session gave {other:?}"),
     }
 }
 
 fn write_command(writes: Vec<Write>) -> Command {
-    Command::Write(WriteBatch { writes })
+    Command::write(WriteBatch { writes })
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn the_least_recently_used_session_is_evicted_first() {
     let mut replica = Replica::with_collection();
     let sessions: Vec<u64> = (0..SESSIONS_MAX).map(|_| open(&mut replica)).collect();
     let touch = |replica: &mut Replica, session, sequence| {
-        replica.run_in(session, sequence, Command::ComputeDigest).reply
+        replica.run_in(session, sequence, Command::COMPUTE_DIGEST).reply
     };
     // Use the two oldest sessions again, and then the oldest once more, with a retry.
     touch(&mut replica, sessions[0], 1).unwrap();
@@ -88,7 +88,7 @@ fn the_least_recently_used_session_is_evicted_first() {
     assert_eq!(replica.state.session_uses[""].len(), SESSIONS_MAX);
     // At the limit, a session that opens another one does not evict itself.
     let fourth = sessions[4];
-    replica.run_in(fourth, 1, Command::OpenSession).reply.unwrap();
+    replica.run_in(fourth, 1, Command::OPEN_SESSION).reply.unwrap();
     touch(&mut replica, fourth, 2).unwrap();
     assert_refused(touch(&mut replica, sessions[5], 1), Code::SessionExpired);
 }

@@ -126,7 +126,7 @@ fn space_is_measured_page_by_page() {
     let mut replica = Replica::with_collection();
     let key = |number: usize| format!("{number:05}");
     let writes: Vec<Write> = (0..SPACE_PAGE_KEYS_MAX).map(|at| put(&key(at), "v")).collect();
-    replica.run(Command::Write(WriteBatch { writes })).unwrap();
+    replica.run(Command::write(WriteBatch { writes })).unwrap();
     replica.write(vec![put("one-more", "v")]).unwrap();
     replica.run(clone_now("c", "d")).unwrap();
     let (space, pages) = measured(&mut replica, "d");

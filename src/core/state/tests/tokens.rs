@@ -10,20 +10,15 @@ use crate::state::testing::*;
 use crate::types::JoinKeys;
 
 fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<Reply, Failure> {
-    replica.run(Command::CreateToken {
-        secret_hash: hash,
-        ttl_ms,
-        learner: false,
-        host: String::new(),
-    })
+    replica.run(Command::create_token(hash, ttl_ms, false, String::new()))
 }
 
 fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<Reply, Failure> {
-    replica.run(Command::RedeemToken {
-        secret_hash: hash,
-        addresses: addresses(host),
-        keys: Box::new(JoinKeys { key: host.as_bytes().to_vec().into(), ..*join_keys() }),
-    })
+    replica.run(Command::redeem_token(
+        hash,
+        addresses(host),
+        JoinKeys { key: host.as_bytes().to_vec().into(), ..join_keys() },
+    ))
 }
 
 fn numbered(number: usize) -> [u8; 32] {
@@ -34,11 +29,7 @@ fn numbered(number: usize) -> [u8; 32] {
 fn a_token_enrols_one_node_and_is_used_up() {
     let mut replica = Replica::new();
     create(&mut replica, [1; 32], 1000).unwrap();
-    let command = Command::RedeemToken {
-        secret_hash: [1; 32],
-        addresses: addresses("two"),
-        keys: join_keys(),
-    };
+    let command = Command::redeem_token([1; 32], addresses("two"), join_keys());
     let created = replica.request(&command.into());
     assert_eq!(created.reply, Ok(Reply::Node(NodeId(2))));
     assert!(created.nodes_changed && !created.pins_changed);
@@ -65,12 +56,7 @@ fn a_join_whose_answer_was_lost_can_be_repeated_with_the_same_key() {
 #[test]
 fn a_learner_token_marks_the_node() {
     let mut replica = Replica::new();
-    let create = Command::CreateToken {
-        secret_hash: [1; 32],
-        ttl_ms: 1,
-        learner: true,
-        host: String::new(),
-    };
+    let create = Command::create_token([1; 32], 1, true, String::new());
     replica.run(create).unwrap();
     redeem(&mut replica, [1; 32], "two").unwrap();
     assert!(replica.state.nodes()[1].learner);
@@ -100,7 +86,7 @@ fn the_time_to_live_of_a_token_is_checked() {
 fn node_ids_are_never_reused() {
     let mut replica = Replica::new();
     assert_eq!(replica.enrol("two"), NodeId(2));
-    replica.conf_change(Command::RemoveNode(NodeId(2)), members(&[1], &[]));
+    replica.conf_change(Command::remove_node(NodeId(2)), members(&[1], &[]));
     assert_eq!(replica.enrol("two-again"), NodeId(3));
 }
 
@@ -156,14 +142,14 @@ fn the_number_of_enrolled_nodes_is_limited() {
     }
     create(&mut replica, [1; 32], 1000).unwrap();
     assert_refused(redeem(&mut replica, [1; 32], "one-more"), Code::LimitReached);
-    replica.conf_change(Command::RemoveNode(NodeId(2)), members(&[1], &[]));
+    replica.conf_change(Command::remove_node(NodeId(2)), members(&[1], &[]));
     redeem(&mut replica, [1; 32], "one-more").unwrap();
 }
 
 #[test]
 fn only_an_enrolled_node_can_change_its_addresses() {
     let mut replica = Replica::new();
-    let set = |node, addresses| Command::SetNodeAddresses { node, addresses };
+    let set = |node, addresses| Command::set_node_addresses(node, addresses);
     let moved = |host, version| Addresses { version, ..addresses(host) };
     replica.run(set(NodeId(1), moved("moved", 2))).unwrap();
     assert_eq!(replica.state.nodes()[0].addresses, moved("moved", 2));

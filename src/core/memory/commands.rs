@@ -1,0 +1,98 @@
+//! Short constructors for tests and the simulation. In a real cluster, only clients send these commands.
+
+use crate::proto::v1;
+use crate::types::{
+    CloneCollection, CollectionId, CollectionName, Command, CreateTag, DeleteRange, Dependants,
+    Moment, Name, OnConflict, OpenLease, SettingsChange,
+};
+
+impl Command {
+    pub fn delete_range(range: DeleteRange) -> Command {
+        Command::DeleteRange((&range).into())
+    }
+
+    pub fn drop_namespace(name: Name) -> Command {
+        v1::DropNamespaceRequest { name: name.to_string(), session: None }.into()
+    }
+
+    pub fn clone_namespace(source: Name, target: Name, moment: Moment) -> Command {
+        let (source, target) = (source.to_string(), target.to_string());
+        v1::CloneNamespaceRequest { source, target, moment: (&moment).into(), session: None }.into()
+    }
+
+    pub fn create_collection(name: CollectionName) -> Command {
+        Command::create_collection_with(name, SettingsChange::default())
+    }
+
+    pub fn configure_collection(name: CollectionName, settings: SettingsChange) -> Command {
+        let (collection, settings) = (field(name), Some(settings));
+        v1::ConfigureCollectionRequest { collection, settings, session: None }.into()
+    }
+
+    pub fn rename_collection(from: CollectionName, to: CollectionName) -> Command {
+        v1::RenameCollectionRequest { from: field(from), to: field(to), session: None }.into()
+    }
+
+    pub fn drop_collection(name: CollectionName) -> Command {
+        Command::drop_collection_with(name, Dependants::Refuse)
+    }
+
+    pub fn drop_collection_with(name: CollectionName, dependants: Dependants) -> Command {
+        let (collection, dependants) = (field(name), dependants.into());
+        v1::DropCollectionRequest { collection, dependants, session: None }.into()
+    }
+
+    pub fn undrop_collection(name: CollectionName, id: Option<CollectionId>) -> Command {
+        let (collection, collection_id) = (field(name), id.unwrap_or(0));
+        v1::UndropCollectionRequest { collection, collection_id, session: None }.into()
+    }
+
+    pub fn truncate_collection(name: CollectionName) -> Command {
+        v1::TruncateCollectionRequest { collection: field(name), session: None }.into()
+    }
+
+    pub fn clone_collection(clone: CloneCollection) -> Command {
+        Command::CloneCollection((&clone).into())
+    }
+
+    pub fn materialize_collection(name: CollectionName, wanted: bool) -> Command {
+        let (collection, cancel) = (field(name), !wanted);
+        v1::MaterializeCollectionRequest { collection, cancel, session: None }.into()
+    }
+
+    pub fn create_tag(tag: CreateTag) -> Command {
+        Command::CreateTag((&tag).into())
+    }
+
+    pub fn drop_tag(collection: CollectionName, tag: Name) -> Command {
+        let (collection, tag) = (field(collection), tag.to_string());
+        v1::DropTagRequest { collection, tag, session: None }.into()
+    }
+
+    pub fn open_lease(lease: OpenLease) -> Command {
+        Command::OpenLease((&lease).into())
+    }
+
+    pub fn close_lease(lease: u64) -> Command {
+        v1::CloseLeaseRequest { lease, session: None }.into()
+    }
+
+    pub fn merge_clone(clone: CollectionName, on_conflict: OnConflict, step_rows: u32) -> Command {
+        let (clone, on_conflict) = (field(clone), on_conflict.into());
+        v1::MergeRequest { clone, on_conflict, step_rows, session: None }.into()
+    }
+
+    pub fn reset(collection: CollectionName, moment: Moment, step_rows: u32) -> Command {
+        let (collection, moment) = (field(collection), (&moment).into());
+        v1::ResetRequest { collection, moment, step_rows, session: None }.into()
+    }
+
+    pub fn resume_remote(name: Name) -> Command {
+        let remote = Some(v1::Remote { name: name.to_string(), ..Default::default() });
+        v1::SetRemoteRequest { remote, resume: true, ..Default::default() }.into()
+    }
+}
+
+fn field(name: CollectionName) -> Option<v1::CollectionName> {
+    Some((&name).into())
+}

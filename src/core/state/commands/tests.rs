@@ -1,0 +1,228 @@
+//! The rules of every command, in one table.
+#![allow(clippy::unwrap_used)]
+
+use std::mem::discriminant;
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key};
+
+use super::*;
+use crate::codec::encode_request;
+use crate::limits::SLOT_BYTES_DEFAULT;
+use crate::state::testing::*;
+use crate::types::Keyring;
+
+/// A command, and its rules as `rules_of` shows them.
+type Row = (Command, &'static str);
+
+/// The grants that the command needs, its flags, and its line in the audit.
+fn rules_of(command: &Command) -> String {
+    let plan = Plan::of(command.clone()).unwrap();
+    assert_eq!(stores_data(command), plan.stores_data(), "{command:?}");
+    let mut rules = needed_grants(&plan);
+    rules.extend(plan.stores_data().then(|| "stores".to_owned()));
+    rules.extend(plan.rules.is_metered.then(|| "metered".to_owned()));
+    if let Some(audit) = plan.rules.audit {
+        let reply = match command {
+            Command::RedeemToken(_) => Reply::Node(NodeId(2)),
+            _ => Reply::Started,
+        };
+        let senders = if audit.is_routine_for_nodes { "clients" } else { "all" };
+        let object = (audit.object)(&reply).unwrap();
+        rules.push(format!("{:?} of {senders}: {} <{object}>", audit.part, audit.action));
+    }
+    rules.join(", ")
+}
+
+/// Gives a client the grant that each refusal names, until the command is permitted.
+fn needed_grants(plan: &Plan) -> Vec<String> {
+    let mut needed: Vec<String> = Vec::new();
+    loop {
+        let grants = Grants::parse(&needed).unwrap();
+        let client = RegisteredClient { grants, ..RegisteredClient::first([0; 32]) };
+        let Err(refusal) = plan.permit(&client) else { return needed };
+        let grant = refusal.message.rsplit(' ').next().unwrap().to_owned();
+        assert!(!needed.contains(&grant), "{refusal}");
+        needed.push(grant);
+    }
+}
+
+fn named(text: &str) -> CollectionName {
+    text.parse().unwrap()
+}
+
+#[rustfmt::skip]
+fn records_and_collections() -> Vec<Row> {
+    let (c, d) = (|| named("a/c"), || named("b/d"));
+    let clone = CloneCollection { source: c(), moment: Moment::Now, target: d(), settings: history(1) };
+    let tag = CreateTag { collection: c(), tag: name("t"), moment: Moment::Now };
+    let lease = OpenLease { collection: c(), moment: Moment::Now, ttl_ms: 1, bytes_max: 1 };
+    vec![
+        (put_to("c", "k", "v"), "default=write, stores, metered"),
+        (patch_in("c", "k", "{}"), "default=write, stores, metered"),
+        (Command::write([Write::delete(&c(), "k"), Write::delete(&d(), "k")].into()), "a=write, b=write, metered"),
+        (delete_range("c", "a", "b"), r#"default=own, Data of clients: delete range <default/c from "a" to "b">"#),
+        (Command::OPEN_SESSION, ""),
+        (Command::create_namespace(name("a")), "a=own, stores, Data of clients: create namespace <a>"),
+        (Command::drop_namespace(name("a")), "a=own, Data of clients: drop namespace <a>"),
+        (Command::clone_namespace(name("a"), name("b"), Moment::Now), "a=read, b=own, stores, Data of clients: clone namespace <a to b>"),
+        (Command::create_collection(c()), "a=own, stores, Data of clients: create collection <a/c>"),
+        (Command::configure_collection(c(), history(1)), "a=own, Data of clients: configure collection <a/c>"),
+        (Command::rename_collection(c(), d()), "a=own, b=own, Data of clients: rename collection <a/c to b/d>"),
+        (Command::drop_collection(c()), "a=own, Data of clients: drop collection <a/c>"),
+        (Command::drop_collection_with(c(), Dependants::Materialize), "a=own, stores, Data of clients: drop collection <a/c>"),
+        (Command::undrop_collection(c(), None), "a=own, Data of clients: undrop collection <a/c>"),
+        (Command::truncate_collection(c()), "a=own, Data of clients: truncate collection <a/c>"),
+        (Command::clone_collection(clone), "a=read, b=own, stores, Data of clients: clone collection <a/c to b/d>"),
+        (Command::materialize_collection(c(), true), "a=own, stores, Data of clients: materialize collection <a/c>"),
+        (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
+        (Command::create_tag(tag), "a=own, Data of clients: create tag <a/c@t>"),
+        (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
+        (Command::open_lease(lease), "a=read"),
+        (v1::RenewLeaseRequest { lease: 1, ttl_ms: 1, session: None }.into(), ""),
+        (Command::close_lease(1), ""),
+    ]
+}
+
+#[rustfmt::skip]
+fn changes_and_links() -> Vec<Row> {
+    let (scope, text): (Scope, _) = ("a/c".parse().unwrap(), || "a/c".to_owned());
+    let slot = SetSlot::new(scope.clone(), name("s"), 0);
+    let remote = |endpoints: &str| v1::Remote { name: "r".into(), endpoints: endpoints.into(), ..Default::default() };
+    let start = |remote: &str, mirror| v1::StartLinkRequest { scope: text(), source: "b/d".into(), remote: remote.into(), mirror, ..Default::default() };
+    let change = |action| Command::change_link(&scope, action);
+    vec![
+        (Command::set_slot(slot.clone()), "a=read, metered"),
+        (Command::set_slot(SetSlot { lag_ms_max: 1, ..slot.clone() }), "a=own, metered"),
+        (Command::set_slot(SetSlot { bytes_max: SLOT_BYTES_DEFAULT + 1, ..slot }), "a=own, metered"),
+        (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop slot <a/s>"),
+        (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
+        (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
+        (Command::set_remote(remote("r:1"), false), "admin, Access of all: set remote <r>"),
+        (Command::set_remote(remote(""), false), "admin, Access of all: drop remote <r>"),
+        (Command::resume_remote(name("r")), "admin, Access of all: resume remote <r>"),
+        (start("", false).into(), "a=own, metered, Data of clients: receive push <a/c>"),
+        (start("r", false).into(), "admin, metered, Data of clients: fetch <r:b/d to a/c>"),
+        (start("r", true).into(), "admin, metered, Data of clients: create mirror <r:b/d to a/c>"),
+        (change(LinkAction::Promote), "admin, metered, Data of clients: promote mirror <a/c>"),
+        (change(LinkAction::ForcePromote), "admin, metered, Data of clients: promote mirror by force <a/c>"),
+        (change(LinkAction::CancelPromotion), "admin, metered, Data of clients: cancel promotion <a/c>"),
+        (change(LinkAction::Drop), "a=own, metered, Data of clients: drop link <a/c>"),
+        (change(LinkAction::Fence), "a=own, metered, Data of clients: fence <a/c>"),
+        (change(LinkAction::Verify), "a=own, metered"),
+        (internal::ReceivePage { scope: text(), ..Default::default() }.into(), "a=own, stores, metered"),
+        (internal::LinkProgress { scope: text(), ..Default::default() }.into(), "a=own, metered"),
+        (internal::ReportLinkFailure { scope: text(), ..Default::default() }.into(), "admin, metered"),
+        (internal::Fence { scope: text(), epoch: None, slot: "s".into() }.into(), "a=own, metered, Data of clients: fence <a/c>"),
+        (internal::Upload { scope: text(), end_step: None }.into(), "a=own, metered, Data of clients: receive push <a/c>"),
+        (internal::Upload { scope: text(), end_step: Some(1) }.into(), "a=own, metered"),
+    ]
+}
+
+#[rustfmt::skip]
+fn files_and_garbage() -> Vec<Row> {
+    let add = || internal::AddChunks { namespace: "a".into(), ..Default::default() };
+    let new_pack = || internal::AddChunks { pack: Some(Default::default()), ..add() };
+    let store = v1::SetFileStoreRequest { namespace: "a".into(), url: "s3://b".into() };
+    let backup = v1::SetBackupRequest { url: "s3://b".into(), action: v1::BackupAction::Create.into(), ..Default::default() };
+    vec![
+        (FileCommand::Add(add()).into(), "a=write, metered"),
+        (FileCommand::Add(new_pack()).into(), "a=write, stores, metered"),
+        (FileCommand::Hold(Default::default()).into(), "admin, metered"),
+        (FileCommand::Sweep(Default::default()).into(), "admin, metered"),
+        (FileCommand::SetStore(store).into(), r#"admin, metered, Access of all: set file store <a to "s3://b">"#),
+        (FileCommand::SetS3Key(internal::S3Key { client: "app".into(), ..Default::default() }).into(), "admin, metered, Access of all: create s3 key <app>"),
+        (FileCommand::DropBucket(internal::DropBucket { namespace: "a".into(), empty_at: 1 }).into(), "a=own, metered, Data of clients: drop namespace <a>"),
+        (BackupCommand::Set(backup).into(), "admin, Access of all: set backup <s3://b (Create)>"),
+        (BackupCommand::Start("s3://b".into()).into(), "admin"),
+        (BackupCommand::Report(Default::default()).into(), "admin"),
+        (purge(1, "", ""), "admin"),
+        (trim_changes(1, 1), "admin"),
+        (TrimTimes { to_ms: 1 }.into(), "admin"),
+        (CopyBelow::default().into(), "admin, stores"),
+        (Command::end_copy(1, true), "admin"),
+        (internal::AdvanceLayer::default().into(), "admin, stores"),
+        (internal::AdvanceLayer { is_disk_full: true, ..Default::default() }.into(), "admin"),
+    ]
+}
+
+#[rustfmt::skip]
+fn clients_and_cluster() -> Vec<Row> {
+    let (app, node) = (|| name("app"), NodeId(2));
+    let repair = v1::Repair { node: 2, event: "began".into(), reason: "damage".into(), ..Default::default() };
+    vec![
+        (Command::create_client(app(), [1; 32], Grants::admin()), "admin, Access of all: create client <app with admin>"),
+        (Command::update_client(app(), Some([1; 32]), Some(Grants::admin()), Some(true)), "admin, Access of all: update client <app with admin with a new key disabled>"),
+        (Command::drop_client(app()), "admin, Access of all: drop client <app>"),
+        (Command::create_token([1; 32], 1, false, String::new()), "admin, Access of all: create token <0101010101010101>"),
+        (Command::revoke_token(TokenId([1; 8])), "admin, Access of all: revoke token <0101010101010101>"),
+        (Command::redeem_token([1; 32], addresses("two"), join_keys()), "admin, Access of all: join node <2 with token 0101010101010101>"),
+        // The fingerprint of an empty certificate.
+        (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
+        (Command::set_node_addresses(node, addresses("two")), "admin"),
+        (Command::add_learner(node), "admin"),
+        (Command::promote_node(node), "admin, Access of clients: promote node <2>"),
+        (Command::remove_node(node), "admin, Access of all: remove node <2>"),
+        (Command::set_pin(node, 1, None), "admin"),
+        (Command::release_pin(node), "admin"),
+        (Command::step_clock(1, false), "admin"),
+        (Command::step_clock(0, true), "admin, Access of clients: confirm clock <>"),
+        (Command::COMPUTE_DIGEST, "operate"),
+        (ScrubCommand::Start(Default::default()).into(), "operate, Data of all: start scrub <all data>"),
+        (ScrubCommand::Advance(Default::default()).into(), "operate"),
+        (ScrubCommand::Repair(repair).into(), "operate, Data of all: repair node <2 began: damage>"),
+    ]
+}
+
+/// An empty command of each kind. The decoder finds them, so the list cannot fall behind the oneof.
+fn all_kinds() -> impl Iterator<Item = Command> {
+    (1..1_000).filter_map(|field| {
+        let mut bytes = Vec::new();
+        encode_key(field, WireType::LengthDelimited, &mut bytes);
+        bytes.push(0);
+        internal::Request::decode(&bytes[..]).ok()?.command
+    })
+}
+
+fn table() -> Vec<Row> {
+    [records_and_collections(), changes_and_links(), files_and_garbage(), clients_and_cluster()]
+        .concat()
+}
+
+#[test]
+fn every_command_has_the_rights_and_the_audit_line_of_the_table() {
+    let table = table();
+    for (command, expected) in &table {
+        assert_eq!(rules_of(command), *expected, "{command:?}");
+    }
+    for kind in all_kinds() {
+        let has_row = table.iter().any(|(command, _)| discriminant(command) == discriminant(&kind));
+        assert!(has_row, "add {kind:?} to the table");
+    }
+}
+
+#[test]
+fn every_request_is_encoded_like_the_generated_message() {
+    let session = Some(SessionSequence { session: 5, sequence: 6 });
+    let client = Some(Principal { name: name("app"), key: 7_u64.to_le_bytes() });
+    for (command, _) in table() {
+        let request = Request { session, client: client.clone(), command: command.clone() };
+        let (command, client) = (Some(command), "app".to_owned());
+        let message = internal::Request { session, command, client, client_key: 7 };
+        assert_eq!(encode_request(&request), message.encode_to_vec());
+    }
+}
+
+#[test]
+fn equivalent_requests_are_admitted_as_the_same_command() {
+    let admitted = |command| admit(command, &RegisteredClient::first([0; 32])).unwrap();
+    let without_settings = v1::CreateCollectionRequest {
+        collection: Some((&named("a/c")).into()),
+        ..Default::default()
+    };
+    assert_eq!(admitted(without_settings.into()), Command::create_collection(named("a/c")));
+    let remote =
+        Some(v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() });
+    let resume = v1::SetRemoteRequest { remote, replace: true, resume: true, session: None };
+    assert_eq!(admitted(resume.into()), Command::resume_remote(name("r")));
+}
