@@ -79,7 +79,7 @@ fn chain(directory: &Path, records: u64, value_bytes: usize) -> Result<(f64, f64
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
     while whole < Duration::from_secs(1) {
         let numbers = entries * records..(entries + 1) * records;
-        let cost = store.apply(Command::Write(batch(&name, numbers, value_bytes, &mut random)))?;
+        let cost = store.apply(Command::write(batch(&name, numbers, value_bytes, &mut random)))?;
         (hashing, whole, entries) =
             (hashing + hash(&cost.batch), whole + cost.duration, entries + 1);
     }

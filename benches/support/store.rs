@@ -14,8 +14,8 @@ use ratoon_core::limits::SCAN_PAGE_BYTES_MAX;
 use ratoon_core::state::{Genesis, State, genesis, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Addresses, CloneCollection, ClusterId, CollectionCommand, CollectionName, Command, Committed,
-    Keyring, Moment, Node, NodeId, Payload, Request, ScanOptions, SettingsChange,
+    Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Keyring, Moment,
+    Node, NodeId, Payload, Request, ScanOptions, SettingsChange,
 };
 use slog::{Discard, Logger, o};
 
@@ -104,7 +104,7 @@ impl Store {
         numbers: impl Iterator<Item = u64>,
     ) -> Result<(), Failed> {
         let batch = batch(collection, numbers, self.value_bytes, &mut self.random);
-        self.apply(Command::Write(batch))?;
+        self.apply(Command::write(batch))?;
         Ok(())
     }
 
@@ -114,12 +114,12 @@ impl Store {
         source: &CollectionName,
         target: &CollectionName,
     ) -> Result<Cost, Failed> {
-        self.apply(Command::Collection(CollectionCommand::Clone(CloneCollection {
+        self.apply(Command::clone_collection(CloneCollection {
             source: source.clone(),
             moment: Moment::Now,
             target: target.clone(),
             settings: SettingsChange::default(),
-        })))
+        }))
     }
 
     /// Gets `count` random records. Each get opens its own view, as a request does.

@@ -181,7 +181,7 @@ async fn make_calls(connection: &Connection, is_leader: bool) {
         condition: Condition::Always,
         action: Action::put(Bytes::new(), String::new()),
     };
-    let long_key = command(Command::Write(WriteBatch { writes: vec![write] }));
+    let long_key = command(Command::write(WriteBatch { writes: vec![write] }));
     // A batch with millions of empty writes.
     let many = field(6, &[0x0a, 0x00].repeat(4 * MIB));
     let cases: [(&str, Bytes, Code); 10] = [
@@ -194,7 +194,7 @@ async fn make_calls(connection: &Connection, is_leader: bool) {
         ("a key too long", propose(long_key), by_leader(Code::KeyTooLarge)),
         (
             "a membership change as a command",
-            propose(command(Command::RemoveNode(NodeId(1)))),
+            propose(command(Command::remove_node(NodeId(1)))),
             by_leader(Code::InvalidArgument),
         ),
         ("a node without addresses", field(7, &field(1, b"")).into(), Code::InvalidArgument),

@@ -211,7 +211,7 @@ impl Destination {
     }
 
     async fn commit(&self, command: BackupCommand) -> Result<Index, BackupError> {
-        match self.host.commit(Command::Backup(command.into())).await {
+        match self.host.commit(Command::from(command)).await {
             Ok((index, _)) => Ok(index),
             // The only condition of these commands is that no other session has begun.
             Err(Failure { code: Code::ConditionFailed, .. }) => Err(BackupError::Superseded),

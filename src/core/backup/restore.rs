@@ -20,7 +20,7 @@ use crate::proto::internal::v1::{
 };
 use crate::state::{State, StateError, backups, files};
 use crate::storage::StateStorage;
-use crate::types::{Code, Command, Committed, Failure, Moment, Payload};
+use crate::types::{Code, Command, Committed, ConfState, Failure, Moment, Payload};
 
 /// Concurrent reads of large objects.
 const READS: usize = 4;
@@ -144,20 +144,22 @@ impl LoggedEntry {
             let mut conf_state = state.conf_state().clone();
             let request =
                 decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
-            if let Ok(
-                command @ (Command::AddLearner(node)
-                | Command::PromoteNode(node)
-                | Command::RemoveNode(node)),
-            ) = &request.map(|request| request.command)
-            {
-                conf_state.voters.retain(|id| *id != node.0);
-                conf_state.learners.retain(|id| *id != node.0);
-                conf_state
-                    .voters
-                    .extend(matches!(command, Command::PromoteNode(_)).then_some(node.0));
-                conf_state
-                    .learners
-                    .extend(matches!(command, Command::AddLearner(_)).then_some(node.0));
+            let ConfState { voters, learners, .. } = &mut conf_state;
+            let mut remove = |node: u64| {
+                voters.retain(|id| *id != node);
+                learners.retain(|id| *id != node);
+            };
+            match request.map(|request| request.command) {
+                Ok(Command::AddLearner(change)) => {
+                    remove(change.node);
+                    learners.push(change.node);
+                }
+                Ok(Command::PromoteNode(change)) => {
+                    remove(change.node);
+                    voters.push(change.node);
+                }
+                Ok(Command::RemoveNode(change)) => remove(change.node),
+                _ => {}
             }
             Payload::ConfChange { context: self.data, conf_state }
         } else if self.data.is_empty() {

@@ -36,7 +36,7 @@ impl Cluster {
 
     /// Returns the index of the newest restore point, or the code of the failure.
     fn serve(&self, request: SetBackupRequest) -> Result<Index, String> {
-        let index = self.run(Command::Backup(BackupCommand::Set(request).into())).unwrap();
+        let index = self.run(Command::from(BackupCommand::Set(request))).unwrap();
         self.until(|| self.progress().served >= index);
         let progress = self.progress();
         progress.failure.map_or(Ok(progress.index), |failure| Err(failure.code))
@@ -219,7 +219,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
         mirror: true,
         ..Default::default()
     };
-    cluster.run(Command::try_from(mirror).unwrap()).unwrap();
+    cluster.run(mirror).unwrap();
     cluster.schedule(1_000, HOUR_MS);
     cluster.stop_jobs();
     cluster.machine.pass(10_000);
@@ -232,7 +232,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     drill.machine.pass(60_000);
     assert_eq!(traces(), (before.0 + 1, before.1));
     assert!(drill.jobs("link")[0].failure.as_ref().unwrap().message.contains("suspended"));
-    drill.run(Command::ResumeRemote(name("source"))).unwrap();
+    drill.run(Command::resume_remote(name("source"))).unwrap();
     drill.until(|| shown_in(&*drill.view(), "m") == Ok("k=new".to_owned()));
     assert_eq!(drill.nodes[0].nodes().len(), 1);
 }

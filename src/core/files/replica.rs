@@ -158,9 +158,10 @@ impl Packs {
         if add == AddChunks::default() {
             return Ok(());
         }
-        let command = Command::File(
-            FileCommand::Add(AddChunks { namespace: user.namespace.to_string(), ..add }).into(),
-        );
+        let command = Command::from(FileCommand::Add(AddChunks {
+            namespace: user.namespace.to_string(),
+            ..add
+        }));
         let client = user.client.as_ref().map(|client| client.principal());
         self.host.commit(Request { session: None, client, command }).await?;
         fault::point(Point::ChunksAdded);

@@ -27,7 +27,7 @@ fn damage(place: &MemoryObjects, before_end: usize) {
 
 fn use_bucket(cluster: &Cluster) -> std::sync::Arc<MemoryObjects> {
     let set = SetFileStoreRequest { namespace: "default".into(), url: "s3://packs".into() };
-    cluster.run(Command::File(FileCommand::SetStore(set).into())).unwrap();
+    cluster.run(Command::from(FileCommand::SetStore(set))).unwrap();
     let id = read::cluster(&*cluster.view()).unwrap().0;
     cluster.machine.store(&files::packs_url("s3://packs", id))
 }
@@ -64,7 +64,7 @@ fn content_with_a_single_copy_left_is_stored_again_when_it_is_uploaded() {
     cluster.write_file("a", &noise(1, 3_000));
     let lost = cluster.packs().iter().map(|(id, _)| id.to_bytes()).collect();
     let hold = crate::proto::internal::v1::HoldPacks { node: 2, lost, ..Default::default() };
-    cluster.run(Command::File(FileCommand::Hold(hold).into())).unwrap();
+    cluster.run(Command::from(FileCommand::Hold(hold))).unwrap();
     cluster.nodes[1].packs.content().clear();
     cluster.write_file("b", &noise(1, 3_000));
     cluster.nodes[0].packs.content().clear();
@@ -122,7 +122,7 @@ fn an_upload_without_a_record_is_kept_for_its_time_and_no_longer() {
     let took_ms = cluster.until(|| cluster.packs().is_empty());
     assert!(took_ms >= cluster.host().options().files.upload_ms);
     let write = Write::new(&collection("c"), "a", file.put());
-    assert_refused(cluster.run(Command::Write([write].into())), Code::ChunkMissing);
+    assert_refused(cluster.run(Command::write([write].into())), Code::ChunkMissing);
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl Upkeep {
     }
 
     async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
-        Ok(self.packs.host.commit(Command::File(command.into())).await?.1)
+        Ok(self.packs.host.commit(Command::from(command)).await?.1)
     }
 
     /// Returns the packs that were there.

@@ -90,7 +90,7 @@ impl<'a> Copies<'a> {
         patience_ms: u64,
     ) -> Result<Self, Failure> {
         let mut copies =
-            Self::new(host, host.propose(Command::ComputeDigest).await?.0, nodes, patience_ms);
+            Self::new(host, host.propose(Command::COMPUTE_DIGEST).await?.0, nodes, patience_ms);
         let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
         let views: Vec<_> = answers.into_values().filter_map(|it| it.opened).collect();
         let most = views.iter().max_by_key(|one| views.iter().filter(|it| it == one).count());

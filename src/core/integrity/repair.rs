@@ -116,7 +116,7 @@ impl Running {
         let event =
             ScrubCommand::Repair(v1::Repair { node, event, reason, wire_bytes, unix_ms: 0 });
         for _ in 0..EVENT_ATTEMPTS {
-            if self.host.propose(Command::Scrub(event.clone().into())).await.is_ok() {
+            if self.host.propose(Command::from(event.clone())).await.is_ok() {
                 return;
             }
             self.host.sleep(POLL_MS).await;

@@ -135,7 +135,7 @@ impl Scrubber {
     }
 
     async fn commit(&self, command: ScrubCommand) -> Result<bool, Failure> {
-        self.host.propose(Command::Scrub(command.into())).await.map(|_| true)
+        self.host.propose(Command::from(command)).await.map(|_| true)
     }
 
     /// Returns whether there was work.

@@ -29,7 +29,7 @@ impl Cluster {
 
     fn scrub(&self) -> Scrub {
         let request = ScrubRequest { collection: String::new(), now: true };
-        let index = self.run(Command::Scrub(ScrubCommand::Start(request).into())).unwrap();
+        let index = self.run(Command::from(ScrubCommand::Start(request))).unwrap();
         let finished = || stored::status(&*self.view()).unwrap().finished.pop();
         self.until(|| finished().is_some_and(|scrub| scrub.index == index));
         finished().unwrap()

@@ -8,9 +8,10 @@ use async_trait::async_trait;
 use crate::backoff::Backoff;
 use crate::host::{Host, Job, JobStep, Route};
 use crate::kv::View;
+use crate::proto::internal::v1::EndCopy;
 use crate::raft::{Answer, ClientRequest};
-use crate::state::{Planner, Step, read};
-use crate::types::{Code, CollectCommand, Command, Failure, Reply};
+use crate::state::{Planner, Step, read, stores_data};
+use crate::types::{Code, Command, Failure, Reply};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;
@@ -33,7 +34,7 @@ impl Collector {
         let view = self.host.state()?;
         let step = self.planner.next(&*view, now_ms)?;
         self.host.jobs().collected.lock().superseded = self.planner.superseded();
-        if let Some(Step::Collect(CollectCommand::EndCopy { layer, proved: false })) = step {
+        if let Some(Step::Collect(Command::EndCopy(EndCopy { layer, proved: false }))) = step {
             self.report_broken_copy(&*view, layer);
         }
         Ok(step)
@@ -54,8 +55,8 @@ impl Job for Collector {
         let Some(step) = self.plan(now_ms)? else {
             return Ok(JobStep::Idle { pause_ms: CHECK_MS });
         };
-        let is_purge = matches!(step, Step::Collect(CollectCommand::Purge(_)));
-        let writers_wait = matches!(step, Step::Collect(CollectCommand::Advance(_)));
+        let is_purge = matches!(step, Step::Collect(Command::Purge(_)));
+        let writers_wait = matches!(step, Step::Collect(Command::AdvanceLayer(_)));
         let began_ms = self.host.elapsed_ms();
         let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
         match &answer {
@@ -85,9 +86,7 @@ impl Drop for Collector {
 
 fn proposal(step: Step) -> ClientRequest {
     match &step {
-        Step::Collect(command) if Command::from(command.clone()).stores_data() => {
-            ClientRequest::ProposeData(step.encode())
-        }
+        Step::Collect(command) if stores_data(command) => ClientRequest::ProposeData(step.encode()),
         Step::Collect(_) | Step::Time => ClientRequest::Propose(step.encode()),
     }
 }

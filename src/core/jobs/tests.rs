@@ -16,7 +16,7 @@ fn names(cluster: &Cluster) -> String {
 fn set_backup(action: BackupAction) -> Command {
     let (url, key) = ("file:///b".to_owned(), vec![1; 32].into());
     let set = SetBackupRequest { url, key, action: action.into(), ..Default::default() };
-    Command::Backup(BackupCommand::Set(set).into())
+    Command::from(BackupCommand::Set(set))
 }
 
 const OF_EVERY_NODE: &str = "health chain self-check repair packs log-retention";

@@ -33,10 +33,7 @@ impl Connection {
         };
         let announced = remote.profile();
         if (&announced.ca_pem, &announced.endpoints) != (&known.ca_pem, &known.endpoints) {
-            let name = Name::parse("remote", name)?;
-            let command =
-                Command::SetRemote { name, remote: announced.clone().into(), replace: true };
-            host.commit(command).await?;
+            host.commit(Command::set_remote(announced.clone(), true)).await?;
             *known = announced;
         }
         Ok(remote.clone())

@@ -17,10 +17,9 @@ use crate::host::{Host, PackedPages, PageStream, Priority, Remote, TransferOptio
 use crate::limits::LINK_HEARTBEAT_MS;
 use crate::proto::internal::v1::PageRequest;
 use crate::proto::{decode_bounded, v1};
-use crate::state::links;
+use crate::state::{admit, links};
 use crate::types::{
-    ChangeCommand, Code, Command, Consistency, Failure, Index, LinkAction, LinkCommand, Name,
-    RegisteredClient, Request, Scope,
+    Code, Command, Consistency, Failure, Index, LinkAction, Name, RegisteredClient, Request, Scope,
 };
 
 /// How often an idle source looks for changes until its heartbeat is due.
@@ -134,15 +133,16 @@ impl Remote for Direct {
 
     async fn drop_slot(&self, namespace: &Name, slot: &Name) -> Result<(), Failure> {
         let (namespace, name) = (namespace.clone(), slot.clone());
-        self.execute(ChangeCommand::DropSlot { namespace, name }.into()).await
+        self.execute(Command::drop_slot(namespace, name)).await
     }
 
     async fn start_link(&self, options: v1::StartLinkRequest) -> Result<(), Failure> {
-        self.execute(options.try_into()?).await
+        let command = v1::StartLinkRequest { session: None, ..options }.into();
+        self.execute(admit(command, &administrator())?).await
     }
 
     async fn drop_link(&self, scope: &Scope) -> Result<(), Failure> {
-        self.execute(Command::Link(scope.clone(), LinkCommand::Change(LinkAction::Drop))).await
+        self.execute(Command::change_link(scope, LinkAction::Drop)).await
     }
 
     async fn poll_push(

@@ -19,10 +19,10 @@ use crate::backoff::Backoff;
 use crate::files::{ChunkSource, LocalChunks, Meter, Progress, User};
 use crate::host::{Host, Job, JobStep, PageStream, Priority, Remote, Task, TransferOptions};
 use crate::limits::LINK_HEARTBEAT_MS;
-use crate::proto::internal::v1::PageRequest;
+use crate::proto::internal::v1::{LinkProgress, PageRequest};
 use crate::proto::v1;
 use crate::state::links;
-use crate::types::{Code, Command, Consistency, Failure, Index, LinkCommand, Scope};
+use crate::types::{Code, Command, Consistency, Failure, Index, Scope};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 
@@ -204,9 +204,10 @@ impl Fetch {
     }
 
     async fn report(&self, step: Index, Progress { awaited, new_bytes }: Progress) {
-        let progress = LinkCommand::Progress { step, awaited, new_bytes };
+        let progress =
+            LinkProgress { scope: self.scope.to_string(), step, awaited: Some(awaited), new_bytes };
         // If the link has changed, or this node no longer leads, the round ends anyway.
-        let _shown = self.host.commit(Command::Link(self.scope.clone(), progress)).await;
+        let _shown = self.host.commit(Command::LinkProgress(progress)).await;
     }
 
     async fn apply(

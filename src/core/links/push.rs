@@ -17,7 +17,7 @@ use crate::files::{ChunkRef, ChunkSource, Meter, Packs, Progress, chunks_of_page
 use crate::host::{Clock, Host, Job, JobId, JobStep, Remote, Supervised, TransferOptions};
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
-use crate::state::links;
+use crate::state::{Plan, links};
 use crate::types::{
     Code, Command, Consistency, Failure, Index, Moment, RegisteredClient, Retry, Scope,
 };
@@ -285,7 +285,7 @@ impl Push<NodeSource> {
     ) -> Result<Self, Failure> {
         let options =
             v1::StartLinkRequest { remote: String::new(), ..request.link.unwrap_or_default() };
-        Command::try_from(options.clone())?;
+        Plan::of(Command::StartLink(options.clone()))?;
         // A source that does not exist must not make the target read-only.
         let (scope, moment) = (options.source.clone(), options.moment.clone());
         let probe = PageRequest { scope, moment, ..PageRequest::default() };

@@ -8,12 +8,10 @@ use prost::Message;
 use super::pages::Arrived;
 use crate::host::{Host, PackedPages};
 use crate::limits::KIB;
-use crate::proto::internal::v1::PageRequest;
+use crate::proto::internal::v1::{LinkProgress, PageRequest, ReceivePage};
 use crate::proto::v1;
 use crate::state::links;
-use crate::types::{
-    Code, Command, Consistency, Failure, Index, LinkCommand, Principal, Request, Scope,
-};
+use crate::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
 
 /// Applied in about the time that a client's write takes.
 const BUSY_PAGE_BYTES: usize = 16 * KIB;
@@ -51,13 +49,14 @@ pub(super) async fn apply_pages(
             host.sleep(last_took_ms).await;
         }
         let began_ms = host.elapsed_ms();
-        let receive = LinkCommand::Receive {
+        let receive = ReceivePage {
+            scope: scope.to_string(),
             step: *step,
             page,
             age_ms: transfer_ms + began_ms.saturating_sub(arrived_ms),
             wire_bytes: std::mem::take(&mut wire_bytes),
         };
-        let command = Command::Link(scope.clone(), receive);
+        let command = Command::ReceivePage(receive);
         host.jobs().load.lock().note_page();
         (*step, _) =
             host.commit(Request { session: None, client: client.clone(), command }).await?;
@@ -73,7 +72,7 @@ pub(super) async fn record_failure(
     step: Index,
     failure: Failure,
 ) -> Option<Index> {
-    let command = Command::Link(scope.clone(), LinkCommand::Fail { step, failure });
+    let command = Command::report_link_failure(scope, step, &failure);
     // If this fails, the next round meets the failure again.
     host.commit(command).await.ok().map(|(step, _)| step)
 }
@@ -97,8 +96,8 @@ pub async fn note_push_progress(
     progress: v1::PushProgress,
 ) -> Result<(), Failure> {
     let v1::PushProgress { step, awaited, new_bytes } = progress;
-    let progress = LinkCommand::Progress { step, awaited: awaited.unwrap_or_default(), new_bytes };
-    let command = Command::Link(scope.clone(), progress);
+    let (scope, awaited) = (scope.to_string(), Some(awaited.unwrap_or_default()));
+    let command = Command::LinkProgress(LinkProgress { scope, step, awaited, new_bytes });
     host.propose(Request { session: None, client: Some(client), command }).await.map(drop)
 }
 

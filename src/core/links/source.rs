@@ -6,7 +6,7 @@ use crate::host::Host;
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::moment_from;
 use crate::replica::StateView;
-use crate::state::{RequestError, links};
+use crate::state::{RequestError, admit, links};
 use crate::types::{Code, Consistency, Failure, RegisteredClient, Request};
 
 /// Sets the slot and the fence that a request needs, and limits its size. Afterwards, the state of this
@@ -20,7 +20,7 @@ pub async fn prepare_pages(
     let commands = links::prepare(&*state.view, request, state.now.monotonic_ms);
     for (command, is_needed) in commands.map_err(for_receiver)? {
         let executing = async {
-            client.permit(&command)?;
+            let command = admit(command, client)?;
             let client = Some(client.principal());
             host.commit(Request { session: None, client, command }).await
         };

@@ -35,11 +35,11 @@ fn mirror_of(remote: &str) -> v1::StartLinkRequest {
 
 impl Cluster {
     fn start_link(&self, options: v1::StartLinkRequest) {
-        self.run(Command::try_from(options).unwrap()).unwrap();
+        self.run(options).unwrap();
     }
 
     fn change_link(&self, action: LinkAction) {
-        self.run(Command::Link(SCOPE.parse().unwrap(), LinkCommand::Change(action))).unwrap();
+        self.run(Command::change_link(&SCOPE.parse().unwrap(), action)).unwrap();
     }
 
     fn link(&self) -> v1::Link {

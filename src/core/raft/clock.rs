@@ -96,7 +96,7 @@ impl Core {
         let proposed = if by_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
             // A short step after a restart of all nodes needs no confirmation.
             let is_confirmed = were_all_off && by_ms < CLOCK_STEP_MS_MIN.cast_signed();
-            let proposed = cx.propose_command(Command::StepClock { by_ms, is_confirmed });
+            let proposed = cx.propose_command(Command::step_clock(by_ms, is_confirmed));
             if proposed.is_ok() {
                 slog::info!(cx.logger, "the clock of the cluster is set"; "by_ms" => by_ms);
             }

@@ -573,8 +573,8 @@ impl Core {
 fn helps_repair(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Propose(bytes) => matches!(
-            decode_request(bytes.clone()).map(|it| it.command),
-            Ok(Command::ComputeDigest | Command::Scrub(_) | Command::SetNodeAddresses { .. })
+            decode_request(bytes.clone()).map(|request| request.command),
+            Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::SetNodeAddresses(_))
         ),
         ClientRequest::Membership(..) | ClientRequest::TransferLeader(_) => true,
         ClientRequest::ProposeData(_)

@@ -216,13 +216,13 @@ impl Membership {
     ) -> Result<Option<Index>, Failure> {
         let (kind, node, command) = match change {
             MembershipChange::AddLearner(node) => {
-                (ConfChangeType::AddLearnerNode, node, Command::AddLearner(node))
+                (ConfChangeType::AddLearnerNode, node, Command::add_learner(node))
             }
             MembershipChange::Promote(node) => {
-                (ConfChangeType::AddNode, node, Command::PromoteNode(node))
+                (ConfChangeType::AddNode, node, Command::promote_node(node))
             }
             MembershipChange::Remove(node) => {
-                (ConfChangeType::RemoveNode, node, Command::RemoveNode(node))
+                (ConfChangeType::RemoveNode, node, Command::remove_node(node))
             }
         };
         if !self.conf_state.contains(node) {

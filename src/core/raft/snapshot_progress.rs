@@ -199,7 +199,7 @@ impl SnapshotProgress {
             true => cx.config.pin_renewal_ms,
             false => PIN_CHANGE_INTERVAL_MS,
         };
-        let command = Command::SetPin { receiver, index, snapshot: Some(snapshot) };
+        let command = Command::set_pin(receiver, index, Some(snapshot));
         self.propose_pin(cx, receiver, interval_ms, command);
     }
 
@@ -252,7 +252,7 @@ impl SnapshotProgress {
             } else {
                 continue;
             };
-            if self.propose_pin(cx, node, PIN_CHANGE_INTERVAL_MS, Command::ReleasePin(node)) {
+            if self.propose_pin(cx, node, PIN_CHANGE_INTERVAL_MS, Command::release_pin(node)) {
                 slog::info!(cx.logger, "releasing a pin"; "receiver" => node.0, "index" => pin.index,
                     "because" => reason);
             }

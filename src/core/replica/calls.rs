@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
-use crate::codec::{self, decode_reply, decode_request, encode_reply};
+use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
     KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse, ProposeAnswer,
     ProposeCall, ScrubAnswer, ScrubCall, TransferLeaderCall, membership_call, peer_request,
@@ -11,8 +11,9 @@ use crate::proto::internal::v1::{
 };
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
 use crate::raft::{Answer, ClientRequest};
+use crate::state::{plan_request, stores_data};
 use crate::types::{
-    Addresses, Code, Command, Failure, Index, MembershipChange, Name, NodeId, Request, Term,
+    Addresses, Code, Failure, Index, MembershipChange, Name, NodeId, Request, Term,
 };
 
 /// A call from another node.
@@ -35,11 +36,11 @@ pub enum Call {
 
 /// The request that proposes a command.
 pub fn proposal(request: &Request) -> ClientRequest {
-    proposal_of(codec::encode_request(request), &request.command)
+    proposal_of(codec::encode_request(request), stores_data(&request.command))
 }
 
-fn proposal_of(encoded: Bytes, command: &Command) -> ClientRequest {
-    match command.stores_data() {
+fn proposal_of(encoded: Bytes, stores_data: bool) -> ClientRequest {
+    match stores_data {
         true => ClientRequest::ProposeData(encoded),
         false => ClientRequest::Propose(encoded),
     }
@@ -86,8 +87,8 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
         Body::Propose(call) => {
             // Refuse a request that this node cannot decode. If the request were committed, and
             // only a newer release could decode it, this node would halt.
-            let Request { command, .. } = decode_request(call.request.clone())?;
-            Call::Client { request: proposal_of(call.request, &command), forwarded: true }
+            let stores_data = plan_request(call.request.clone())?.plan.stores_data();
+            Call::Client { request: proposal_of(call.request, stores_data), forwarded: true }
         }
         Body::Membership(call) => {
             let node = NodeId(call.node);

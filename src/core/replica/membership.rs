@@ -78,7 +78,7 @@ impl MembershipWatch {
         if has_moved && raft_status.leader.is_some() && (self.is_accepted || is_alone) {
             // A frozen state never shows the new addresses, so the node must also go on asking.
             self.is_accepted &= condition != Condition::Frozen;
-            let command = Command::SetNodeAddresses { node: self.node, addresses: own };
+            let command = Command::set_node_addresses(self.node, own);
             let request = codec::encode_request(&Request::from(command));
             return Some(Question::Request(None, ClientRequest::Propose(request)));
         }

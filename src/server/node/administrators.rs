@@ -16,7 +16,7 @@ use super::Handle;
 use super::shared::Shared;
 use crate::net::ClientCertificate;
 use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::{ClientCommand, Code, Command, Consistency, Failure, Grants, Name, Retry};
+use ratoon_core::types::{Code, Command, Consistency, Failure, Grants, Name, Retry};
 
 /// Interval of the search for new certificates.
 const EVERY: Duration = Duration::from_millis(250);
@@ -67,15 +67,15 @@ async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure
     let ClientCertificate { name, key_hash: key, .. } =
         ClientCertificate::parse(&certificate, shared.identity.cluster())?;
     let command = match shared.live.register().clients.get(&name) {
-        None => ClientCommand::Create { name: name.clone(), key, grants: Grants::admin() },
+        None => Command::create_client(name.clone(), key, Grants::admin()),
         // A thief with an administrator's key may have taken the name to prevent this.
         Some(_) => {
             let (key, grants) = (Some(key), Some(Grants::admin()));
-            ClientCommand::Update { name: name.clone(), key, grants, disabled: Some(false) }
+            Command::update_client(name.clone(), key, grants, Some(false))
         }
     };
     let raced = || Failure::new(Code::Unavailable, "the client or its certificate has changed");
-    match handle.execute_here(Command::Client(command).into()).await {
+    match handle.execute_here(command.into()).await {
         Err(failure) if matches!(failure.code, Code::AlreadyExists | Code::ClientNotFound) => {
             Err(raced())
         }

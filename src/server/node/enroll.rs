@@ -36,7 +36,7 @@ impl Handle {
         let shared = &self.shared;
         let secret: [u8; 32] = rand::random();
         let secret_hash = Digest::of(&secret).0;
-        let command = Command::CreateToken { secret_hash, ttl_ms, learner, host };
+        let command = Command::create_token(secret_hash, ttl_ms, learner, host);
         // Afterwards this node knows the authority that the token must name.
         self.execute_here(Request { session: None, client: Some(client.principal()), command })
             .await?;
@@ -89,8 +89,8 @@ impl Handle {
                 refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
             }
         }
-        let keys = Box::new(self.authority()?.join_keys(shared.id(), key, encryption_key)?);
-        let command = Command::RedeemToken { secret_hash, addresses, keys };
+        let keys = self.authority()?.join_keys(shared.id(), key, encryption_key)?;
+        let command = Command::redeem_token(secret_hash, addresses, keys);
         // Afterwards the register of this node contains the new node.
         let node = match self.execute_here(command.into()).await? {
             (_, Reply::Node(node)) => node,

@@ -214,7 +214,7 @@ impl Handle {
     }
 
     async fn compare_nodes(&self) -> Result<v1::DigestResponse, Failure> {
-        let request = Request::from(Command::ComputeDigest);
+        let request = Request::from(Command::COMPUTE_DIGEST);
         let (index, _) = self.execute(request).await?;
         let nodes = self.shared.nodes.borrow().clone();
         let digests = nodes.iter().map(|node| async {

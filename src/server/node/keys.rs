@@ -96,7 +96,7 @@ impl Handle {
         let grace_ends_unix_ms = if grace_ms == 0 { 0 } else { now.after(grace_ms).unix_ms };
         let next = self.authority()?.rotate(grace_ends_unix_ms)?.keyring().clone();
         let ca_fingerprint = Digest::of(&next.ca_certificate).to_string();
-        let command = Command::RotateAuthority(Box::new(next));
+        let command = Command::rotate_authority(next);
         let request = Request { session: None, client: Some(client.principal()), command };
         let (index, _) = self.execute_here(request).await?;
         Ok(v1::RotateAuthorityResponse { ca_fingerprint, index })

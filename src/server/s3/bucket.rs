@@ -18,8 +18,8 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::internal::v1::DropBucket;
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{
-    Action, Code, CollectionCommand, CollectionName, Command, Failure, FileCommand, Index, Moment,
-    Name, NamespaceCommand, Record, RegisteredClient, Request, Right, SettingsChange, Write,
+    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Moment, Name, Record,
+    RegisteredClient, Request, Right, SettingsChange, Write,
 };
 
 /// The client has the right in this namespace that its request needs.
@@ -114,7 +114,7 @@ impl Bucket {
         for collection in &collections {
             self.ensure_collection(collection).await?;
         }
-        Ok(self.execute(Command::Write(writes.into())).await?)
+        Ok(self.execute(Command::write(writes.into())).await?)
     }
 
     pub async fn ensure_collection(&self, name: &CollectionName) -> Outcome<()> {
@@ -126,7 +126,7 @@ impl Bucket {
         // A history would keep the content of aborted uploads.
         let history_ms = (reserved == Some(Reserved::Uploads)).then_some(0);
         let settings = SettingsChange { history_ms, ..Default::default() };
-        let create = Command::from(CollectionCommand::Create { name: name.clone(), settings });
+        let create = Command::create_collection_with(name.clone(), settings);
         let created = match reserved {
             // The node creates these in its own name, so that the right to write is enough.
             Some(_) => self.handle.execute_here(create.into()).await.map(drop),
@@ -144,7 +144,7 @@ impl Bucket {
             if !is_s3_bucket_name(self.name.as_str()) {
                 return Err(refusal!(InvalidBucketName, "the name breaks the rules of S3"));
             }
-            accept_existing(self.execute(NamespaceCommand::Create(self.name.clone())).await)?;
+            accept_existing(self.execute(Command::create_namespace(self.name.clone())).await)?;
         }
         Ok(CreateBucketOutput { location: Some(format!("/{}", self.name)) })
     }
@@ -174,7 +174,7 @@ impl Bucket {
     ) -> Outcome<DeleteBucketOutput> {
         let empty_at = require_empty(&*self.handle.state()?, &self.name)?;
         let command = DropBucket { namespace: self.name.to_string(), empty_at };
-        self.execute(Command::File(FileCommand::DropBucket(command).into())).await?;
+        self.execute(Command::from(FileCommand::DropBucket(command))).await?;
         Ok(DeleteBucketOutput {})
     }
 

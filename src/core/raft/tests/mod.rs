@@ -243,14 +243,19 @@ impl Tester {
         self.clock.pass_time(monotonic_ms);
         let renewed_ms = self.clock.time.monotonic_ms;
         match codec::decode_request(request).map(|request| request.command) {
-            Ok(Command::SetPin { receiver, index, snapshot }) => {
+            Ok(Command::SetPin(pin)) => {
+                let (receiver, index) = (NodeId(pin.receiver), pin.index);
+                let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
+                let snapshot = id.map(|id| (Digest(id), NodeId(pin.source)));
                 self.pins.retain(|pin| pin.receiver != receiver);
                 self.pins.push(Pin { receiver, index, snapshot, renewed_ms });
             }
-            Ok(Command::StepClock { by_ms, is_confirmed }) => {
-                self.clock.step(by_ms, is_confirmed);
+            Ok(Command::StepClock(step)) => {
+                self.clock.step(step.by_ms, step.is_confirmed);
             }
-            Ok(Command::ReleasePin(receiver)) => self.pins.retain(|pin| pin.receiver != receiver),
+            Ok(Command::ReleasePin(release)) => {
+                self.pins.retain(|pin| pin.receiver.0 != release.receiver);
+            }
             _ => {}
         }
     }

@@ -87,7 +87,7 @@ fn only_the_oldest_pin_is_released_if_the_log_is_over_its_budget() {
     assert_eq!(leader.receivers(), [4], "the log is within its budget");
     let newer = snapshot_at(leader.core.applied_index());
     let snapshot = Some((newer.id, NodeId(1)));
-    let command = Command::SetPin { receiver: NodeId(3), index: newer.index, snapshot };
+    let command = Command::set_pin(NodeId(3), newer.index, snapshot);
     let request = encode_request(&Request::from(command));
     leader.request(ClientRequest::Propose(request));
     (0..2).for_each(|_| _ = leader.write(1 << 20));

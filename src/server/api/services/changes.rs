@@ -8,6 +8,7 @@ use ratoon_core::limits::{KIB, LINK_HEARTBEAT_MS};
 use ratoon_core::proto::internal::v1::{self as internal, FeedCursor};
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, cursor_from, moment_from};
+use ratoon_core::state::admit;
 use ratoon_core::state::read::{self, DiffOptions, ScanBudget};
 use ratoon_core::types::{
     self, Code, Command, Consistency, Failure, Index, RegisteredClient, Reply, Right, Scope,
@@ -135,8 +136,7 @@ impl Changes for ChangesService {
     ) -> Result<Response<SetSlotResponse>, Status> {
         let client = client_of(&request)?;
         let slot = internal::SetSlot { slot: Some(request.into_inner()), ..Default::default() };
-        let command = Command::try_from(slot).map_err(refuse)?;
-        client.permit(&command).map_err(refuse)?;
+        let command = admit(Command::SetSlot(slot), &client).map_err(refuse)?;
         let request = types::Request { session: None, client: Some(client.principal()), command };
         propose(&self.handle, request, |index, reply| match reply {
             Reply::Collections { index: slot_index, .. } => {

@@ -3,7 +3,7 @@
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
 use ratoon_core::state::read;
-use ratoon_core::types::{self, ClientCommand, Command, Grants, Index};
+use ratoon_core::types::{self, Command, Grants, Index};
 use tonic::{Request, Response, Status};
 
 use super::reads::Reads;
@@ -23,13 +23,9 @@ impl ClientsService {
     async fn change(
         &self,
         caller: &types::RegisteredClient,
-        command: ClientCommand,
+        command: Command,
     ) -> Result<Index, Status> {
-        let request = types::Request {
-            session: None,
-            client: Some(caller.principal()),
-            command: Command::Client(command),
-        };
+        let request = types::Request { session: None, client: Some(caller.principal()), command };
         let changed = propose(&self.handle, request, |index, _| Ok(index)).await?;
         Ok(changed.into_inner())
     }
@@ -48,7 +44,7 @@ impl Clients for ClientsService {
         let key = PublicKey::of_request(&certificate_request).map_err(refuse)?;
         let certificates = Some(self.handle.issue_client(&name, &key).map_err(refuse)?);
         let key = key.hash();
-        let index = self.change(&caller, ClientCommand::Create { name, key, grants }).await?;
+        let index = self.change(&caller, Command::create_client(name, key, grants)).await?;
         Ok(Response::new(CreateClientResponse { certificates, index }))
     }
 
@@ -68,7 +64,7 @@ impl Clients for ClientsService {
                 (Some(self.handle.issue_client(&name, &key).map_err(refuse)?), Some(key.hash()))
             }
         };
-        let command = ClientCommand::Update { name, key, grants, disabled };
+        let command = Command::update_client(name, key, grants, disabled);
         let index = self.change(&caller, command).await?;
         Ok(Response::new(UpdateClientResponse { certificates, index }))
     }
@@ -88,7 +84,7 @@ impl Clients for ClientsService {
     ) -> Result<Response<DropClientResponse>, Status> {
         let caller = client_of(&request)?;
         let name = client_from(&request.into_inner().name).map_err(refuse)?;
-        let index = self.change(&caller, ClientCommand::Drop(name)).await?;
+        let index = self.change(&caller, Command::drop_client(name)).await?;
         Ok(Response::new(DropClientResponse { index }))
     }
 

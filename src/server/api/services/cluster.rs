@@ -112,7 +112,7 @@ impl Cluster for ClusterService {
                     .hint("`ratoon token list` shows the ids: 16 hexadecimal digits"),
             )
         })?;
-        let command = Command::RevokeToken(id);
+        let command = Command::revoke_token(id);
         let request = types::Request { session: None, client, command };
         propose(&self.handle, request, |index, _| Ok(RevokeTokenResponse { index })).await
     }
@@ -182,7 +182,7 @@ impl Cluster for ClusterService {
         if !scrub.collection.is_empty() {
             scrub.collection.parse::<types::CollectionName>().map_err(refuse)?;
         }
-        let command = Command::Scrub(types::ScrubCommand::Start(scrub).into());
+        let command = Command::from(types::ScrubCommand::Start(scrub));
         let request = types::Request { session: None, client, command };
         propose(&self.handle, request, |index, _| Ok(ScrubResponse { index })).await
     }
@@ -215,7 +215,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<ConfirmClockRequest>,
     ) -> Result<Response<ConfirmClockResponse>, Status> {
-        let command = Command::StepClock { by_ms: 0, is_confirmed: true };
+        let command = Command::step_clock(0, true);
         let client = Some(client_of(&request)?.principal());
         let request = types::Request { session: None, client, command };
         propose(&self.handle, request, |index, reply| match reply {

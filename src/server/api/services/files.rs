@@ -15,7 +15,7 @@ use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::internal::v1::S3Key;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, moment_from};
-use ratoon_core::state::{backups, files, read};
+use ratoon_core::state::{Plan, backups, files, read};
 use ratoon_core::types::{
     self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, RegisteredClient, Right,
 };
@@ -136,7 +136,10 @@ impl FilesService {
         let (value, content_type) = (file.encode_to_vec().into(), FILE_TYPE.to_owned());
         let put =
             PutRequest { collection, key, value, content_type, condition, expiry, session: None };
-        let version = self.execute(&client, BatchRequest::from(put).try_into()?).await?;
+        let command = Command::Write(put.into());
+        // An invalid condition or expiry must not reach the log.
+        Plan::of(command.clone())?;
+        let version = self.execute(&client, command).await?;
         Ok(PutFileResponse { version, file: Some(file.without_content()) })
     }
 
@@ -316,8 +319,7 @@ impl Files for FilesService {
                 .await
                 .map_err(|it| refuse(Failure::new(Code::InvalidArgument, it.message).hint(hint)))?;
         }
-        let index =
-            self.execute(&client, Command::File(FileCommand::SetStore(request).into())).await;
+        let index = self.execute(&client, Command::from(FileCommand::SetStore(request))).await;
         respond(index.map(|index| SetFileStoreResponse { index }))
     }
 
@@ -342,7 +344,7 @@ impl Files for FilesService {
             secret_access_key: secret.clone(),
         };
         let command = FileCommand::SetS3Key(S3Key { client, secret, ..S3Key::default() });
-        respond(self.execute(&caller, Command::File(command.into())).await.map(|_| response))
+        respond(self.execute(&caller, Command::from(command)).await.map(|_| response))
     }
 }
 
@@ -356,7 +358,7 @@ impl Backups for FilesService {
         validate_store_url(&request.get_ref().url).map_err(refuse)?;
         let (client, command) = (client_of(&request)?, BackupCommand::Set(request.into_inner()));
         respond(
-            self.execute(&client, Command::Backup(command.into()))
+            self.execute(&client, Command::from(command))
                 .await
                 .map(|index| SetBackupResponse { index }),
         )

@@ -14,6 +14,7 @@ use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
     collection_from, consistency_from, cursor_from, namespace_from, session_from,
 };
+use ratoon_core::state::{Plan, plan_request};
 use ratoon_core::types::{
     ClusterId, Failure, HistoryOptions, RegisteredClient, Request, ScanOptions,
 };
@@ -104,7 +105,8 @@ const METHODS: [Method; 13] = [
 /// so its own fuzz target covers them.
 fn write(mut request: BatchRequest) -> Result<Option<Request>, Failure> {
     let session = session_from(request.session.take())?;
-    Ok(Some(Request { session, client: None, command: request.try_into()? }))
+    Plan::of(request.clone().into())?;
+    Ok(Some(Request { session, client: None, command: request.into() }))
 }
 
 fn example(method: u8, message: &impl Message) -> Vec<u8> {
@@ -231,6 +233,7 @@ fn requests_of_callers() {
             Ok(None) => Verdict::Accepted,
             Ok(Some(request)) => {
                 // The log accepts everything that the API accepts.
+                plan_request(encode_request(&request)).unwrap();
                 assert_eq!(decode_request(encode_request(&request)), Ok(request));
                 Verdict::Accepted
             }

@@ -9,12 +9,12 @@ use prost::Message;
 use ratoon_core::host::Priority;
 use ratoon_core::limits::API_REQUEST_MS_MAX;
 use ratoon_core::links::{Push, drop_remote_slot, link_request};
+use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, cursor_from, moment_from};
 use ratoon_core::state::{links, read};
 use ratoon_core::types::{
-    self, Code, Command, Consistency, Failure, Index, LinkCommand, RegisteredClient, Right,
-    ScanOptions, Scope,
+    self, Code, Command, Consistency, Failure, Index, RegisteredClient, Right, ScanOptions, Scope,
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -47,13 +47,15 @@ impl LinksService {
         client.require(&name.namespace, Right::Own)?;
         let mut upload =
             Upload { handle: self.handle.clone(), client, scope: (&name).into(), step: 0 };
-        upload.run(LinkCommand::StartUpload).await?;
+        let scope = upload.scope.to_string();
+        upload.run(internal::Upload { scope: scope.clone(), end_step: None }.into()).await?;
         let mut pages = links::UploadPages::new(&name, settings);
         loop {
             let (is_last, wire_bytes) = (chunk.last, chunk.encoded_len() as u64);
             let page = pages.next(chunk, self.handle.current_view(HERE)?.now)?;
+            let (scope, step) = (scope.clone(), upload.step);
             upload
-                .run(LinkCommand::Receive { step: upload.step, page, age_ms: 0, wire_bytes })
+                .run(internal::ReceivePage { scope, step, page, age_ms: 0, wire_bytes }.into())
                 .await?;
             if is_last {
                 return Ok(link_request(&self.handle.host(), &upload.scope, HERE).await?.0);
@@ -91,9 +93,8 @@ struct Upload {
 }
 
 impl Upload {
-    async fn run(&mut self, command: LinkCommand) -> Result<(), Failure> {
-        let (client, command) =
-            (Some(self.client.principal()), Command::Link(self.scope.clone(), command));
+    async fn run(&mut self, command: Command) -> Result<(), Failure> {
+        let client = Some(self.client.principal());
         (self.step, _) =
             self.handle.execute_here(types::Request { session: None, client, command }).await?;
         Ok(())
@@ -103,7 +104,8 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         if self.step > 0 {
-            let command = Command::Link(self.scope.clone(), LinkCommand::EndUpload(self.step));
+            let (scope, end_step) = (self.scope.to_string(), Some(self.step));
+            let command = Command::Upload(internal::Upload { scope, end_step });
             let handle = self.handle.clone();
             // If this fails, the next upload with this name replaces the link.
             tokio::spawn(async move { handle.execute(command.into()).await });

@@ -18,8 +18,8 @@ mod snapshots;
 
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::{ENROLLMENT_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
-use ratoon_core::proto::{DecodeError, WriteRequest, session_from};
-use ratoon_core::types::validate_writes;
+use ratoon_core::proto::{WriteRequest, session_from};
+use ratoon_core::state::admit;
 use ratoon_core::types::{self, Code, Command, Failure, Index, Reply};
 use slog::Logger;
 use tokio_util::sync::CancellationToken;
@@ -108,19 +108,12 @@ async fn execute<Message, Answer>(
     respond: impl FnOnce(Index, Reply) -> Result<Answer, Reply>,
 ) -> Result<Response<Answer>, Status>
 where
-    Message: WriteRequest,
-    Command: TryFrom<Message, Error = DecodeError>,
+    Message: WriteRequest + Into<Command>,
 {
     let client = client_of(&request)?;
     let mut request = request.into_inner();
     let session = session_from(request.session_mut().take()).map_err(refuse)?;
-    let command = request.try_into().map_err(refuse)?;
-    // The state checks the rights, too, but a refusal here costs no log entry.
-    client.permit(&command).map_err(refuse)?;
-    if let Command::Write(batch) = &command {
-        // The state checks the limits, too, but a rejection here costs no log entry.
-        validate_writes(batch).map_err(refuse)?;
-    }
+    let command = admit(request.into(), &client).map_err(refuse)?;
     let client = Some(client.principal());
     propose(handle, types::Request { session, client, command }, respond).await
 }

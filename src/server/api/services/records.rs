@@ -2,7 +2,7 @@
 
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, moment_from};
-use ratoon_core::state::read;
+use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
     self, Code, Command, Consistency, DeleteRange, Failure, HistoryOptions, Index,
     RegisteredClient, Reply, Right, ScanOptions,
@@ -68,7 +68,7 @@ impl Records for RecordsService {
         request: Request<OpenSessionRequest>,
     ) -> Result<Response<OpenSessionResponse>, Status> {
         let client = Some(client_of(&request)?.principal());
-        let request = types::Request { session: None, client, command: Command::OpenSession };
+        let request = types::Request { session: None, client, command: Command::OPEN_SESSION };
         propose(&self.handle, request, |_, reply| match reply {
             Reply::Session(session) => Ok(OpenSessionResponse { session }),
             other => Err(other),
@@ -100,9 +100,8 @@ impl Records for RecordsService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let command = Command::try_from(request.get_ref().clone()).map_err(refuse)?;
         let client = client_of(&request)?;
-        client.permit(&command).map_err(refuse)?;
+        admit(request.get_ref().clone().into(), &client).map_err(refuse)?;
         // Each range deletion takes space until it is collected, so an empty range needs none.
         if let Some(index) = self.is_empty_since(client, request.get_ref()).await.map_err(refuse)? {
             return Ok(Response::new(DeleteRangeResponse { index }));

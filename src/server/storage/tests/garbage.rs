@@ -12,9 +12,8 @@ use ratoon_core::kv::Batch;
 use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Action, Addresses, ClusterId, CollectionCommand, CollectionName, Command, Committed, Condition,
-    Keyring, Moment, Node, NodeId, OpenLease, Payload, Reply, Request, RetentionCommand,
-    SettingsChange, Write, WriteBatch,
+    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, Keyring, Moment,
+    Node, NodeId, OpenLease, Payload, Reply, Request, SettingsChange, Write, WriteBatch,
 };
 
 const RECORDS: u64 = 200;
@@ -54,7 +53,7 @@ impl Replica {
         let planner = Planner::new(StepSizes { rows: 500, times: 100, ..StepSizes::default() });
         let mut replica = Replica { db, state, clock_ms: 1_000, planner, _root: root };
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
-        replica.run(CollectionCommand::Create { name: name(), settings }.into());
+        replica.run(Command::create_collection_with(name(), settings));
         replica
     }
 
@@ -80,7 +79,7 @@ impl Replica {
                 condition: Condition::Always,
                 action: Action::put(filler(round << 32 | number, VALUE_BYTES), String::new()),
             };
-            self.run(Command::Write(WriteBatch { writes: vec![write] }));
+            self.run(Command::write(WriteBatch { writes: vec![write] }));
         }
         self.collect();
     }
@@ -120,9 +119,7 @@ fn records_overwritten_twenty_times_use_at_most_1_5_times_the_live_bytes() {
                 ttl_ms: 3_600_000,
                 bytes_max: u64::MAX,
             };
-            let Reply::Moment { lease: opened, .. } =
-                replica.run(RetentionCommand::OpenLease(open).into())
-            else {
+            let Reply::Moment { lease: opened, .. } = replica.run(Command::open_lease(open)) else {
                 panic!("creating a lease returns its moment");
             };
             lease = opened;
@@ -135,7 +132,7 @@ fn records_overwritten_twenty_times_use_at_most_1_5_times_the_live_bytes() {
         bytes <= 2 * LIVE_BYTES * 3 / 2,
         "{bytes} bytes for {LIVE_BYTES} live and as many retained"
     );
-    replica.run(RetentionCommand::CloseLease(lease).into());
+    replica.run(Command::close_lease(lease));
     replica.collect();
     let digest = content_digest(&*replica.db.view()).unwrap();
     let bytes = replica.disk_bytes();

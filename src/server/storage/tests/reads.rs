@@ -9,10 +9,9 @@ use ratoon_core::state::{Genesis, State, genesis, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::types::{
-    Action, Addresses, CloneCollection, ClusterId, CollectCommand, CollectionCommand,
-    CollectionName, Command, Committed, Condition, DeleteRange, Dependants, HistoryOptions,
-    HistoryPage, Keyring, Moment, Node, NodeId, Payload, Purge, Request, SettingsChange, Write,
-    WriteBatch,
+    Action, Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Condition,
+    DeleteRange, Dependants, HistoryOptions, HistoryPage, Keyring, Moment, Node, NodeId, Payload,
+    Purge, Request, SettingsChange, Write, WriteBatch,
 };
 
 const FOUNDED_MS: u64 = 1_000_000;
@@ -24,19 +23,19 @@ fn collection(name: &str) -> CollectionName {
 fn write(name: &str, key: u64, action: Action) -> Command {
     let (key, condition) = (Bytes::from(format!("k{key}")), Condition::Always);
     let write = Write { collection: collection(name), key, condition, action };
-    Command::Write(WriteBatch { writes: vec![write] })
+    Command::write(WriteBatch { writes: vec![write] })
 }
 
 fn clone(source: &str, target: &str) -> Command {
     let (moment, settings) = (Moment::Now, SettingsChange::default());
     let (source, target) = (collection(source), collection(target));
-    CollectionCommand::Clone(CloneCollection { source, moment, target, settings }).into()
+    Command::clone_collection(CloneCollection { source, moment, target, settings })
 }
 
 /// Commands that clone, overwrite, delete ranges of, collect and drop collections.
 fn commands() -> Vec<Command> {
     let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
-    let mut commands = vec![CollectionCommand::Create { name: collection("c"), settings }.into()];
+    let mut commands = vec![Command::create_collection_with(collection("c"), settings)];
     for number in 0..60 {
         let action = match number % 7 {
             6 => Action::Delete,
@@ -47,7 +46,7 @@ fn commands() -> Vec<Command> {
             30 => commands.push(clone("c", "d")),
             35 => commands.push(clone("c", "f")),
             40 => commands.push(write("d", 3, Action::put("own", ""))),
-            45 => commands.push(Command::DeleteRange(DeleteRange {
+            45 => commands.push(Command::delete_range(DeleteRange {
                 collection: collection("d"),
                 start: "k5".into(),
                 end: "k7".into(),
@@ -59,9 +58,9 @@ fn commands() -> Vec<Command> {
     // Layers are numbered from 1.
     let (from, to) = (Bytes::new(), Bytes::new());
     let purge = Purge { layer: 1, from, to, to_above: 0 };
-    commands.push(CollectCommand::Purge(purge).into());
+    commands.push(Command::Purge(purge));
     let (name, dependants) = (collection("d"), Dependants::Detach);
-    commands.push(CollectionCommand::Drop { name, dependants }.into());
+    commands.push(Command::drop_collection_with(name, dependants));
     commands
 }
 
