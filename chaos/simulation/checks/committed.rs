@@ -113,7 +113,7 @@ fn removed_by(entry: &Committed) -> Option<NodeId> {
     let Payload::ConfChange { context, .. } = &entry.payload else { return None };
     let (_, request) = codec::decode_entry(context.clone()).ok()?;
     match codec::decode_request(request).ok()?.command {
-        Command::RemoveNode(node) => Some(node),
+        Command::RemoveNode(removal) => Some(NodeId(removal.node)),
         _ => None,
     }
 }

@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use ratoon_core::codec;
+use ratoon_core::proto::v1::write::Action;
 use ratoon_core::raft::LogWrite;
-use ratoon_core::types::{Action, Command, NodeId, Term};
+use ratoon_core::types::{Command, NodeId, Term};
 
 use super::message::entry_data;
 
@@ -70,5 +71,5 @@ fn stores_records(data: &[u8]) -> bool {
     let request = codec::decode_entry(data.to_vec().into()).ok().map(|(_, request)| request);
     let command = request.and_then(|request| codec::decode_request(request).ok());
     let Some(Command::Write(batch)) = command.map(|request| request.command) else { return false };
-    batch.writes.iter().any(|write| matches!(write.action, Action::Put { .. }))
+    batch.writes.iter().any(|write| matches!(write.action, Some(Action::Put(_))))
 }

@@ -11,10 +11,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::kv::View;
-use ratoon_core::types::{CollectionCommand, Command, Committed, Failure, Index, Payload, Reply};
+use ratoon_core::types::{Command, Committed, Failure, Index, Payload, Reply};
 
 use crate::cluster::{EPOCH_MS, changes, collection};
 use crate::model::draw::Draw;
+use crate::model::draw::is_about_collection;
+use crate::model::fields::{collection_in, decode_valid};
 use crate::model::reads;
 use crate::model::reference::{Answer, Reference, agree};
 use crate::random::Random;
@@ -69,7 +71,7 @@ impl Model {
             self.reference.pass_time(time);
             return Ok(Some((entry.index, Ok(Reply::Done))));
         }
-        let request = match codec::decode_request(request) {
+        let request = match decode_valid(request) {
             Ok(request) => request,
             Err(error) => {
                 self.reference.skip(time);
@@ -77,9 +79,9 @@ impl Model {
             }
         };
         let is_of_others = |command: &Command| match command {
-            Command::Collection(CollectionCommand::Create { name, .. }) => *name != collection(),
+            Command::CreateCollection(create) => collection_in(&create.collection) != collection(),
             Command::Write(_) => !changes(command, &collection()),
-            Command::OpenSession | Command::StepClock { .. } => false,
+            Command::OpenSession(_) | Command::StepClock(_) => false,
             _ => request.session.is_none(),
         };
         if self.is_limited_to_clients && is_of_others(&request.command) {
@@ -132,33 +134,30 @@ impl Model {
 
 /// Nodes, tokens and pins are not modelled. `workloads::links` is the model of merges and links.
 fn is_modelled(command: &Command) -> bool {
-    match command {
-        Command::Namespace(_)
-        | Command::Collection(_)
-        | Command::Retention(_)
-        | Command::Client(_)
-        | Command::Collect(_)
-        | Command::DeleteRange(_)
-        | Command::Write(_)
-        | Command::OpenSession
-        | Command::StepClock { .. }
-        | Command::ComputeDigest => true,
-        Command::Change(_)
-        | Command::File(_)
-        | Command::Backup(_)
-        | Command::Scrub(_)
-        | Command::Link(..)
-        | Command::SetRemote { .. }
-        | Command::ResumeRemote(_)
-        | Command::CreateToken { .. }
-        | Command::RevokeToken(_)
-        | Command::RedeemToken { .. }
-        | Command::RotateAuthority(_)
-        | Command::SetNodeAddresses { .. }
-        | Command::AddLearner(_)
-        | Command::PromoteNode(_)
-        | Command::RemoveNode(_)
-        | Command::SetPin { .. }
-        | Command::ReleasePin(_) => false,
-    }
+    is_about_collection(command)
+        || matches!(
+            command,
+            Command::CreateNamespace(_)
+                | Command::DropNamespace(_)
+                | Command::CloneNamespace(_)
+                | Command::CreateTag(_)
+                | Command::DropTag(_)
+                | Command::OpenLease(_)
+                | Command::RenewLease(_)
+                | Command::CloseLease(_)
+                | Command::CreateClient(_)
+                | Command::UpdateClient(_)
+                | Command::DropClient(_)
+                | Command::Purge(_)
+                | Command::TrimChanges(_)
+                | Command::TrimTimes(_)
+                | Command::CopyBelow(_)
+                | Command::EndCopy(_)
+                | Command::AdvanceLayer(_)
+                | Command::DeleteRange(_)
+                | Command::Write(_)
+                | Command::OpenSession(_)
+                | Command::StepClock(_)
+                | Command::ComputeDigest(_)
+        )
 }

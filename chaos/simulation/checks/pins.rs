@@ -30,10 +30,11 @@ impl Pins {
         self.time_ms = self.time_ms.max(time);
         let Ok(request) = codec::decode_request(request) else { return Ok(()) };
         match request.command {
-            Command::SetPin { receiver, index, .. } => {
-                self.set.insert(receiver, (index, self.time_ms));
+            Command::SetPin(pin) => {
+                self.set.insert(NodeId(pin.receiver), (pin.index, self.time_ms));
             }
-            Command::ReleasePin(receiver) => {
+            Command::ReleasePin(release) => {
+                let receiver = NodeId(release.receiver);
                 let Some((index, renewed)) = self.set.remove(&receiver) else { return Ok(()) };
                 let idle_ms = self.time_ms - renewed;
                 ensure!(

@@ -120,7 +120,7 @@ fn writes_of(entry: &Committed) -> Option<(Option<SessionSequence>, WriteBatch)>
     let Request { session, command, client: _ } = codec::decode_request(request).ok()?;
     match command {
         command if !cluster::changes(&command, &cluster::collection()) => None,
-        Command::Write(batch) => Some((session, batch)),
+        Command::Write(batch) => Some((session, batch.try_into().ok()?)),
         _ => None,
     }
 }

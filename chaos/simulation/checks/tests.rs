@@ -38,7 +38,7 @@ const TWO: NodeId = NodeId(2);
 
 #[test]
 fn a_wrong_answer_and_a_lost_command_are_detected() {
-    let request = codec::encode_request(&Request::from(Command::OpenSession));
+    let request = codec::encode_request(&Request::from(Command::OPEN_SESSION));
     let time = crate::cluster::EPOCH_MS;
     let payload = Payload::Command(codec::encode_entry(time, &request));
     let entry = Committed { index: 2, term: 1, payload };
@@ -57,7 +57,7 @@ fn a_wrong_answer_and_a_lost_command_are_detected() {
 fn records_that_a_leader_accepts_for_a_full_disk_are_detected() {
     let name = CollectionName::parse("default", "c").unwrap();
     let entry = |write: Write| {
-        let command = Command::Write([write].into());
+        let command = Command::write([write].into());
         let request = codec::encode_request(&Request::from(command));
         let data = codec::encode_entry(1, &request);
         // Field 4 of an entry is its data.
@@ -320,8 +320,8 @@ fn a_pin_that_is_released_too_early_is_detected() {
         let payload = Payload::Command(codec::encode_entry(time, &request));
         Committed { index, term: 1, payload }
     };
-    let set = |time| entry(2, time, Command::SetPin { receiver: TWO, index: 9, snapshot: None });
-    let release = |time| entry(3, time, Command::ReleasePin(TWO));
+    let set = |time| entry(2, time, Command::set_pin(TWO, 9, None));
+    let release = |time| entry(3, time, Command::release_pin(TWO));
     for (released, is_excused, is_early) in
         [(500, false, false), (499, false, true), (0, true, false)]
     {

@@ -190,7 +190,7 @@ impl Cluster {
     fn choose(&mut self, client: usize) -> Doing {
         let state = &mut self.clients[client];
         if state.uses_session && state.session.is_none() {
-            let ask = Ask::Request(propose(None, Command::OpenSession));
+            let ask = Ask::Request(propose(None, Command::OPEN_SESSION));
             return Doing { operation: None, ask, in_doubt: false, once: false };
         }
         let random = &mut self.random;
@@ -239,7 +239,7 @@ impl Cluster {
         });
         let effect = Effect::Write(batch.clone());
         let operation = Some(self.checks.history.begin(self.now_us, effect));
-        let ask = Ask::Request(propose(position, Command::Write(batch)));
+        let ask = Ask::Request(propose(position, Command::write(batch)));
         Doing { operation, ask, in_doubt: false, once }
     }
 

@@ -6,9 +6,10 @@
 
 use anyhow::Result;
 use ratoon_core::codec::encode_request;
+use ratoon_core::proto::v1;
 use ratoon_core::raft::Answer;
 use ratoon_core::replica::calls;
-use ratoon_core::types::{CollectionCommand, CollectionName, Command, NodeId, Request};
+use ratoon_core::types::{CollectionName, Command, NodeId, Request};
 
 use super::clients::{Caller, Response, collection};
 use super::{Ask, Cluster, Event};
@@ -69,15 +70,14 @@ impl Cluster {
 
 /// Whether a command might change the clients' collection. Cloning it changes nothing.
 pub fn changes(command: &Command, name: &CollectionName) -> bool {
+    let is_named = |field: &Option<v1::CollectionName>| *field == Some(name.into());
     match command {
-        Command::Write(batch) => batch.writes.iter().any(|write| write.collection == *name),
-        Command::DeleteRange(range) => range.collection == *name,
-        Command::Collection(
-            CollectionCommand::Configure { name: other, .. }
-            | CollectionCommand::Drop { name: other, .. }
-            | CollectionCommand::Truncate(other)
-            | CollectionCommand::Rename { from: other, .. },
-        ) => other == name,
+        Command::Write(batch) => batch.writes.iter().any(|write| is_named(&write.collection)),
+        Command::DeleteRange(range) => is_named(&range.collection),
+        Command::ConfigureCollection(configure) => is_named(&configure.collection),
+        Command::DropCollection(drop) => is_named(&drop.collection),
+        Command::TruncateCollection(truncate) => is_named(&truncate.collection),
+        Command::RenameCollection(rename) => is_named(&rename.from),
         _ => false,
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use ratoon_core::raft::{Answer, ClientRequest};
 use ratoon_core::types::{
-    Code, CollectionCommand, Command, MembershipChange, NodeId, Register, Reply, Retry,
-    SessionSequence, SettingsChange,
+    Code, Command, MembershipChange, NodeId, Register, Reply, Retry, SessionSequence,
+    SettingsChange,
 };
 
 use super::boot::addresses;
@@ -158,30 +158,30 @@ impl Cluster {
             propose(Some(SessionSequence { session, sequence: operator.sequence }), command)
         };
         match step {
-            Step::OpenSession => propose(None, Command::OpenSession),
+            Step::OpenSession => propose(None, Command::OPEN_SESSION),
             Step::CreateCollection => {
                 let history_ms = Some(self.settings.load.history_ms);
                 let settings = SettingsChange { history_ms, ..SettingsChange::default() };
-                let create = CollectionCommand::Create { name: collection(), settings };
-                in_session(create.into())
+                let create = Command::create_collection_with(collection(), settings);
+                in_session(create)
             }
-            Step::CreateToken { number, learner } => in_session(Command::CreateToken {
-                secret_hash: keys::key(*number),
-                ttl_ms: 3 * 24 * 3_600_000,
-                learner: *learner,
-                host: String::new(),
-            }),
+            Step::CreateToken { number, learner } => in_session(Command::create_token(
+                keys::key(*number),
+                3 * 24 * 3_600_000,
+                *learner,
+                String::new(),
+            )),
             // A joining machine has no session.
             Step::RedeemToken { number, sponsor, register } => propose(
                 None,
-                Command::RedeemToken {
-                    secret_hash: keys::key(*number),
-                    addresses: addresses(NodeId(operator.next_node + 2), 0),
-                    keys: Box::new(keys::join_keys(*sponsor, &register.keyring, *number)),
-                },
+                Command::redeem_token(
+                    keys::key(*number),
+                    addresses(NodeId(operator.next_node + 2), 0),
+                    keys::join_keys(*sponsor, &register.keyring, *number),
+                ),
             ),
             Step::Rotate(register) => {
-                in_session(Command::RotateAuthority(keys::rotated(&register.keyring).into()))
+                in_session(Command::rotate_authority(keys::rotated(&register.keyring)))
             }
             Step::Remove(node) => ClientRequest::Membership(MembershipChange::Remove(*node), None),
             Step::Promote(node) => {

@@ -4,16 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::codec::{decode_entry, decode_request};
+use ratoon_core::codec::decode_entry;
 use ratoon_core::kv::{Batch, View};
-use ratoon_core::proto::internal::v1::Page;
+use ratoon_core::proto::internal::v1::{Page, ReceivePage};
 use ratoon_core::state::State;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
-use ratoon_core::types::{Command, Failure, Index, LinkCommand, Payload, Reply};
+use ratoon_core::types::{Command, Failure, Index, Payload, Reply};
 
 use super::Cluster;
 use super::boot::FOUNDER;
+use crate::model::fields::decode_valid;
 
 /// A committed entry with its result.
 pub struct Entry {
@@ -28,7 +29,7 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (index, reply) = (self.index, self.reply.as_ref().map_err(|failure| failure.code));
         match &self.command {
-            Some(Command::Link(_, LinkCommand::Receive { page, .. })) => {
+            Some(Command::ReceivePage(ReceivePage { page, .. })) => {
                 let page = <Page as prost::Message>::decode(&page[..]);
                 write!(f, "{index}: {reply:?} for {page:?}")
             }
@@ -94,7 +95,7 @@ impl Cluster {
             db.write(&batch)?;
             let command = match &committed.payload {
                 Payload::Command(entry) => {
-                    let request = decode_request(decode_entry(entry.clone())?.1);
+                    let request = decode_valid(decode_entry(entry.clone())?.1);
                     request.ok().map(|request| request.command)
                 }
                 Payload::Empty | Payload::ConfChange { .. } => None,

@@ -391,7 +391,7 @@ impl Cluster {
         let is_of_client = match ask {
             Ask::Request(ClientRequest::Propose(bytes)) => !matches!(
                 decode_request(bytes.clone()).map(|it| it.command),
-                Ok(Command::ComputeDigest | Command::Scrub(_) | Command::SetNodeAddresses { .. })
+                Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::SetNodeAddresses(_))
             ),
             other => matches!(other, Ask::Get(_) | Ask::Request(ClientRequest::ProposeData(_))),
         };

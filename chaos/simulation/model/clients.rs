@@ -1,52 +1,45 @@
 //! The clients of the model, and their rights.
 
-use ratoon_core::types::{
-    ClientCommand, CloneCollection, Code, CollectionCommand, Command, Name, NamespaceCommand,
-    RegisteredClient, Reply, RetentionCommand, Right,
-};
+use ratoon_core::proto::v1;
+use ratoon_core::types::{Code, Command, Grants, Name, RegisteredClient, Reply, Right};
 
+use super::fields::{collection_in, name_of, valid};
 use super::reference::Reference;
 
 /// The namespaces that a command concerns, with the right that it needs in each. None: the command is
 /// for administrators.
-fn needs(command: &Command) -> Option<Vec<(&Name, Right)>> {
-    use CollectionCommand as Of;
+fn needs(command: &Command) -> Option<Vec<(Name, Right)>> {
+    let of = |collection: &Option<v1::CollectionName>| collection_in(collection).namespace;
     Some(match command {
         Command::Write(batch) => {
-            let namespaces = batch.writes.iter().map(|write| &write.collection.namespace);
-            namespaces.map(|name| (name, Right::Write)).collect()
+            batch.writes.iter().map(|write| (of(&write.collection), Right::Write)).collect()
         }
-        Command::DeleteRange(range) => vec![(&range.collection.namespace, Right::Own)],
-        Command::Namespace(NamespaceCommand::Create(name) | NamespaceCommand::Drop(name)) => {
-            vec![(name, Right::Own)]
+        Command::CreateNamespace(v1::CreateNamespaceRequest { name, .. })
+        | Command::DropNamespace(v1::DropNamespaceRequest { name, .. }) => {
+            vec![(name_of(name), Right::Own)]
         }
-        Command::Namespace(NamespaceCommand::Clone { source, target, .. }) => {
-            vec![(source, Right::Read), (target, Right::Own)]
+        Command::CloneNamespace(clone) => {
+            vec![(name_of(&clone.source), Right::Read), (name_of(&clone.target), Right::Own)]
         }
-        Command::Collection(
-            Of::Create { name, .. }
-            | Of::Configure { name, .. }
-            | Of::Drop { name, .. }
-            | Of::Undrop { name, .. }
-            | Of::Truncate(name)
-            | Of::Materialize { name, .. },
-        ) => vec![(&name.namespace, Right::Own)],
-        Command::Collection(Of::Rename { from, to }) => {
-            vec![(&from.namespace, Right::Own), (&to.namespace, Right::Own)]
+        Command::DeleteRange(v1::DeleteRangeRequest { collection, .. })
+        | Command::CreateCollection(v1::CreateCollectionRequest { collection, .. })
+        | Command::ConfigureCollection(v1::ConfigureCollectionRequest { collection, .. })
+        | Command::DropCollection(v1::DropCollectionRequest { collection, .. })
+        | Command::UndropCollection(v1::UndropCollectionRequest { collection, .. })
+        | Command::TruncateCollection(v1::TruncateCollectionRequest { collection, .. })
+        | Command::MaterializeCollection(v1::MaterializeCollectionRequest { collection, .. })
+        | Command::CreateTag(v1::CreateTagRequest { collection, .. })
+        | Command::DropTag(v1::DropTagRequest { collection, .. }) => {
+            vec![(of(collection), Right::Own)]
         }
-        Command::Collection(Of::Clone(CloneCollection { source, target, .. })) => {
-            vec![(&source.namespace, Right::Read), (&target.namespace, Right::Own)]
+        Command::RenameCollection(rename) => {
+            vec![(of(&rename.from), Right::Own), (of(&rename.to), Right::Own)]
         }
-        Command::Retention(RetentionCommand::CreateTag(tag)) => {
-            vec![(&tag.collection.namespace, Right::Own)]
+        Command::CloneCollection(clone) => {
+            vec![(of(&clone.source), Right::Read), (of(&clone.target), Right::Own)]
         }
-        Command::Retention(RetentionCommand::DropTag { collection, .. }) => {
-            vec![(&collection.namespace, Right::Own)]
-        }
-        Command::Retention(RetentionCommand::OpenLease(lease)) => {
-            vec![(&lease.collection.namespace, Right::Read)]
-        }
-        Command::Retention(_) | Command::OpenSession => Vec::new(),
+        Command::OpenLease(lease) => vec![(of(&lease.collection), Right::Read)],
+        Command::RenewLease(_) | Command::CloseLease(_) | Command::OpenSession(_) => Vec::new(),
         _ => return None,
     })
 }
@@ -61,9 +54,9 @@ impl Reference {
         let may = match (needs(command), command) {
             _ if client.grants.admin => true,
             (Some(needs), _) => needs.iter().all(|(namespace, right)| {
-                client.grants.namespaces.get(*namespace).is_some_and(|held| held >= right)
+                client.grants.namespaces.get(namespace).is_some_and(|held| held >= right)
             }),
-            (None, Command::ComputeDigest) => client.grants.operate,
+            (None, Command::ComputeDigest(_)) => client.grants.operate,
             (None, _) => false,
         };
         if may { Ok(()) } else { Err(Code::PermissionDenied) }
@@ -76,27 +69,35 @@ impl Reference {
         owner.is_some_and(|owner| is_admin || owner == client)
     }
 
-    pub(super) fn client_command(&mut self, command: &ClientCommand) -> Result<Reply, Code> {
+    pub(super) fn client_command(&mut self, command: &Command) -> Result<Reply, Code> {
         let mut changed = self.clients.clone();
         match command {
-            ClientCommand::Create { name, key, grants } => {
-                let grants = grants.clone();
-                let client =
-                    RegisteredClient { name: name.clone(), key: *key, grants, disabled: false };
-                if changed.insert(name.clone(), client.clone()).is_some_and(|known| known != client)
-                {
+            Command::CreateClient(create) => {
+                let client = RegisteredClient {
+                    name: name_of(&create.name),
+                    key: valid(create.key[..].try_into()),
+                    grants: valid(Grants::parse(&create.grants)),
+                    disabled: false,
+                };
+                let known = changed.insert(client.name.clone(), client.clone());
+                if known.is_some_and(|known| known != client) {
                     return Err(Code::AlreadyExists);
                 }
             }
-            ClientCommand::Update { name, key, grants, disabled } => {
-                let client = changed.get_mut(name).ok_or(Code::ClientNotFound)?;
-                key.iter().for_each(|key| client.key = *key);
-                grants.iter().for_each(|grants| client.grants = grants.clone());
-                disabled.iter().for_each(|disabled| client.disabled = *disabled);
+            Command::UpdateClient(update) => {
+                let client = changed.get_mut(&name_of(&update.name)).ok_or(Code::ClientNotFound)?;
+                if let Some(key) = &update.key {
+                    client.key = valid(key[..].try_into());
+                }
+                if let Some(list) = &update.grants {
+                    client.grants = valid(Grants::parse(&list.grants));
+                }
+                client.disabled = update.disabled.unwrap_or(client.disabled);
             }
-            ClientCommand::Drop(name) => {
-                changed.remove(name).ok_or(Code::ClientNotFound)?;
+            Command::DropClient(drop) => {
+                changed.remove(&name_of(&drop.name)).ok_or(Code::ClientNotFound)?;
             }
+            other => unreachable!("{other:?} is not about a client"),
         }
         if !changed.values().any(|client| client.grants.admin && !client.disabled) {
             return Err(Code::InvalidArgument);

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::limits::{CLONE_DEPTH_MAX, LEASE_TTL_MS_MAX, SESSIONS_MAX, TTL_MS_MAX};
 use ratoon_core::types::{
-    CloneCollection, Code, CollectCommand, CollectionCommand, CollectionName, Command, CreateTag,
-    DeleteRange, Dependants, Index, Moment, Name, NamespaceCommand, OpenLease, Reply, Request,
-    RetentionCommand, SessionSequence, SettingsChange,
+    CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
+    Moment, Name, OpenLease, Reply, Request, SessionSequence, SettingsChange,
 };
 
+use super::fields::{collection_in, moment_in, name_of, valid};
 use super::reference::{Answer, Collection, Era, Lease, ReadView, Reference, Session};
 use super::time::{Running, Time, sum};
 
@@ -67,71 +67,114 @@ impl Reference {
 
     fn execute(&mut self, client: Option<&Name>, command: &Command) -> Result {
         match command {
-            Command::Namespace(command) => match command {
-                NamespaceCommand::Create(name) => match self.namespaces.insert(name.clone()) {
-                    true => Ok(Reply::Done),
-                    false => Err(Code::AlreadyExists),
-                },
-                NamespaceCommand::Drop(name) => self.drop_namespace(name),
-                NamespaceCommand::Clone { source, target, moment } => {
-                    self.clone_namespace(source, target, moment)
-                }
+            Command::CreateNamespace(create) => match self.namespaces.insert(name_of(&create.name))
+            {
+                true => Ok(Reply::Done),
+                false => Err(Code::AlreadyExists),
             },
-            Command::Collection(command) => self.collection_command(client, command),
-            Command::DeleteRange(range) => self.delete_range(range),
-            Command::Retention(command) => self.retention_command(client, command),
-            Command::Client(command) => self.client_command(command),
-            Command::Collect(CollectCommand::Purge(purge)) => self.purge(purge),
-            Command::Collect(CollectCommand::Trim(trim)) => self.trim(trim),
-            Command::Collect(CollectCommand::Copy(step)) => self.copy_below(step),
-            Command::Collect(CollectCommand::EndCopy { layer, proved }) => {
-                self.end_copy(*layer, *proved);
+            Command::DropNamespace(drop) => self.drop_namespace(&name_of(&drop.name)),
+            Command::CloneNamespace(clone) => {
+                let (source, target) = (name_of(&clone.source), name_of(&clone.target));
+                self.clone_namespace(&source, &target, &moment_in(&clone.moment))
+            }
+            Command::DeleteRange(range) => self.delete_range(&valid(range.clone().try_into())),
+            Command::CreateClient(_) | Command::UpdateClient(_) | Command::DropClient(_) => {
+                self.client_command(command)
+            }
+            Command::Purge(purge) => self.purge(purge),
+            Command::TrimChanges(trim) => {
+                self.trim_changes(trim.layer, trim.to);
+                Ok(Reply::Purged { rows: 0, bytes: 0, done: true })
+            }
+            Command::TrimTimes(trim) => {
+                self.trim_times(trim.to_ms);
+                Ok(Reply::Purged { rows: 0, bytes: 0, done: true })
+            }
+            Command::CopyBelow(step) => self.copy_below(step),
+            Command::EndCopy(end) => {
+                self.end_copy(end.layer, end.proved);
                 Ok(Reply::Done)
             }
-            Command::Write(batch) => self.write(batch),
-            Command::OpenSession => Ok(self.open_session(client)),
-            Command::StepClock { by_ms, is_confirmed } => {
-                Ok(Reply::ClockConfirmed(self.step_clock(*by_ms, *is_confirmed)))
+            Command::Write(batch) => self.write(&valid(batch.clone().try_into())),
+            Command::OpenSession(_) => Ok(self.open_session(client)),
+            Command::StepClock(step) => {
+                Ok(Reply::ClockConfirmed(self.step_clock(step.by_ms, step.is_confirmed)))
+            }
+            Command::CreateTag(_)
+            | Command::DropTag(_)
+            | Command::OpenLease(_)
+            | Command::RenewLease(_)
+            | Command::CloseLease(_) => self.retention_command(client, command),
+            _ => self.collection_command(client, command),
+        }
+    }
+
+    fn collection_command(&mut self, client: Option<&Name>, command: &Command) -> Result {
+        let settings_in = |field: &Option<SettingsChange>| field.clone().unwrap_or_default();
+        match command {
+            Command::CreateCollection(create) => {
+                self.create(&collection_in(&create.collection), &settings_in(&create.settings))
+            }
+            Command::ConfigureCollection(change) => {
+                self.configure(&collection_in(&change.collection), &settings_in(&change.settings))
+            }
+            Command::RenameCollection(rename) => {
+                self.rename(&collection_in(&rename.from), &collection_in(&rename.to))
+            }
+            Command::DropCollection(drop) => {
+                self.drop_collection(client, &collection_in(&drop.collection), drop.dependants())
+            }
+            Command::UndropCollection(undrop) => {
+                let id = (undrop.collection_id > 0).then_some(undrop.collection_id);
+                self.undrop(&collection_in(&undrop.collection), id)
+            }
+            Command::TruncateCollection(truncate) => {
+                self.truncate(&collection_in(&truncate.collection))
+            }
+            Command::CloneCollection(clone) => self.clone_collection(&CloneCollection {
+                source: collection_in(&clone.source),
+                moment: moment_in(&clone.moment),
+                target: collection_in(&clone.target),
+                settings: settings_in(&clone.settings),
+            }),
+            Command::MaterializeCollection(request) => {
+                let era = self.collection(&collection_in(&request.collection))?.era_mut();
+                let count = u64::from(era.want_copies(!request.cancel));
+                Ok(Reply::Collections { count, index: self.index() })
             }
             // Nodes, tokens and pins are not modelled.
             _ => Ok(Reply::Done),
         }
     }
 
-    fn collection_command(&mut self, client: Option<&Name>, command: &CollectionCommand) -> Result {
+    fn retention_command(&mut self, client: Option<&Name>, command: &Command) -> Result {
         match command {
-            CollectionCommand::Create { name, settings } => self.create(name, settings),
-            CollectionCommand::Configure { name, settings } => self.configure(name, settings),
-            CollectionCommand::Rename { from, to } => self.rename(from, to),
-            CollectionCommand::Drop { name, dependants } => {
-                self.drop_collection(client, name, *dependants)
+            Command::CreateTag(create) => self.create_tag(&CreateTag {
+                collection: collection_in(&create.collection),
+                tag: name_of(&create.tag),
+                moment: moment_in(&create.moment),
+            }),
+            Command::DropTag(drop) => {
+                self.drop_tag(&collection_in(&drop.collection), &name_of(&drop.tag))
             }
-            CollectionCommand::Undrop { name, collection_id } => self.undrop(name, *collection_id),
-            CollectionCommand::Truncate(name) => self.truncate(name),
-            CollectionCommand::Clone(clone) => self.clone_collection(clone),
-            CollectionCommand::Materialize { name, wanted } => {
-                let era = self.collection(name)?.era_mut();
-                let count = u64::from(era.want_copies(*wanted));
-                Ok(Reply::Collections { count, index: self.index() })
+            Command::OpenLease(open) => {
+                let lease = OpenLease {
+                    collection: collection_in(&open.collection),
+                    moment: moment_in(&open.moment),
+                    ttl_ms: open.ttl_ms,
+                    bytes_max: open.bytes_max,
+                };
+                self.open_lease(client, &lease)
             }
-        }
-    }
-
-    fn retention_command(&mut self, client: Option<&Name>, command: &RetentionCommand) -> Result {
-        match command {
-            RetentionCommand::CreateTag(tag) => self.create_tag(tag),
-            RetentionCommand::DropTag { collection, tag } => self.drop_tag(collection, tag),
-            RetentionCommand::OpenLease(lease) => self.open_lease(client, lease),
-            RetentionCommand::RenewLease { lease, ttl_ms } if self.owns(client, *lease) => {
-                self.renew_lease(*lease, *ttl_ms)
+            Command::RenewLease(renew) if self.owns(client, renew.lease) => {
+                self.renew_lease(renew.lease, renew.ttl_ms)
             }
-            RetentionCommand::CloseLease(lease) if self.owns(client, *lease) => {
-                self.leases.remove(lease);
+            Command::CloseLease(close) if self.owns(client, close.lease) => {
+                self.leases.remove(&close.lease);
                 Ok(Reply::Done)
             }
-            RetentionCommand::RenewLease { .. } | RetentionCommand::CloseLease(_) => {
-                Err(Code::LeaseExpired)
-            }
+            Command::RenewLease(_) | Command::CloseLease(_) => Err(Code::LeaseExpired),
+            other => unreachable!("{other:?} is not about a tag or a lease"),
         }
     }
 

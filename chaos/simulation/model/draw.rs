@@ -1,11 +1,12 @@
 //! Random commands on a few contended names, keys and moments, based on the model's content.
 
 use bytes::Bytes;
+use ratoon_core::proto::internal::v1::{TrimChanges, TrimTimes};
+use ratoon_core::proto::v1::RenewLeaseRequest;
 use ratoon_core::types::{
-    Action, ClientCommand, CloneCollection, CollectCommand, CollectionCommand, CollectionName,
-    Command, Condition, CopyBelow, CreateTag, DeleteRange, Dependants, Expiry, Grants, Index,
-    Moment, Name, NamespaceCommand, OpenLease, Principal, Purge, RetentionCommand, Right,
-    SettingsChange, Trim, Write, WriteBatch,
+    Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
+    Dependants, Expiry, Grants, Index, Moment, Name, OpenLease, Principal, Purge, Right,
+    SettingsChange, Write, WriteBatch,
 };
 
 use super::records::keys_of;
@@ -34,28 +35,28 @@ impl<'a> Draw<'a> {
     pub fn command(&mut self) -> Command {
         // Let a materialization take several steps in a row.
         if !self.copying().is_empty() && self.random.chance(150) {
-            return self.copy().into();
+            return self.copy();
         }
         match self.random.below(1000) {
-            0..470 => Command::Write(self.batch()),
-            470..510 => Command::DeleteRange(self.range()),
-            510..770 => self.collection_command().into(),
-            770..800 => self.namespace_command().into(),
-            800..860 => self.retention_command().into(),
-            860..865 => Command::OpenSession,
-            865..870 => Command::ComputeDigest,
-            870..885 => self.client_command().into(),
-            885..970 => CollectCommand::Purge(self.purge()).into(),
-            970..995 => CollectCommand::Trim(self.trim()).into(),
-            _ => self.copy().into(),
+            0..470 => Command::write(self.batch()),
+            470..510 => Command::delete_range(self.range()),
+            510..770 => self.collection_command(),
+            770..800 => self.namespace_command(),
+            800..860 => self.retention_command(),
+            860..865 => Command::OPEN_SESSION,
+            865..870 => Command::COMPUTE_DIGEST,
+            870..885 => self.client_command(),
+            885..970 => Command::Purge(self.purge()),
+            970..995 => self.trim(),
+            _ => self.copy(),
         }
     }
 
-    fn collection_command(&mut self) -> CollectionCommand {
+    fn collection_command(&mut self) -> Command {
         match self.random.below(29) {
             0..5 => {
                 let (name, settings) = (self.any_name(), self.settings());
-                CollectionCommand::Create { name, settings }
+                Command::create_collection_with(name, settings)
             }
             5..14 => {
                 let (source, moment, target) = (self.name(), self.moment(), self.any_name());
@@ -63,7 +64,7 @@ impl<'a> Draw<'a> {
                     true => SettingsChange::default(),
                     false => self.settings(),
                 };
-                CollectionCommand::Clone(CloneCollection { source, moment, target, settings })
+                Command::clone_collection(CloneCollection { source, moment, target, settings })
             }
             14..19 => {
                 let name = self.name();
@@ -73,56 +74,51 @@ impl<'a> Draw<'a> {
                     4 => Dependants::Materialize,
                     _ => Dependants::Cascade,
                 };
-                CollectionCommand::Drop { name, dependants }
+                Command::drop_collection_with(name, dependants)
             }
             19..22 => self.undrop(),
-            22..24 => CollectionCommand::Truncate(self.name()),
-            24 => CollectionCommand::Rename { from: self.name(), to: self.any_name() },
+            22..24 => Command::truncate_collection(self.name()),
+            24 => Command::rename_collection(self.name(), self.any_name()),
             25..28 => {
                 let (name, wanted) = (self.clone_name(), self.random.chance(800));
-                CollectionCommand::Materialize { name, wanted }
+                Command::materialize_collection(name, wanted)
             }
             _ => {
                 // Decoding rejects a command that changes no setting.
                 let history_ms = Some(*self.random.pick(&HISTORIES_MS));
                 let settings = SettingsChange { history_ms, ..self.settings() };
-                CollectionCommand::Configure { name: self.name(), settings }
+                Command::configure_collection(self.name(), settings)
             }
         }
     }
 
-    fn namespace_command(&mut self) -> NamespaceCommand {
+    fn namespace_command(&mut self) -> Command {
         match self.random.below(4) {
-            0 => NamespaceCommand::Create(self.namespace()),
-            1 => NamespaceCommand::Drop(self.namespace()),
+            0 => Command::create_namespace(self.namespace()),
+            1 => Command::drop_namespace(self.namespace()),
             _ => {
                 let (source, target) = (self.namespace(), self.namespace());
-                NamespaceCommand::Clone { source, target, moment: self.moment() }
+                Command::clone_namespace(source, target, self.moment())
             }
         }
     }
 
-    fn retention_command(&mut self) -> RetentionCommand {
+    fn retention_command(&mut self) -> Command {
         match self.random.below(6) {
             0..2 => {
                 let (collection, tag) = (self.name(), self.tag());
-                RetentionCommand::CreateTag(CreateTag { collection, tag, moment: self.moment() })
+                Command::create_tag(CreateTag { collection, tag, moment: self.moment() })
             }
-            2 => RetentionCommand::DropTag { collection: self.name(), tag: self.tag() },
+            2 => Command::drop_tag(self.name(), self.tag()),
             3 | 4 => {
                 let (collection, moment) = (self.name(), self.moment());
                 let ttl_ms = self.random.magnitude(1, 10_000) - 1;
-                RetentionCommand::OpenLease(OpenLease {
-                    collection,
-                    moment,
-                    ttl_ms,
-                    bytes_max: u64::MAX,
-                })
+                Command::open_lease(OpenLease { collection, moment, ttl_ms, bytes_max: u64::MAX })
             }
             _ if self.random.chance(500) => {
-                RetentionCommand::RenewLease { lease: self.lease(), ttl_ms: 100 }
+                RenewLeaseRequest { lease: self.lease(), ttl_ms: 100, session: None }.into()
             }
-            _ => RetentionCommand::CloseLease(self.lease()),
+            _ => Command::close_lease(self.lease()),
         }
     }
 
@@ -139,7 +135,7 @@ impl<'a> Draw<'a> {
         Name::parse("client", self.random.pick::<&str>(&CLIENTS)).expect("the constants are names")
     }
 
-    fn client_command(&mut self) -> ClientCommand {
+    fn client_command(&mut self) -> Command {
         let name = self.client();
         let mut grants = Grants { admin: self.random.chance(100), ..Grants::default() };
         for _ in 0..self.random.below(3) {
@@ -147,18 +143,13 @@ impl<'a> Draw<'a> {
             grants.namespaces.insert(self.namespace(), right);
         }
         match self.random.below(10) {
-            0..5 => ClientCommand::Create { name, key: [0; 32], grants },
-            5 => ClientCommand::Drop(name),
+            0..5 => Command::create_client(name, [0; 32], grants),
+            5 => Command::drop_client(name),
             6..8 => {
                 let disabled = Some(self.random.chance(500));
-                ClientCommand::Update { name, key: None, grants: None, disabled }
+                Command::update_client(name, None, None, disabled)
             }
-            _ => ClientCommand::Update {
-                name,
-                key: Some(self.client_key()),
-                grants: Some(grants),
-                disabled: None,
-            },
+            _ => Command::update_client(name, Some(self.client_key()), Some(grants), None),
         }
     }
 
@@ -355,7 +346,7 @@ impl<'a> Draw<'a> {
         DeleteRange { collection: self.name(), start: self.bound(), end: self.bound() }
     }
 
-    fn undrop(&mut self) -> CollectionCommand {
+    fn undrop(&mut self) -> Command {
         let mut dropped = Vec::new();
         for (collection_id, collection) in &self.model.collections {
             if let [.., (_, Some(name)), (_, None)] = &collection.names[..] {
@@ -363,11 +354,11 @@ impl<'a> Draw<'a> {
             }
         }
         match dropped.is_empty() || self.random.chance(50) {
-            true => CollectionCommand::Undrop { name: self.any_name(), collection_id: None },
+            true => Command::undrop_collection(self.any_name(), None),
             false => {
                 let (name, collection_id) = self.random.pick(&dropped).clone();
                 let collection_id = self.random.chance(500).then_some(collection_id);
-                CollectionCommand::Undrop { name, collection_id }
+                Command::undrop_collection(name, collection_id)
             }
         }
     }
@@ -419,11 +410,11 @@ impl<'a> Draw<'a> {
     }
 
     /// A step of a materialization, usually one that continues the last one.
-    fn copy(&mut self) -> CollectCommand {
+    fn copy(&mut self) -> Command {
         let copying = self.copying();
         if copying.is_empty() || self.random.chance(50) {
             let (layer, from, to) = (self.layer(), self.bound(), self.bound());
-            return CollectCommand::Copy(CopyBelow { layer, from, to });
+            return Command::CopyBelow(CopyBelow { layer, from, to });
         }
         let era = *self.random.pick(&copying);
         let layer = era.layer;
@@ -431,20 +422,35 @@ impl<'a> Draw<'a> {
             Some(from) if !self.random.chance(30) => {
                 let to = if self.random.chance(300) { self.key() } else { Bytes::new() };
                 let to = if to > *from { to } else { Bytes::new() };
-                CollectCommand::Copy(CopyBelow { layer, from: from.clone(), to })
+                Command::CopyBelow(CopyBelow { layer, from: from.clone(), to })
             }
-            _ => CollectCommand::EndCopy { layer, proved: !self.random.chance(100) },
+            _ => Command::end_copy(layer, !self.random.chance(100)),
         }
     }
 
-    fn trim(&mut self) -> Trim {
+    fn trim(&mut self) -> Command {
         let index = self.index();
         match self.random.chance(700) {
-            true => Trim::Changes { layer: self.layer(), to: index },
+            true => TrimChanges { layer: self.layer(), to: index }.into(),
             false => {
                 let time = self.model.time_of(index.min(self.model.index()));
-                Trim::Times { to_ms: time + self.random.below(2) }
+                TrimTimes { to_ms: time + self.random.below(2) }.into()
             }
         }
     }
+}
+
+/// Whether a command creates, changes or drops a collection as a whole.
+pub fn is_about_collection(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateCollection(_)
+            | Command::ConfigureCollection(_)
+            | Command::RenameCollection(_)
+            | Command::DropCollection(_)
+            | Command::UndropCollection(_)
+            | Command::TruncateCollection(_)
+            | Command::CloneCollection(_)
+            | Command::MaterializeCollection(_)
+    )
 }

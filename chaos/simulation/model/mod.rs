@@ -12,6 +12,7 @@
 mod clients;
 mod commands;
 pub mod draw;
+pub mod fields;
 mod figures;
 #[cfg(test)]
 mod play;

@@ -13,6 +13,8 @@ use ratoon_core::types::{
 };
 
 use super::draw::Draw;
+use super::draw::is_about_collection;
+use super::fields::decode_valid;
 use super::figures::Figures;
 use super::reads::{self, OpenScan};
 use super::reference::{Answer, Reference, agree};
@@ -66,7 +68,7 @@ pub fn play(sequence: Sequence) -> std::result::Result<Figures, Box<Violation>> 
             false => 0,
         };
         for _ in 0..sessions {
-            let request = Request::from(Command::OpenSession);
+            let request = Request::from(Command::OPEN_SESSION);
             steps.push(Step { time: FOUNDED_MS, request: Some(request), seed: 0 });
             stage.take(&steps[steps.len() - 1])?;
         }
@@ -167,7 +169,7 @@ impl Stage {
         let payload = Payload::Command(codec::encode_entry(step.time, &bytes));
         let entry = Committed { index: self.model.index() + 1, term: 2, payload };
         let expected = match &step.request {
-            Some(request) => match codec::decode_request(bytes) {
+            Some(request) => match decode_valid(bytes) {
                 Ok(_) => self.model.apply(step.time, request),
                 Err(error) => {
                     self.model.skip(step.time);
@@ -292,21 +294,9 @@ impl Stage {
     }
 }
 
-/// The kind of a command, from the names of its enums.
+/// The name of the command's variant.
 fn kind(command: &Command) -> String {
-    let text = format!("{command:?}");
-    let mut parts = text.split(['(', ' ', '{', ')']);
-    let first = parts.next().unwrap_or_default();
-    match command {
-        Command::Namespace(_)
-        | Command::Collection(_)
-        | Command::Retention(_)
-        | Command::Client(_)
-        | Command::Collect(_) => {
-            format!("{first} {}", parts.next().unwrap_or_default())
-        }
-        _ => first.to_owned(),
-    }
+    format!("{command:?}").split('(').next().unwrap_or_default().to_owned()
 }
 
 fn digest_in_steps(view: &dyn View, bytes: u64) -> Result<ContentDigest> {
@@ -337,13 +327,13 @@ impl Draw<'_> {
         let by_ms = self.random.magnitude(1, 60 * 24 * 3_600_000).cast_signed();
         let now = self.model.clock();
         match self.random.below(8) {
-            0 => Command::StepClock { by_ms: 0, is_confirmed: true },
-            1..4 => Command::StepClock { by_ms, is_confirmed: false },
-            4..6 => Command::StepClock { by_ms: -by_ms, is_confirmed: self.random.chance(500) },
+            0 => Command::step_clock(0, true),
+            1..4 => Command::step_clock(by_ms, false),
+            4..6 => Command::step_clock(-by_ms, self.random.chance(500)),
             // The time of day is right again.
             _ => {
                 let by_ms = now.running[0].wrapping_sub(now.unix_ms).cast_signed();
-                Command::StepClock { by_ms, is_confirmed: false }
+                Command::step_clock(by_ms, false)
             }
         }
     }
@@ -354,7 +344,7 @@ impl Draw<'_> {
             return Request::from(self.step_clock());
         }
         let (client, command) = (self.sender(), self.command());
-        let may_repeat = matches!(command, Command::Write(_) | Command::Collection(_));
+        let may_repeat = matches!(command, Command::Write(_)) || is_about_collection(&command);
         let sessions: Vec<u64> = self.model.sessions.keys().copied().collect();
         if !may_repeat || sessions.is_empty() || !self.random.chance(200) {
             return Request { session: None, client, command };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ratoon_core::types::{
-    Action, Code, Condition, CopyBelow, Index, Purge, Reply, Trim, Write, WriteBatch,
+    Action, Code, Condition, CopyBelow, Index, Purge, Reply, Write, WriteBatch,
 };
 use serde_json::Value as Json;
 
@@ -209,25 +209,19 @@ impl Reference {
         }
     }
 
-    pub(super) fn trim(&mut self, trim: &Trim) -> Result {
-        match *trim {
-            Trim::Changes { layer, to } => self.trim_changes(layer, to),
-            Trim::Times { to_ms } => {
-                let is_behind = |era: &Era| era.pass.is_none() && era.gc_horizon_ms < to_ms;
-                let behind = self.eras().filter(|(_, era)| is_behind(era));
-                let behind: Vec<u64> = behind.map(|(_, era)| era.layer).collect();
-                behind.into_iter().for_each(|layer| self.advance_horizon(layer));
-                let horizons = self.eras().map(|(_, era)| era.gc_horizon_ms);
-                let to = horizons.fold(to_ms, u64::min);
-                if let Some(index) = self.last_commit([to, u64::MAX], self.index() - 1) {
-                    self.times_from = self.times_from.max(self.time_of(index));
-                }
-            }
+    pub(super) fn trim_times(&mut self, to_ms: u64) {
+        let is_behind = |era: &Era| era.pass.is_none() && era.gc_horizon_ms < to_ms;
+        let behind = self.eras().filter(|(_, era)| is_behind(era));
+        let behind: Vec<u64> = behind.map(|(_, era)| era.layer).collect();
+        behind.into_iter().for_each(|layer| self.advance_horizon(layer));
+        let horizons = self.eras().map(|(_, era)| era.gc_horizon_ms);
+        let to = horizons.fold(to_ms, u64::min);
+        if let Some(index) = self.last_commit([to, u64::MAX], self.index() - 1) {
+            self.times_from = self.times_from.max(self.time_of(index));
         }
-        Ok(Reply::Purged { rows: 0, bytes: 0, done: true })
     }
 
-    fn trim_changes(&mut self, layer: u64, to: Index) {
+    pub(super) fn trim_changes(&mut self, layer: u64, to: Index) {
         let is_dead = self.is_dead(layer);
         let Some(era) = self.era_of(layer) else { return };
         let gc_horizon = match (is_dead, era.pass.is_some()) {

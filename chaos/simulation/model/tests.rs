@@ -46,10 +46,10 @@ fn the_state_behaves_like_the_model() {
     // A run in which nothing happened would pass, but prove nothing.
     for (name, least) in [
         ("Write done", commands / 5),
-        ("Collection Clone done", commands / 200),
-        ("Namespace Clone done", commands / 2_000),
+        ("CloneCollection done", commands / 200),
+        ("CloneNamespace done", commands / 2_000),
         ("DeleteRange done", commands / 200),
-        ("Collection Undrop done", commands / 1_000),
+        ("UndropCollection done", commands / 1_000),
         ("clones materialized", commands / 500),
         ("reads compared", commands),
         ("pages compared", commands / 4),

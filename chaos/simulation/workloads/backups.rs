@@ -40,7 +40,7 @@ pub struct Backups {
 fn command(action: BackupAction, every_ms: Option<u64>, keep_ms: Option<u64>) -> Command {
     let (url, key) = (URL.to_owned(), vec![1; 32].into());
     let set = SetBackupRequest { url, action: action.into(), key, every_ms, keep_ms, rate: None };
-    Command::Backup(BackupCommand::Set(set).into())
+    Command::from(BackupCommand::Set(set))
 }
 
 /// The volume itself, which answers at once and rightly.
@@ -179,7 +179,7 @@ fn unpruned(world: &World) -> Result<Option<String>> {
 impl Workload for Backups {
     fn check_entry(&mut self, world: &mut World, _: Site, entry: &Entry) -> Result<()> {
         if let (Some(Command::Backup(command)), Ok(_)) = (&entry.command, &entry.reply)
-            && let BackupCommand::Report(report) = &**command
+            && let Some(BackupCommand::Report(report)) = &command.kind
         {
             let (reported, manifest) =
                 (report.progress.clone().unwrap_or_default(), manifest(world)?);

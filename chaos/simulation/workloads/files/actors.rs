@@ -10,9 +10,8 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1::SetFileStoreRequest;
 use ratoon_core::state::{files, read};
 use ratoon_core::types::{
-    ChangeCommand, CloneCollection, CollectionCommand, CollectionName, Command, CreateTag,
-    DeleteRange, Dependants, Expiry, Failure, FileCommand, Moment, Name, NamespaceCommand, NodeId,
-    OnConflict, RetentionCommand, SettingsChange, Write,
+    CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry, Failure,
+    FileCommand, Moment, Name, NodeId, OnConflict, SettingsChange, Write,
 };
 
 use super::{Contents, Files, checks};
@@ -49,9 +48,9 @@ impl Files {
         let cluster = &mut world.clusters[site];
         let view = cluster.reference().newest();
         if read::describe(&*view, &collection("a")).is_err() {
-            cluster.propose(NamespaceCommand::Create(namespace()));
+            cluster.propose(Command::create_namespace(namespace()));
             let settings = settings(&mut random);
-            cluster.propose(CollectionCommand::Create { name: collection("a"), settings });
+            cluster.propose(Command::create_collection_with(collection("a"), settings));
             return Ok(());
         }
         let host = cluster.some_host().filter(|_| self.running.len() < RUNNING_MAX);
@@ -113,37 +112,33 @@ fn restructure(random: &mut Random, view: &dyn View) -> Command {
     );
     let (key, step_rows) = (some_key(random), random.between(1, 4) as u32);
     match random.below(16) {
-        0..=2 => CollectionCommand::Clone(CloneCollection {
+        0..=2 => Command::clone_collection(CloneCollection {
             source: name,
             target: other,
             moment: Moment::Now,
             settings: settings(random),
-        })
-        .into(),
-        3 => CollectionCommand::Drop { name: other, dependants: Dependants::Detach }.into(),
-        4 => CollectionCommand::Truncate(name).into(),
-        5 | 6 => CollectionCommand::Materialize { name: other, wanted: random.chance(800) }.into(),
-        7 => ChangeCommand::Merge {
-            clone: other,
-            on_conflict: *random.pick(&[OnConflict::Theirs, OnConflict::Refuse]),
+        }),
+        3 => Command::drop_collection_with(other, Dependants::Detach),
+        4 => Command::truncate_collection(name),
+        5 | 6 => Command::materialize_collection(other, random.chance(800)),
+        7 => Command::merge_clone(
+            other,
+            *random.pick(&[OnConflict::Theirs, OnConflict::Refuse]),
             step_rows,
+        ),
+        8 => Command::reset(name, Moment::Tag(tag), step_rows),
+        9 => Command::create_tag(CreateTag { collection: name, tag, moment: Moment::Now }),
+        10 => {
+            Command::delete_range(DeleteRange { collection: name, start: key, end: Bytes::new() })
         }
-        .into(),
-        8 => ChangeCommand::Reset { collection: name, moment: Moment::Tag(tag), step_rows }.into(),
-        9 => RetentionCommand::CreateTag(CreateTag { collection: name, tag, moment: Moment::Now })
-            .into(),
-        10 => Command::DeleteRange(DeleteRange { collection: name, start: key, end: Bytes::new() }),
         11 => {
             let url = random.pick(&["", "", "s3://packs"]).to_string();
-            Command::File(
-                FileCommand::SetStore(SetFileStoreRequest {
-                    namespace: namespace().to_string(),
-                    url,
-                })
-                .into(),
-            )
+            Command::from(FileCommand::SetStore(SetFileStoreRequest {
+                namespace: namespace().to_string(),
+                url,
+            }))
         }
-        draw => Command::Write(
+        draw => Command::write(
             [
                 match read::get(view, &other, &some_key(random), &Moment::Now)
                     .ok()
@@ -200,5 +195,5 @@ async fn write_file(
     let expires = target.namespace == namespace() && random.chance(150);
     let expiry = if expires { Expiry::AfterMs(5_000) } else { Expiry::Never };
     let write = Write::new(&target, some_key(&mut random), file.put()).expires(expiry);
-    host.commit(Command::Write([write].into())).await.map(drop)
+    host.commit(Command::write([write].into())).await.map(drop)
 }

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use ratoon_core::host::{Priority, Task};
 use ratoon_core::state::{files, read};
-use ratoon_core::types::{CollectionCommand, Command, Dependants, FileCommand};
+use ratoon_core::types::{Command, Dependants, FileCommand};
 
 use super::{Features, Stage, Workload};
 use crate::cluster::Entry;
@@ -84,7 +84,7 @@ impl Files {
         let cluster = &mut world.clusters[0];
         let names = read::collection_names(&*cluster.reference().newest(), &namespace());
         if let Some(name) = names.unwrap_or_default().pop() {
-            cluster.propose(CollectionCommand::Drop { name, dependants: Dependants::Detach });
+            cluster.propose(Command::drop_collection_with(name, Dependants::Detach));
             return Ok(Some("a collection is not dropped".to_owned()));
         }
         checks::leftover(world, 0)
@@ -96,7 +96,7 @@ impl Workload for Files {
         let (Some(Command::File(command)), Ok(_)) = (&entry.command, &entry.reply) else {
             return Ok(());
         };
-        if let FileCommand::Add(add) = &**command
+        if let Some(FileCommand::Add(add)) = &command.kind
             && let Some(pack) = &add.pack
         {
             let voters = read::conf_state(&*entry.state.view())?.voters;

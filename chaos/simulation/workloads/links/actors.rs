@@ -8,9 +8,8 @@ use ratoon_core::links::Push;
 use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::read;
 use ratoon_core::types::{
-    ChangeCommand, CloneCollection, CollectionCommand, CollectionName, Command, CreateTag,
-    DeleteRange, Dependants, Expiry, LinkAction, LinkCommand, Moment, Name, NamespaceCommand,
-    OnConflict, RegisteredClient, RetentionCommand, SetSlot, SettingsChange, Write,
+    CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry,
+    LinkAction, Moment, Name, OnConflict, RegisteredClient, SetSlot, SettingsChange, Write,
 };
 
 use super::{Links, NAMESPACE};
@@ -39,8 +38,8 @@ impl Links {
             None => Some(self.write(at)),
         };
         match command {
-            Some(Command::Link(_, LinkCommand::Start(options))) if self.plan.is_push => {
-                self.push(world, at, *options);
+            Some(Command::StartLink(options)) if self.plan.is_push => {
+                self.push(world, at, options);
             }
             Some(command) => world.clusters[at].propose(command),
             None => {}
@@ -71,25 +70,16 @@ impl Links {
                 endpoints: "other:1".into(),
                 ..Default::default()
             };
-            return Some(Command::SetRemote {
-                name: name("other"),
-                remote: remote.into(),
-                replace: false,
-            });
+            return Some(Command::set_remote(remote, false));
         }
         if !has_namespace {
-            return Some(NamespaceCommand::Create(name(NAMESPACE)).into());
+            return Some(Command::create_namespace(name(NAMESPACE)));
         }
         if let Some(lost) = self.oracle.names(at).into_iter().find(|it| it.contains("lost")) {
-            return Some(
-                CollectionCommand::Drop { name: collection(lost), dependants: Dependants::Detach }
-                    .into(),
-            );
+            return Some(Command::drop_collection_with(collection(lost), Dependants::Detach));
         }
         let is_missing = self.oracle.is_primary(at) && !self.oracle.names(at).contains(&"a");
-        is_missing.then(|| {
-            CollectionCommand::Create { name: collection("a"), settings: self.settings() }.into()
-        })
+        is_missing.then(|| Command::create_collection_with(collection("a"), self.settings()))
     }
 
     fn key(&mut self) -> Bytes {
@@ -116,20 +106,15 @@ impl Links {
             0 => {
                 let (start, end) = (self.key(), self.key());
                 let end = if end > start { end } else { Bytes::new() };
-                return Command::DeleteRange(DeleteRange { collection: target, start, end });
+                return Command::delete_range(DeleteRange { collection: target, start, end });
             }
             1 => {
-                return ChangeCommand::Reset {
-                    collection: target,
-                    moment: self.moment(at),
-                    step_rows,
-                }
-                .into();
+                return Command::reset(target, self.moment(at), step_rows);
             }
             2..=5 => {
                 let on_conflict =
                     *self.random.pick(&[OnConflict::Refuse, OnConflict::Ours, OnConflict::Theirs]);
-                return ChangeCommand::Merge { clone: target, on_conflict, step_rows }.into();
+                return Command::merge_clone(target, on_conflict, step_rows);
             }
             _ => {}
         }
@@ -146,7 +131,7 @@ impl Links {
                 _ => Write::put(&target, key, value),
             });
         }
-        Command::Write(writes.into())
+        Command::write(writes.into())
     }
 
     fn restructure(&mut self, at: usize) -> Command {
@@ -154,33 +139,29 @@ impl Links {
             (self.existing(at), collection(self.random.pick::<&str>(&["a", "b", "c"])));
         let away = CollectionName { namespace: name("default"), name: name("away") };
         let (moment, settings, tag) = (self.moment(at), self.settings(), name("tag"));
-        let command = match self.random.below(18) {
-            0 => CollectionCommand::Create { name: new, settings },
-            1 => CollectionCommand::Drop { name: new, dependants: Dependants::Detach },
-            2 => CollectionCommand::Undrop { name: new, collection_id: None },
-            3 => CollectionCommand::Rename { from: old, to: new },
-            4 => CollectionCommand::Rename { from: new, to: away },
-            5 => CollectionCommand::Rename { from: away, to: new },
-            6 => CollectionCommand::Truncate(old),
-            7 => CollectionCommand::Materialize { name: old, wanted: true },
+        match self.random.below(18) {
+            0 => Command::create_collection_with(new, settings),
+            1 => Command::drop_collection_with(new, Dependants::Detach),
+            2 => Command::undrop_collection(new, None),
+            3 => Command::rename_collection(old, new),
+            4 => Command::rename_collection(new, away),
+            5 => Command::rename_collection(away, new),
+            6 => Command::truncate_collection(old),
+            7 => Command::materialize_collection(old, true),
             8 => {
                 let settings =
                     SettingsChange { schema_label: Some(self.tick.to_string()), ..settings };
-                CollectionCommand::Configure { name: old, settings }
+                Command::configure_collection(old, settings)
             }
-            9 => {
-                return RetentionCommand::CreateTag(CreateTag { collection: old, tag, moment })
-                    .into();
-            }
-            10 => return RetentionCommand::DropTag { collection: old, tag }.into(),
-            _ => CollectionCommand::Clone(CloneCollection {
+            9 => Command::create_tag(CreateTag { collection: old, tag, moment }),
+            10 => Command::drop_tag(old, tag),
+            _ => Command::clone_collection(CloneCollection {
                 source: old,
                 moment,
                 target: new,
                 settings,
             }),
-        };
-        command.into()
+        }
     }
 
     fn operate(&mut self, view: &dyn View, at: usize) -> Option<Command> {
@@ -220,7 +201,7 @@ impl Links {
             _ if self.is_calm() => return None,
             (_, 0) if is_primary && !other.slot.is_empty() => {
                 let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.slot), 0) };
-                return Some(ChangeCommand::SetSlot(slot).into());
+                return Some(Command::set_slot(slot));
             }
             (_, 1) if is_primary && other.fencing => LinkAction::Fence,
             (_, 0..=2) if link.is_mirror => LinkAction::Promote,
@@ -229,7 +210,7 @@ impl Links {
             (_, 6) if !is_primary && self.random.chance(100) => LinkAction::Drop,
             _ => return Some(self.restructure(at)),
         };
-        Some(Command::Link(scope, LinkCommand::Change(action)))
+        Some(Command::change_link(&scope, action))
     }
 
     fn start(&mut self, view: &dyn View, at: usize, overwrites: bool) -> Command {
@@ -259,6 +240,6 @@ impl Links {
             lag_ms_max: if self.plan.is_mirror && self.random.chance(150) { 5_000 } else { 0 },
             ..Default::default()
         };
-        Command::Link(scope, LinkCommand::Start(options.into()))
+        Command::StartLink(options)
     }
 }

@@ -13,9 +13,10 @@ use anyhow::{Context, Result, ensure};
 use prost::Message;
 use ratoon_core::host::Task;
 use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::Page;
+use ratoon_core::proto::failure_from_proto;
+use ratoon_core::proto::internal::v1::{Page, ReceivePage};
 use ratoon_core::proto::v1::LinkState;
-use ratoon_core::types::{Code, Command, Index, LinkCommand, Scope};
+use ratoon_core::types::{Code, Command, Index, Scope};
 
 use super::{Stage, Workload};
 use crate::cluster::{Cluster, Entry};
@@ -137,7 +138,7 @@ impl Links {
 /// No source is ever restored from an old disk, and none sends malformed pages.
 fn check_link_entry(entry: &Entry) -> Result<()> {
     match (&entry.command, &entry.reply) {
-        (Some(Command::Link(_, LinkCommand::Receive { .. })), Err(failure)) => {
+        (Some(Command::ReceivePage(_)), Err(failure)) => {
             let is_expected = matches!(
                 failure.code,
                 Code::ConditionFailed
@@ -148,7 +149,8 @@ fn check_link_entry(entry: &Entry) -> Result<()> {
             );
             ensure!(is_expected, "the receiver refuses a page: {failure}");
         }
-        (Some(Command::Link(_, LinkCommand::Fail { failure, .. })), _) => {
+        (Some(Command::ReportLinkFailure(report)), _) => {
+            let failure = failure_from_proto(report.failure.clone().unwrap_or_default());
             let blames_history = failure.message.contains("has not reached");
             let is_defect = matches!(failure.code, Code::CursorInvalid | Code::Internal);
             ensure!(!blames_history && !is_defect, "the source cannot answer: {failure}");
@@ -160,7 +162,7 @@ fn check_link_entry(entry: &Entry) -> Result<()> {
 
 /// Whether a receiver begins again, because it has fallen behind the history of its source.
 fn is_resync(entry: &Entry) -> bool {
-    let Some(Command::Link(_, LinkCommand::Receive { page, .. })) = &entry.command else {
+    let Some(Command::ReceivePage(ReceivePage { page, .. })) = &entry.command else {
         return false;
     };
     Page::decode(&page[..]).is_ok_and(|page| page.has_gap && page.previous.is_some())

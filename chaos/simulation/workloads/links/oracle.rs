@@ -13,14 +13,16 @@ use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::links;
 use ratoon_core::state::read::{self, DiffOptions};
 use ratoon_core::types::{
-    ChangeCommand, Code, CollectionCommand, CollectionName, Command, Failure, Index, LinkAction,
-    LinkCommand, Moment, NamespaceCommand, OnConflict, Record, Reply, ScanOptions, Scope,
+    Code, CollectionName, Command, Failure, Index, LinkAction, Moment, OnConflict, Record, Reply,
+    ScanOptions, Scope,
 };
 
 use super::actors::{collection, name};
 use super::{NAMESPACE, Plan};
 use crate::cluster::Entry;
 use crate::figures::Figures;
+use crate::model::draw::is_about_collection;
+use crate::model::fields::{collection_in, moment_in};
 use crate::random::Random;
 
 /// Values by key, each with whether it expires.
@@ -190,30 +192,28 @@ impl Oracle {
         let old_link = std::mem::replace(&mut cluster.link, link.unwrap_or_default());
         let done = entry.command.as_ref().filter(|_| entry.reply.is_ok());
         match done {
-            Some(Command::SetRemote { .. }) => cluster.set_up.0 = true,
-            Some(Command::Namespace(NamespaceCommand::Create(name)))
-                if name.as_str() == NAMESPACE =>
-            {
+            Some(Command::SetRemote(_)) => cluster.set_up.0 = true,
+            Some(Command::CreateNamespace(create)) if create.name == NAMESPACE => {
                 cluster.set_up.1 = true;
             }
-            Some(Command::Collection(CollectionCommand::Clone(clone))) => {
-                let clone = &now[clone.target.name.as_str()];
+            Some(Command::CloneCollection(clone)) => {
+                let clone = &now[collection_in(&clone.target).name.as_str()];
                 cluster.bases.insert(clone.id, clone.records.clone());
             }
             _ => {}
         }
         let was_read_only = cluster.is_read_only;
         let has_published = match done {
-            Some(Command::Link(_, command)) => {
+            Some(command) if is_about_link(command) => {
                 self.check_link(at, command, &old_link, view, figures)?
             }
             _ => false,
         };
         let merged = self.check_merges(at, entry, &before, view, figures)?;
-        let is_trusted = matches!(
-            done,
-            Some(Command::Write(_) | Command::DeleteRange(_) | Command::Collection(_))
-        );
+        let is_trusted = done.is_some_and(|command| {
+            matches!(command, Command::Write(_) | Command::DeleteRange(_))
+                || is_about_collection(command)
+        });
         for name in before.keys().chain(now.keys()) {
             let [old, new] = [&before, &now].map(|content| content.get(name).map(|it| &it.records));
             let is_read_only =
@@ -237,15 +237,14 @@ impl Oracle {
     fn check_link(
         &mut self,
         at: usize,
-        command: &LinkCommand,
+        command: &Command,
         old: &v1::Link,
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<bool> {
-        let (link, is_page) =
-            (self.link(at).clone(), matches!(command, LinkCommand::Receive { .. }));
+        let (link, is_page) = (self.link(at).clone(), matches!(command, Command::ReceivePage(_)));
         let becomes = |state| link.state() == state && old.state() != state;
-        if *command == LinkCommand::Change(v1::LinkAction::Drop) {
+        if is_action(command, LinkAction::Drop) {
             self.clusters[at].dropped_at = read::applied(view)?;
         } else if !self.clusters[at].is_read_only {
             self.clusters[at].frozen_unix_ms = read::time(view)?.unix_ms;
@@ -307,23 +306,18 @@ impl Oracle {
     }
 
     /// Notes whether the cluster takes writes after a command.
-    fn track_role(
-        &mut self,
-        at: usize,
-        command: &LinkCommand,
-        becomes: impl Fn(LinkState) -> bool,
-    ) {
+    fn track_role(&mut self, at: usize, command: &Command, becomes: impl Fn(LinkState) -> bool) {
         let cluster = &mut self.clusters[at];
         (cluster.is_primary, cluster.is_read_only) = match command {
-            LinkCommand::Start(options) => {
+            Command::StartLink(options) => {
                 cluster.promoted_at.take_if(|_| options.overwrite > 0 || !cluster.is_read_only);
                 (false, true)
             }
-            LinkCommand::Fence { .. } | LinkCommand::Change(LinkAction::Fence) => {
+            _ if matches!(command, Command::Fence(_)) || is_action(command, LinkAction::Fence) => {
                 (cluster.has_published, cluster.was_fenced) = (false, true);
                 (false, true)
             }
-            LinkCommand::Change(LinkAction::Drop) => (at == 0, false),
+            _ if is_action(command, LinkAction::Drop) => (at == 0, false),
             _ if becomes(LinkState::Promoted) => {
                 cluster.was_fenced = false;
                 (true, false)
@@ -353,22 +347,22 @@ impl Oracle {
     fn plan_merge(
         &self,
         at: usize,
-        command: &ChangeCommand,
+        command: &Command,
         before: &Content,
         view: &dyn View,
     ) -> Option<(String, Merge)> {
         let (target, theirs, base, on_conflict) = match command {
-            ChangeCommand::Merge { clone, on_conflict, .. } => {
+            Command::Merge(merge) => {
+                let clone = &collection_in(&merge.clone);
                 let target = read::merge_target(view, clone).ok()?;
                 let clone = &before[clone.name.as_str()];
-                (target, clone.records.clone(), Some(clone.id), *on_conflict)
+                (target, clone.records.clone(), Some(clone.id), merge.on_conflict())
             }
-            ChangeCommand::Reset { collection, moment, .. } => (
-                collection.clone(),
-                scan(view, collection, moment.clone()).ok()?.0,
-                None,
-                OnConflict::Theirs,
-            ),
+            Command::Reset(reset) => {
+                let target = collection_in(&reset.collection);
+                let theirs = scan(view, &target, moment_in(&reset.moment)).ok()?.0;
+                (target, theirs, None, OnConflict::Theirs)
+            }
             _ => return None,
         };
         let (target, unknown) = (target.name.to_string(), Records::new());
@@ -407,10 +401,11 @@ impl Oracle {
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
         let mut ended = Vec::new();
-        if let Some(Command::Change(command)) = &entry.command
+        if let Some(command) = &entry.command
             && let Some((target, merge)) = self.plan_merge(at, command, before, view)
         {
-            if let (ChangeCommand::Merge { clone, .. }, None) = (command, &merge.base) {
+            if let (Command::Merge(request), None) = (command, &merge.base) {
+                let clone = collection_in(&request.clone);
                 // The source is in another namespace, so the next base is unknown.
                 self.clusters[at].bases.remove(&before[clone.name.as_str()].id);
             }
@@ -515,4 +510,21 @@ impl Oracle {
         figures.diffs += 1;
         Ok(())
     }
+}
+
+fn is_about_link(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::StartLink(_)
+            | Command::ChangeLink(_)
+            | Command::ReceivePage(_)
+            | Command::LinkProgress(_)
+            | Command::ReportLinkFailure(_)
+            | Command::Fence(_)
+            | Command::Upload(_)
+    )
+}
+
+fn is_action(command: &Command, action: LinkAction) -> bool {
+    matches!(command, Command::ChangeLink(change) if change.action() == action)
 }

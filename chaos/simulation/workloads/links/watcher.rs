@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ratoon_core::proto::internal::v1::FeedCursor;
 use ratoon_core::proto::v1::{self, event::Kind};
 use ratoon_core::state::read::{self, ScanBudget};
-use ratoon_core::types::{ChangeCommand, Code, Failure, Index, Moment, Scope, SetSlot};
+use ratoon_core::types::{Code, Command, Failure, Index, Moment, Scope, SetSlot};
 
 use super::actors::name;
 use super::oracle::{Oracle, Records, entry_of, is_similar};
@@ -69,7 +69,7 @@ impl Watcher {
         }
         let view = some_replica(cluster, &mut self.random);
         if self.is_latest && self.random.chance(300) {
-            cluster.propose(ChangeCommand::SetSlot(SetSlot::new(
+            cluster.propose(Command::set_slot(SetSlot::new(
                 self.scope.clone(),
                 name("watch"),
                 self.vouched,

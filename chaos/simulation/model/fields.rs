@@ -1,0 +1,31 @@
+//! Reads the fields of a command that is known to be valid.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use ratoon_core::codec::decode_request;
+use ratoon_core::proto::{DecodeError, collection_from, moment_from, v1};
+use ratoon_core::state::plan_request;
+use ratoon_core::types::{CollectionName, Moment, Name, Request};
+
+/// Fails with the error with which every replica refuses the request.
+pub fn decode_valid(bytes: Bytes) -> Result<Request, DecodeError> {
+    plan_request(bytes.clone())?;
+    decode_request(bytes)
+}
+
+pub fn valid<T>(parsed: Result<T, impl Debug>) -> T {
+    parsed.expect("the command was validated")
+}
+
+pub fn name_of(field: &str) -> Name {
+    valid(Name::parse("name", field))
+}
+
+pub fn collection_in(field: &Option<v1::CollectionName>) -> CollectionName {
+    valid(collection_from(field.clone()))
+}
+
+pub fn moment_in(field: &Option<v1::Moment>) -> Moment {
+    valid(moment_from(field.clone()))
+}
