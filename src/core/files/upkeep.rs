@@ -117,7 +117,7 @@ impl Upkeep {
     }
 
     async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
-        Ok(self.packs.host.commit(Command::File(command.into())).await?.1)
+        Ok(self.packs.host.commit(Command::from(command)).await?.1)
     }
 
     /// Deletes the packs that no row names and no entry can add any more. Returns all that were there.

@@ -13,7 +13,7 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 
 impl Execution<'_> {
-    pub(super) fn change_link(
+    pub fn change_link(
         &mut self,
         scope: &Scope,
         action: LinkAction,
@@ -98,7 +98,7 @@ impl Execution<'_> {
     }
 
     /// Ends the epoch of a source, for a certain mirror or for the first one that asks.
-    pub(super) fn fence(
+    pub fn fence(
         &mut self,
         scope: &Scope,
         by: Option<(&Epoch, &Name)>,

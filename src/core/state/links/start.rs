@@ -13,7 +13,7 @@ use crate::state::catalog;
 use crate::state::error::RequestError;
 
 impl Execution<'_> {
-    pub(super) fn start_link(
+    pub fn start_link(
         &mut self,
         scope: &Scope,
         options: &v1::StartLinkRequest,

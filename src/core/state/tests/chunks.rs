@@ -25,7 +25,7 @@ fn new_pack(deadline_ms: u64, chunks: &[&Chunk]) -> (PackId, NewPack) {
 
 /// Each command is followed by a recount of all references.
 fn run(replica: &mut Replica, command: FileCommand) -> Result<Reply, Failure> {
-    let reply = replica.run(Command::File(command.into()));
+    let reply = replica.run(command);
     files::check_references(&replica.view()).unwrap();
     reply
 }

@@ -128,10 +128,9 @@ fn staged_rows_enter_the_feed_only_when_they_are_published() {
     replica.run(clone_now("c", "d")).unwrap();
     replica.edit("d", "a=1 b=1 c=1");
     let mut watch = Watch::now(&replica, "default/c");
-    let (clone, on_conflict) = (collection("d"), OnConflict::Refuse);
-    replica.run(ChangeCommand::Merge { clone, on_conflict, step_rows: 1 }).unwrap();
+    replica.run(Command::merge_clone(collection("d"), OnConflict::Refuse, 1)).unwrap();
     let layer = replica.layer_of("c");
-    let step = || CollectCommand::Advance(AdvanceLayer { layer, rows: 0, is_disk_full: false });
+    let step = || Command::AdvanceLayer(AdvanceLayer { layer, rows: 0, is_disk_full: false });
     replica.run(step()).unwrap();
     assert_eq!(watch.poll(&replica).unwrap(), "");
     for _ in 0..5 {

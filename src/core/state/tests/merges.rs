@@ -5,8 +5,8 @@ use crate::proto::internal::v1::AdvanceLayer;
 use crate::state::read;
 use crate::state::testing::*;
 
-fn merge(on_conflict: OnConflict, step_rows: u32) -> ChangeCommand {
-    ChangeCommand::Merge { clone: collection("d"), on_conflict, step_rows }
+fn merge(on_conflict: OnConflict, step_rows: u32) -> Command {
+    Command::merge_clone(collection("d"), on_conflict, step_rows)
 }
 
 /// `c` and its clone `d`, which have both changed the last key.
@@ -24,7 +24,7 @@ fn advance(replica: &mut Replica, steps: usize) {
     let layer = replica.layer_of("c");
     for _ in 0..steps {
         let step = AdvanceLayer { layer, rows: 1, is_disk_full: false };
-        replica.run(CollectCommand::Advance(step)).unwrap();
+        replica.run(Command::AdvanceLayer(step)).unwrap();
     }
 }
 
@@ -80,7 +80,7 @@ fn a_conflict_in_a_late_step_deletes_the_staged_rows_and_keeps_the_base() {
 fn a_merge_respects_the_limit_of_values_in_its_target() {
     let mut replica = conflicting();
     let settings = SettingsChange { value_bytes_max: Some(5), ..SettingsChange::default() };
-    replica.run(CollectionCommand::Configure { name: collection("c"), settings }).unwrap();
+    replica.run(Command::configure_collection(collection("c"), settings)).unwrap();
     assert_refused(replica.run(merge(OnConflict::Theirs, 0)), Code::ValueTooLarge);
 }
 
@@ -99,7 +99,7 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
         let moment = Moment::Index(replica.state.applied());
         replica.edit("c", "a=2 b- c=1");
         replica
-            .run(ChangeCommand::Reset { collection: collection("c"), moment, step_rows })
+            .run(Command::reset_collection(collection("c"), moment, step_rows))
             .unwrap();
         advance(&mut replica, 10);
         replica.assert_shows("c", "a=1 b=1");
