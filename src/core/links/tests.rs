@@ -144,7 +144,7 @@ fn after_a_forced_promotion_the_old_source_is_fenced_and_keeps_its_last_writes_i
     old.edit("unsent=1");
     new.change_link(LinkAction::ForcePromote);
     new.edit("c=3");
-    let failback = || old.run(Command::try_from(mirror_of("receiver")).unwrap());
+    let failback = || old.run(mirror_of("receiver"));
     assert_refused(failback(), Code::AlreadyExists);
     new.restart_jobs();
     old.until_link_is(LinkState::Fenced);

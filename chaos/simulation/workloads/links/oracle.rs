@@ -190,7 +190,7 @@ impl Oracle {
         let cluster = &mut self.clusters[at];
         cluster.past.push(now.clone());
         let old_link = std::mem::replace(&mut cluster.link, link.unwrap_or_default());
-        let done = entry.command.as_ref().filter(|_| entry.reply.is_ok());
+        let done = own_command(entry).filter(|_| entry.reply.is_ok());
         match done {
             Some(Command::SetRemote(_)) => cluster.set_up.0 = true,
             Some(Command::CreateNamespace(create)) if create.name == NAMESPACE => {
@@ -401,7 +401,7 @@ impl Oracle {
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
         let mut ended = Vec::new();
-        if let Some(command) = &entry.command
+        if let Some(command) = own_command(entry)
             && let Some((target, merge)) = self.plan_merge(at, command, before, view)
         {
             if let (Command::Merge(request), None) = (command, &merge.base) {
@@ -510,6 +510,19 @@ impl Oracle {
         figures.diffs += 1;
         Ok(())
     }
+}
+
+/// The workload of files clones and merges collections with the same names, in another namespace.
+fn own_command(entry: &Entry) -> Option<&Command> {
+    entry.command.as_ref().filter(|command| {
+        let subject = match command {
+            Command::CloneCollection(clone) => &clone.target,
+            Command::Merge(merge) => &merge.clone,
+            Command::Reset(reset) => &reset.collection,
+            _ => return true,
+        };
+        collection_in(subject).namespace.as_str() == NAMESPACE
+    })
 }
 
 fn is_about_link(command: &Command) -> bool {
