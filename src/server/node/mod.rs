@@ -1,7 +1,8 @@
-//! The runtime of one node: executes the outputs of the core and makes no decisions.
+//! The runtime of one node: executes the outputs of the core, and is the host of its jobs.
 //!
 //! It has three threads (raft, log, apply), tasks for the network, and the blocking pool for long
-//! operations. Decisions are made in the core, which the simulation tests.
+//! operations. It still decides what concerns only connections, keys, disk space, and the start and the end
+//! of the process. Everything else is decided in the core, which the simulation tests.
 
 mod addresses;
 mod administrators;
