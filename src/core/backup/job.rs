@@ -1,10 +1,12 @@
 //! Decides when the leader writes, proves and prunes the backups of a destination, and reports the results
 //! in the log.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
+use futures::future::{Either, select};
 
 use super::timeline::PERIODS_MS;
 use super::writer::{Inspection, Writer, logged_entries};
@@ -36,6 +38,7 @@ pub struct BackupJob {
     last_node: u64,
 }
 
+#[derive(Clone)]
 struct Destination {
     host: Arc<dyn Host>,
     url: String,
@@ -139,7 +142,12 @@ impl Job for BackupJob {
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         }
         let row = self.destination.row()?;
-        let error = match self.work(&row).await {
+        let following = Box::pin(self.destination.clone().follow_rate());
+        let worked = match select(following, Box::pin(self.work(&row))).await {
+            Either::Left((never, _)) => match never {},
+            Either::Right((worked, _)) => worked,
+        };
+        let error = match worked {
             Ok(step) => {
                 self.failures = Failures::default();
                 return Ok(step);
@@ -177,7 +185,6 @@ impl BackupJob {
 
     async fn work(&mut self, row: &BackupRow) -> Result<JobStep, BackupError> {
         let (destination, backup) = (&self.destination, row.status.clone().unwrap_or_default());
-        destination.traffic.rate.store(backup.rate, Ordering::Relaxed);
         let last_node = read::cluster(&*destination.host.state()?)?.1.last_node;
         let writer = self.session.as_ref().and_then(|session| session.writer.as_ref());
         let known = Known {
@@ -208,6 +215,16 @@ impl BackupJob {
 impl Destination {
     fn row(&self) -> Result<BackupRow, Failure> {
         Ok(backups::destination(&*self.host.state()?, &self.url)?)
+    }
+
+    /// A new limit must also reach a round that is running, which may take hours under the old one.
+    async fn follow_rate(self) -> Infallible {
+        loop {
+            if let Ok(BackupRow { status: Some(backup), .. }) = self.row() {
+                self.traffic.rate.store(backup.rate, Ordering::Relaxed);
+            }
+            self.host.sleep(POLL_MS).await;
+        }
     }
 
     async fn commit(&self, command: BackupCommand) -> Result<Index, BackupError> {
