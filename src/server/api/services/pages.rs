@@ -60,7 +60,7 @@ impl LinksService {
         call: ReadPagesRequest,
     ) -> Result<BoxStream<'static, Result<ReadPagesResponse, Status>>, Failure> {
         let arrived = Instant::now();
-        let mut request: PageRequest = decode_bounded("request", call.request)?;
+        let request: PageRequest = decode_bounded("request", call.request)?;
         let scope: Scope = request.scope.parse()?;
         client.require(&scope.namespace, Right::Read)?;
         let answers = self.partials.of(&client.name, Purpose::ReadPages(&scope));
@@ -68,7 +68,7 @@ impl LinksService {
         let first = match source.resume(&call.begun).await? {
             Some(interrupted) => interrupted,
             None => {
-                prepare_pages(&self.handle.host(), &source.client, &mut request).await?;
+                let request = source.prepare(request).await?;
                 let answers_ahead = call.answers_ahead.min(ANSWERS_AHEAD_MAX);
                 let prepared = Consistency::Stale { min_index: 0 };
                 source.read(Asked { request, answers_ahead }, prepared).await?
@@ -99,7 +99,8 @@ impl LinksService {
             note_push_progress(&host, client.principal(), &scope, progress).await?;
         }
         let partials = self.partials.of(&client.name, Purpose::WritePages(&scope));
-        let state = push_state(&host, &scope, Consistency::Linearizable).await?;
+        let reading = async move { push_state(&host, &scope, Consistency::Linearizable).await };
+        let state = self.handle.host().spawn(Priority::Normal, reading).await?;
         Ok(PushState { offset: partials.offset(&request.digest), ..state })
     }
 
@@ -145,6 +146,14 @@ impl LinksService {
 }
 
 impl Source {
+    /// It reads the disk, so it must not run on the threads of the API.
+    async fn prepare(&self, mut request: PageRequest) -> Result<PageRequest, Failure> {
+        let (host, client) = (self.service.handle.host(), self.client.clone());
+        let preparing =
+            async move { prepare_pages(&host, &client, &mut request).await.map(|()| request) };
+        self.service.handle.host().spawn(Priority::Normal, preparing).await
+    }
+
     /// The rest of an interrupted answer, if this node still has one.
     async fn resume(&self, begun: &[Piece]) -> Result<Option<Packed>, Failure> {
         let mut begun = begun.iter().take(ANSWERS_BEGUN_MAX);
