@@ -33,8 +33,10 @@ impl Connection {
         };
         let announced = remote.profile();
         if (&announced.ca_pem, &announced.endpoints) != (&known.ca_pem, &known.endpoints) {
-            host.commit(Command::set_remote(announced.clone(), true)).await?;
-            *known = announced;
+            // The client knows them either way, and the next call stores them if this one cannot.
+            if host.commit(Command::set_remote(announced.clone(), true)).await.is_ok() {
+                *known = announced;
+            }
         }
         Ok(remote.clone())
     }
@@ -49,6 +51,15 @@ fn suspended(name: &str) -> Failure {
 /// Marks a failure as that of another cluster.
 pub(super) fn of_remote(name: &str) -> impl Fn(Failure) -> Failure {
     move |failure| Failure { message: format!("remote {name}: {}", failure.message), ..failure }
+}
+
+/// A job that fails with `not_ready` only waits for the state of its own node. A link that is refused by a
+/// node of the other cluster is failing.
+pub(super) fn of_job(failure: Failure) -> Failure {
+    match failure.code {
+        Code::NotReady => Failure { code: Code::Unavailable, ..failure },
+        _ => failure,
+    }
 }
 
 /// Removes the slot of a dropped link at its source. If that fails, the slot stops keeping changes after

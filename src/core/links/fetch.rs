@@ -9,7 +9,7 @@ use futures::future::{Either, select};
 use futures::lock::Mutex;
 use prost::Message;
 
-use super::connection::{Connection, of_remote};
+use super::connection::{Connection, of_job, of_remote};
 use super::pacer::{LinkPacer, Setback, is_interruption};
 use super::pages::Arrived;
 use super::receiver::{apply_pages, link_request, record_failure};
@@ -244,7 +244,7 @@ impl Fetch {
         {
             self.note_own_step(step);
         }
-        Err(failure)
+        Err(of_job(failure))
     }
 
     /// The exchange stays valid after an entry of this job. Any other change of the link ends it.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::connection::{Connection, of_remote};
+use super::connection::{Connection, of_job, of_remote};
 use super::pacer::{LinkPacer, Setback, is_interruption};
 use super::pages::pack;
 use super::reports::with_reports;
@@ -94,7 +94,7 @@ impl<S: PushSource> Job for Push<S> {
                 self.shown.lock().failure = Some(failure_to_proto(&failure));
                 match has_advanced {
                     true => Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN }),
-                    false => Err(failure),
+                    false => Err(of_job(failure)),
                 }
             }
         }

@@ -8,8 +8,8 @@ use crate::host::{Host, Priority};
 use crate::kv::Family;
 use crate::memory::testing::{Cluster, noise, shown_in};
 use crate::proto::v1::{self, LinkState};
-use crate::state::testing::*;
 use crate::state::links;
+use crate::state::testing::*;
 use crate::storage::memory::Flip;
 
 const SCOPE: &str = "default/c";
@@ -218,4 +218,18 @@ fn a_push_without_a_node_gives_up_only_after_failures_in_a_row() {
     };
     assert_eq!(push_with(|number| matches!(number, 1 | 2 | 4 | 5)), Ok(()));
     assert_refused(push_with(|number| number > 0), Code::Unavailable);
+}
+
+#[test]
+fn what_a_node_has_learned_of_a_remote_does_not_undo_a_new_key_or_a_removal() {
+    let (_source, receiver) = pair();
+    let stored = links::remote(&*receiver.view(), "source").unwrap();
+    let moved = v1::Remote { endpoints: "moved:1".into(), ..stored.clone() };
+    let announce = |remote: &v1::Remote| receiver.run(Command::set_remote(remote.clone(), true));
+    assert!(announce(&moved).is_ok());
+    let with_old_key = v1::Remote { key_pem: "old".into(), ..moved.clone() };
+    assert_refused(announce(&with_old_key), Code::ConditionFailed);
+    let removal = v1::Remote { endpoints: String::new(), ..stored };
+    receiver.run(Command::set_remote(removal, false)).unwrap();
+    assert_refused(announce(&moved), Code::ConditionFailed);
 }

@@ -13,11 +13,7 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 
 impl Execution<'_> {
-    pub fn change_link(
-        &mut self,
-        scope: &Scope,
-        action: LinkAction,
-    ) -> Result<(), RequestError> {
+    pub fn change_link(&mut self, scope: &Scope, action: LinkAction) -> Result<(), RequestError> {
         let mut link = require_link(&self.transaction, scope)?;
         let state = status::state(&link, self.time());
         let explained = |refusal| explain(refusal, scope, state);

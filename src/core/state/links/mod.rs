@@ -28,9 +28,7 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::{Link, LinkProgress, ReceivePage};
 use crate::proto::v1;
-use crate::types::{
-    Code, CollectionName, Failure, Index, Name, Reply, Scope,
-};
+use crate::types::{Code, CollectionName, Failure, Index, Name, Reply, Scope};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
@@ -163,7 +161,14 @@ impl Execution<'_> {
             self.transaction.delete(&key);
             return Ok(Reply::Done);
         }
-        match rows::message::<v1::Remote>(view, &key)? {
+        let known = rows::message::<v1::Remote>(view, &key)?;
+        // A node stores what the other cluster has announced. That must not undo a new key, or a removal.
+        let is_announcement = replace && self.client.is_none();
+        if is_announcement && known.as_ref().is_none_or(|known| known.key_pem != new.key_pem) {
+            let message = format!("the remote {name} was replaced or removed meanwhile");
+            return Err(Failure::new(Code::ConditionFailed, message).into());
+        }
+        match known {
             Some(known) if !replace && known != *new => {
                 let failure =
                     Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));

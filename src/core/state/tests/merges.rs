@@ -98,9 +98,7 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
         replica.edit("c", "a=1 b=1");
         let moment = Moment::Index(replica.state.applied());
         replica.edit("c", "a=2 b- c=1");
-        replica
-            .run(Command::reset(collection("c"), moment, step_rows))
-            .unwrap();
+        replica.run(Command::reset(collection("c"), moment, step_rows)).unwrap();
         advance(&mut replica, 10);
         replica.assert_shows("c", "a=1 b=1");
     }
