@@ -1,4 +1,13 @@
-//! What both ends of a link compute alike: wanted ranges, their sums, and the clocks of the lineage.
+//! What both ends of a link compute alike: wanted ranges, their sums, and expiry times.
+//!
+//! A link copies collections from a *source* cluster to a *receiver*. A *wanted range* has keys that the
+//! receiver does not know to be equal to the source. Its *kind* says whether the source is to send the
+//! records (`Copy`), or only their *sum*, a hash. The list of wanted ranges is sorted by kind, and is
+//! processed in this order: `Copy`, `Refine`, `Compare`, `Prove`, `Verify`. An empty `end` means that a
+//! range has no upper bound.
+//!
+//! Each cluster has its own clocks. So clusters exchange times as *lineage time*: by the clocks of the
+//! first cluster that accepted writes for the data. Every other cluster stores its offset from them.
 
 use bytes::Bytes;
 
@@ -12,10 +21,11 @@ use crate::state::error::StateError;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget, VisibleRecord};
 use crate::state::read::read_view::ReadView;
 
-/// A page has at most one row for this many bytes, because small rows take as long to apply.
+/// A page has at most one row for this many bytes, because a small row takes as long to apply as a
+/// row of this size.
 const ROW_BYTES: usize = 256;
 
-/// The records of the smallest sums. One difference costs this much on the wire.
+/// How much one sum of the kind `Refine` covers. A single differing record causes a copy of this size.
 pub const REFINED_SIZE: ScanBudget = ScanBudget { rows: 12, bytes: 16 * KIB as u64 };
 
 pub fn page_size(page_bytes: u32) -> ScanBudget {
@@ -23,34 +33,50 @@ pub fn page_size(page_bytes: u32) -> ScanBudget {
     ScanBudget { rows: bytes / ROW_BYTES, bytes: bytes as u64 }
 }
 
-/// `self` is the offset of a cluster.
-impl Clock {
-    pub(super) fn to_lineage(self, local: RunningTime) -> Clock {
-        Clock {
-            ms: local.ms.cast_signed().saturating_sub(self.ms),
-            assumed_ahead_ms: local.assumed_ahead_ms.saturating_sub(self.assumed_ahead_ms),
-        }
+/// A point in time, by the clocks of the first cluster. The protocol has one message, `Clock`, for
+/// both times and offsets.
+pub type LineageTime = Clock;
+/// The local time of a cluster minus the lineage time.
+pub type ClockOffset = Clock;
+
+impl ClockOffset {
+    /// The offset of a cluster whose clocks show `local` at the time `lineage`.
+    pub(super) fn between(local: RunningTime, lineage: LineageTime) -> ClockOffset {
+        subtract(local, lineage)
     }
 
-    pub(super) fn to_local(self, lineage: Clock) -> RunningTime {
+    pub(super) fn to_lineage(self, local: RunningTime) -> LineageTime {
+        subtract(local, self)
+    }
+
+    pub(super) fn to_local(self, lineage: LineageTime) -> RunningTime {
         RunningTime {
             ms: lineage.ms.saturating_add(self.ms).max(0).cast_unsigned(),
             assumed_ahead_ms: lineage.assumed_ahead_ms.saturating_add(self.assumed_ahead_ms),
         }
     }
 
-    pub(super) fn commit_time(self, lineage: Clock, unix_ms: u64) -> CommitTime {
+    /// Converts the time of a commit at the source to local clocks. Unix time needs no conversion.
+    pub(super) fn commit_time(self, lineage: LineageTime, unix_ms: u64) -> CommitTime {
         let local = self.to_local(lineage);
         CommitTime { monotonic_ms: local.ms, assumed_ms: local.assumed_ms(), unix_ms }
     }
 }
 
+fn subtract(local: RunningTime, clock: Clock) -> Clock {
+    Clock {
+        ms: local.ms.cast_signed().saturating_sub(clock.ms),
+        assumed_ahead_ms: local.assumed_ahead_ms.saturating_sub(clock.assumed_ahead_ms),
+    }
+}
+
 #[derive(Default)]
 pub struct RangeRead {
-    /// The key at which the budget was spent.
+    /// The first unread key, if the budget ran out before the end of the range.
     pub rest: Option<Bytes>,
-    /// The rows of records that were read, and these together with the range deletions.
+    /// The rows of records that were read.
     pub size: ScanBudget,
+    /// `size`, plus the cost of loading the range deletions.
     pub work: ScanBudget,
 }
 
@@ -91,12 +117,12 @@ impl WantedRange {
 #[derive(Default)]
 pub struct RangeSum {
     hasher: blake3::Hasher,
-    /// BLAKE3 is several times faster on long inputs.
+    /// Input is collected here first, because BLAKE3 is several times faster on long inputs.
     pending: Vec<u8>,
 }
 
 impl RangeSum {
-    pub fn add(&mut self, record: &VisibleRecord<'_>, offset: Clock) {
+    pub fn add(&mut self, record: &VisibleRecord<'_>, offset: ClockOffset) {
         let expires = record.expires.map(|local| offset.to_lineage(local)).unwrap_or_default();
         self.pending.extend(expires.ms.to_le_bytes());
         self.pending.extend(expires.assumed_ahead_ms.to_le_bytes());
@@ -114,49 +140,53 @@ impl RangeSum {
     }
 }
 
-/// Adds a range after the others of its kind, unless one of them covers it.
+/// Adds a range after the others of its kind, unless a wanted range makes it unnecessary.
 pub fn want(wanted: &mut Vec<WantedRange>, range: WantedRange) {
-    let whole = WantedRange::whole(range.kind(), range.collection_id);
-    let copy = WantedRange::whole(Kind::Copy, range.collection_id);
-    let covers = |known: &WantedRange| {
-        *known == range || *known == whole || (*known == copy && range.kind() == Kind::Compare)
-    };
-    if wanted.iter().any(covers) {
+    let whole_collection = WantedRange::whole(range.kind(), range.collection_id);
+    let whole_copy = WantedRange::whole(Kind::Copy, range.collection_id);
+    let is_covered = wanted.contains(&range) || wanted.contains(&whole_collection);
+    let is_needless_comparison = range.kind() == Kind::Compare && wanted.contains(&whole_copy);
+    if is_covered || is_needless_comparison {
         return;
     }
-    if range == whole {
+    if range == whole_collection {
+        // The new range covers all others of its kind in this collection.
         wanted
             .retain(|known| known.kind != range.kind || known.collection_id != range.collection_id);
     }
-    wanted.insert(wanted.partition_point(|known| known.kind <= range.kind), range);
+    let position = wanted.partition_point(|known| known.kind <= range.kind);
+    wanted.insert(position, range);
 }
 
-/// Removes `sent` from the beginnings of the wanted ranges.
+/// Shortens each wanted range that begins with `sent`, and removes it if nothing remains.
 pub fn advance(wanted: &mut Vec<WantedRange>, sent: &WantedRange) {
     wanted.retain_mut(|range| {
         if !range.begins_with(sent) {
             return true;
         }
         range.start = sent.end.clone();
-        !sent.end.is_empty() && (range.end.is_empty() || sent.end < range.end)
+        let is_finished = sent.end.is_empty() || (!range.end.is_empty() && sent.end >= range.end);
+        !is_finished
     });
 }
 
 impl Member {
-    /// 0: the source has no such collection.
+    /// The id that this collection of the receiver has at the source, or 0 if the source lacks it.
     pub(super) fn source_id(&self) -> u64 {
         self.source.as_ref().map_or(0, |source| source.collection_id)
     }
 }
 
 impl Link {
+    /// Wants every collection of the source as a whole.
     pub(super) fn want_all(&mut self, kind: Kind) {
         for id in self.members.iter().map(Member::source_id).filter(|id| *id > 0) {
             want(&mut self.wanted, WantedRange::whole(kind, id));
         }
     }
 
-    /// Whether there is work that comes before ranges of this kind.
+    /// Whether there is work that comes before ranges of this kind. `tail` is set while a former source
+    /// still has writes of its own to replace, and that comes before every kind.
     pub(super) fn wants_before(&self, kind: Kind) -> bool {
         self.tail.is_some() || self.wanted.first().is_some_and(|range| range.kind() < kind)
     }

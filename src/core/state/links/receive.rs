@@ -1,5 +1,14 @@
 //! The receiver's side of a link: applies one page, and publishes when nothing is missing.
 //!
+//! A *page* is one piece of the source's answer. Its rows are *staged*: stored, but hidden from readers
+//! until the link *publishes*. The *cursor* is the link's position in the source's change feed, and a
+//! *wanted range* has keys that it must still copy or compare. The *catalog* lists the source's
+//! collections.
+//!
+//! An *epoch* is a period in which one cluster accepted the writes, and the *lineage* lists all epochs.
+//! A *fence* ends an epoch, and the *promotion* of a mirror begins the next. In a *failback*, the fenced
+//! former source becomes a mirror of the promoted cluster.
+//!
 //! The invariant: outside the wanted ranges and the changes after the cursor, the staged content equals
 //! the source. So when a page has caught up and no range is wanted, the staged content is exactly that
 //! of the source at the page's index.
@@ -15,7 +24,7 @@ use crate::limits::{
     CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, LINK_COLLECTIONS_MAX, SCAN_BOUND_BYTES_MAX,
 };
 use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Clock, Epoch, Link, Page};
+use crate::proto::internal::v1::{Epoch, Link, Page, SourceCollection, WantedRange};
 use crate::proto::{decode_bounded, failure_to_proto, settings_from};
 use crate::types::{
     CloneCollection, ClusterId, Code, Failure, Moment, Name, Scope, SettingsChange,
@@ -23,7 +32,7 @@ use crate::types::{
 };
 
 use super::phase::Phase;
-use super::ranges::{page_size, want};
+use super::ranges::{ClockOffset, LineageTime, page_size, want};
 use super::source::catalog_hash;
 use super::staging::Layers;
 use crate::state::apply::Execution;
@@ -40,24 +49,44 @@ fn validate(scope: &Scope, page: &Page, has_catalog: bool) -> Result<(), Failure
         validate_value("value", row.value.as_deref().unwrap_or_default())?;
         validate_content_type(&row.content_type)?;
     }
-    let (mut ids, mut names) = (BTreeSet::from([0]), BTreeSet::new());
-    let mut is_valid = page.catalog.len() <= LINK_COLLECTIONS_MAX
-        && (scope.name.is_none() || !has_catalog || page.catalog.len() == 1)
-        && page.lineage.len() <= EPOCHS_MAX
-        && page.lineage.iter().all(|epoch| epoch.cluster.len() <= size_of::<ClusterId>())
-        && page.cursor.as_ref().is_none_or(|cursor| cursor.key.len() <= SCAN_BOUND_BYTES_MAX)
-        && page.invalidated.len().max(page.ranges.len()) <= page_size(page.page_bytes).rows;
-    for collection in &page.catalog {
+    let is_catalog_valid =
+        has_unique_collections(&page.catalog)? && page.catalog.len() <= LINK_COLLECTIONS_MAX;
+    let is_one_collection = scope.name.is_some();
+    let fits_scope = !(is_one_collection && has_catalog) || page.catalog.len() == 1;
+    let sent_ranges = page.ranges.iter().flat_map(|sent| &sent.range);
+    let are_ranges_valid = page.invalidated.iter().chain(sent_ranges).all(is_valid_range);
+    if is_catalog_valid && fits_scope && are_ranges_valid && is_within_limits(page) {
+        Ok(())
+    } else {
+        Err(malformed())
+    }
+}
+
+/// Whether all ids and names differ. Fails if a name or a setting is invalid.
+fn has_unique_collections(catalog: &[SourceCollection]) -> Result<bool, Failure> {
+    // The id 0 is reserved: it stands for a collection that the source does not have.
+    let mut ids = BTreeSet::from([0]);
+    let mut names = BTreeSet::new();
+    let mut is_unique = true;
+    for collection in catalog {
         settings_from(collection.settings.clone())?;
-        is_valid &= ids.insert(collection.collection_id)
+        is_unique &= ids.insert(collection.collection_id)
             && names.insert(Name::parse("collection", &collection.name)?);
     }
-    for range in page.invalidated.iter().chain(page.ranges.iter().flat_map(|sent| &sent.range)) {
-        is_valid &= range.start.len().max(range.end.len()) <= SCAN_BOUND_BYTES_MAX
-            && (range.end.is_empty() || range.start < range.end)
-            && Kind::try_from(range.kind).is_ok();
-    }
-    if is_valid { Ok(()) } else { Err(malformed()) }
+    Ok(is_unique)
+}
+
+fn is_valid_range(range: &WantedRange) -> bool {
+    range.start.len().max(range.end.len()) <= SCAN_BOUND_BYTES_MAX
+        && (range.end.is_empty() || range.start < range.end)
+        && Kind::try_from(range.kind).is_ok()
+}
+
+fn is_within_limits(page: &Page) -> bool {
+    page.lineage.len() <= EPOCHS_MAX
+        && page.lineage.iter().all(|epoch| epoch.cluster.len() <= size_of::<ClusterId>())
+        && page.cursor.as_ref().is_none_or(|cursor| cursor.key.len() <= SCAN_BOUND_BYTES_MAX)
+        && page.invalidated.len().max(page.ranges.len()) <= page_size(page.page_bytes).rows
 }
 
 pub(super) fn malformed() -> Failure {
@@ -74,6 +103,7 @@ impl Execution<'_> {
         age_ms: u64,
     ) -> Result<(), RequestError> {
         let page: Page = decode_bounded("page", page.clone())?;
+        // Every page has the hash of the catalog, but most omit the catalog itself.
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
         link.failure = None;
@@ -84,15 +114,19 @@ impl Execution<'_> {
         // A page has a lineage only if the source is not in the epoch that the request named.
         let is_first_contact = link.lineage.is_empty();
         let has_lineage = !page.lineage.is_empty();
-        match (is_first_contact, has_lineage) {
-            (true, true) => link.lineage = page.lineage.clone(),
-            (true, false) => return Err(malformed().into()),
-            (false, true) => return self.follow_new_epoch(scope, link, page.lineage),
-            // The epoch of a failback is this cluster's own, so no other source can be in it.
-            (false, false) if link.phase().is_fenced() => return Err(self.diverged(scope)),
-            (false, false) => {}
+        if is_first_contact {
+            if !has_lineage {
+                return Err(malformed().into());
+            }
+            link.lineage = page.lineage.clone();
+        } else if has_lineage {
+            return self.follow_new_epoch(scope, link, page.lineage);
+        } else if link.phase().is_fenced() {
+            // A failback names this cluster's own epoch. A real successor would be in a later one.
+            return Err(self.diverged(scope));
         }
-        // A page of another answer lacks the catalog if an earlier page of that answer had it.
+        // Only the first page of an answer has the catalog. If that page was not applied, the link
+        // cannot interpret the later ones.
         let knows_catalog = has_catalog || page.catalog_hash == link.catalog_hash;
         if page.previous != link.cursor || !knows_catalog {
             let message = "the page does not continue the last one";
@@ -108,7 +142,8 @@ impl Execution<'_> {
         link: &mut Link,
         page: &Page,
     ) -> Result<(), RequestError> {
-        if !page.is_fenced && !page.lineage.is_empty() {
+        let is_in_other_epoch = !page.lineage.is_empty();
+        if !page.is_fenced && is_in_other_epoch {
             return Err(self.diverged(scope));
         }
         link.set_phase(&Phase::ForcePromoted { is_fencing: !page.is_fenced });
@@ -128,14 +163,15 @@ impl Execution<'_> {
         if page.catalog_hash != link.catalog_hash {
             self.bind_members(scope, link, page)?;
         }
-        let layers = link.members.iter().map(|member| (member.source_id(), member.layer));
-        let layers: Layers = layers.filter(|(id, _)| *id > 0).collect();
+        let layers = link.layers_by_source_id();
         link.want_invalidated(&layers, page);
         self.stage_rows(link, &layers, page)?;
         self.compare_sums(link, &layers, page, time)?;
         self.want_own_changes(scope, link)?;
         link.note_position(page);
-        if page.caught_up && !link.wants_before(Kind::Verify) {
+        // A periodic verification is the only work that does not delay a publication.
+        let is_complete = page.caught_up && !link.wants_before(Kind::Verify);
+        if is_complete {
             self.publish(scope, link, time)?;
             self.note_published(link, page, age_ms);
             let next = link.phase().after_publication(page.is_fenced);
@@ -144,13 +180,13 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Clusters whose clocks agree use the same expiry times. Otherwise each record keeps the time to
-    /// live that it had left.
-    fn offset_from(&self, source_time: Clock) -> Clock {
-        let offset = source_time.to_lineage(self.time().deadline(0));
+    /// How far this cluster's clocks are ahead of the source's. A small difference counts as none, so
+    /// both clusters use the same expiry times. Otherwise each record keeps its remaining time to live.
+    fn offset_from(&self, source_time: LineageTime) -> ClockOffset {
+        let offset = ClockOffset::between(self.time().deadline(0), source_time);
         let is_small =
             offset.ms.unsigned_abs() <= CLOCK_SKEW_MS_MAX && offset.assumed_ahead_ms == 0;
-        if is_small { Clock::default() } else { offset }
+        if is_small { ClockOffset::default() } else { offset }
     }
 
     fn diverged(&self, scope: &Scope) -> RequestError {
@@ -167,59 +203,80 @@ impl Execution<'_> {
         Failure::new(Code::Diverged, message).hint(hint).into()
     }
 
-    /// The source is in another epoch than this link.
+    /// Continues with a source that has begun one or more epochs after the link's last one. Fails if
+    /// the source's lineage does not extend that of the link.
     fn follow_new_epoch(
         &mut self,
         scope: &Scope,
         link: &mut Link,
         lineage: Vec<Epoch>,
     ) -> Result<(), RequestError> {
-        let Some([next, later @ ..]) = lineage.strip_prefix(&link.lineage[..]) else {
+        let Some(new_epochs @ [first_new, ..]) = lineage.strip_prefix(&link.lineage[..]) else {
             return Err(self.diverged(scope));
         };
+        // The promoted cluster had the writes of the link's epoch up to this index, and no later ones.
+        let handover_index = first_new.previous_index;
+        let old_phase = link.phase();
+        // The cursor and the collection ids belong to the cluster of the old epoch.
         link.forget_position();
-        let phase = link.phase();
-        link.set_phase(&phase.clone().after_new_epoch());
-        if phase.is_fenced() {
+        link.set_phase(&old_phase.clone().after_new_epoch());
+
+        let has_lost_writes = if old_phase.is_fenced() {
+            // This cluster is the former source. Its layers are now frozen as those of a mirror.
             self.update_reasons(link)?;
-            if self.has_changed(scope, next.previous_index)? {
-                link.lost = self.clone_lost(scope)?.to_string();
-            }
-            // Only after a single promotion do the feeds of both sides name all differences.
-            if later.is_empty() {
-                link.from_index = next.opened_index;
-                link.tail = Some(cursor_after(&self.transaction, scope, next.previous_index)?);
-            }
-        } else if phase.is_mirror()
-            && link.lost.is_empty()
-            && link.changed_index > next.previous_index
-        {
-            // This mirror was ahead of the one that was promoted.
+            self.has_changed(scope, handover_index)?
+        } else {
+            let was_ahead_of_promoted = link.changed_index > handover_index;
+            let has_clone_already = !link.lost.is_empty();
+            old_phase.is_mirror() && was_ahead_of_promoted && !has_clone_already
+        };
+        if has_lost_writes {
             link.lost = self.clone_lost(scope)?.to_string();
         }
-        link.changed_index = 0;
-        link.lineage = lineage;
-        link.is_current = false;
-        link.verified_ms = 0;
+        // After several promotions, a third cluster may have written, so everything is compared.
+        if old_phase.is_fenced() && new_epochs.len() == 1 {
+            self.fail_back_by_feeds(scope, link, first_new)?;
+        }
+        link.adopt_lineage(lineage);
         Ok(())
     }
 
-    /// Keeps the content of a scope, whose last writes the new source does not have.
-    fn clone_lost(&mut self, scope: &Scope) -> Result<Scope, RequestError> {
-        let free = |text: String| {
+    /// Both clusters had the same content when `epoch` began. So they differ only in the keys that
+    /// their two change feeds name since then, and the link fetches only these.
+    fn fail_back_by_feeds(
+        &self,
+        scope: &Scope,
+        link: &mut Link,
+        epoch: &Epoch,
+    ) -> Result<(), RequestError> {
+        // `from_index` is a position in the source's feed, and `tail` is one in this cluster's own.
+        link.from_index = epoch.opened_index;
+        link.tail = Some(cursor_after(&self.transaction, scope, epoch.previous_index)?);
+        Ok(())
+    }
+
+    /// The first name for the clone of a scope that is valid and not in use.
+    fn name_for_lost(&self, scope: &Scope) -> Result<Scope, Failure> {
+        let if_free = |text: String| {
             let name = Name::parse("clone", &text).ok()?;
             let lost = match scope.name {
                 Some(_) => Scope::from(&scope.with_name(name)),
                 None => Scope::from(&name),
             };
-            catalog::scope_id(&self.transaction, &lost).is_err().then_some(lost)
+            let is_free = catalog::scope_id(&self.transaction, &lost).is_err();
+            is_free.then_some(lost)
         };
-        let (name, index) = (scope.name.as_ref().unwrap_or(&scope.namespace), self.index());
+        let name = scope.name.as_ref().unwrap_or(&scope.namespace);
+        let index = self.index();
         let names =
             [format!("{name}.lost"), format!("{name}.lost-{index}"), format!("lost-{index}")];
-        let lost = names.into_iter().find_map(free);
-        let lost =
-            lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))?;
+        let lost = names.into_iter().find_map(if_free);
+        lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))
+    }
+
+    /// Clones a scope whose last writes the new source lacks, so that an operator can recover them.
+    fn clone_lost(&mut self, scope: &Scope) -> Result<Scope, RequestError> {
+        let lost = self.name_for_lost(scope)?;
         match scope.collection().zip(lost.collection()) {
             Some((source, target)) => {
                 let (moment, settings) = (Moment::Now, SettingsChange::default());
@@ -232,7 +289,21 @@ impl Execution<'_> {
 }
 
 impl Link {
-    /// Wants the ranges that the source has deleted or replaced, or everything after a gap.
+    /// Enters the last epoch of a lineage, in which nothing is published or verified yet.
+    fn adopt_lineage(&mut self, lineage: Vec<Epoch>) {
+        self.lineage = lineage;
+        self.changed_index = 0;
+        self.is_current = false;
+        self.verified_ms = 0;
+    }
+
+    fn layers_by_source_id(&self) -> Layers {
+        let with_source = self.members.iter().filter(|member| member.source_id() > 0);
+        with_source.map(|member| (member.source_id(), member.layer)).collect()
+    }
+
+    /// Wants the ranges that the source has deleted or replaced. Compares everything if these are too
+    /// many, or after a *gap*: the source no longer has the changes that follow the cursor.
     fn want_invalidated(&mut self, layers: &Layers, page: &Page) {
         for range in
             page.invalidated.iter().filter(|range| layers.contains_key(&range.collection_id))
@@ -240,8 +311,10 @@ impl Link {
             want(&mut self.wanted, range.clone());
         }
         let wanted_bytes = || self.wanted.iter().map(Message::encoded_len).sum::<usize>();
-        if page.has_gap || (!page.invalidated.is_empty() && wanted_bytes() > WANTED_BYTES_MAX) {
-            // A first copy keeps its place after a gap, because copying is faster than comparing.
+        let has_overflowed = !page.invalidated.is_empty() && wanted_bytes() > WANTED_BYTES_MAX;
+        if page.has_gap || has_overflowed {
+            // Ranges without an end, such as the rest of a first copy, stay wanted after a gap, because
+            // copying is faster than comparing.
             let keeps_copies = wanted_bytes() <= WANTED_BYTES_MAX;
             self.wanted.retain(|range| keeps_copies && range.end.is_empty());
             self.want_all(Kind::Compare);
@@ -255,6 +328,7 @@ impl Link {
         self.source_records = page.source_records;
         self.source_bytes = page.source_bytes;
         if page.cursor.is_none() {
+            // Only a copy of a fixed moment has no cursor. Later requests must name the same index.
             self.moment_index = page.index;
         }
         self.source_has_ended = page.has_ended && self.phase() == Phase::Mirror;

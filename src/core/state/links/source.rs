@@ -2,6 +2,12 @@
 //!
 //! Pages first bring the receiver's cursor up to the view, and only then answer wanted ranges. So every
 //! range is copied or compared at its own moment, and the source retains no old values for a slow link.
+//!
+//! The *cursor* is the receiver's position in the change feed of a *scope* (a collection or a namespace).
+//! A *wanted range* has keys of which the receiver asks for the records, or for their *sum*, a hash. A
+//! *slot* keeps the feed from being deleted before the receiver has read it. An *epoch* is a period in
+//! which one cluster accepted the writes, and the *lineage* lists all epochs. A *fence* ends an epoch:
+//! the source refuses writes, so that a mirror can be promoted.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +27,7 @@ use crate::proto::v1::StartLinkRequest;
 use crate::proto::v1::event::Kind as Event;
 use crate::types::{Code, CollectionId, Command, Failure, Name, Scope, SetSlot};
 
-use super::ranges::{REFINED_SIZE, RangeSum, advance, page_size, want};
+use super::ranges::{ClockOffset, REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::{collections_of, find_link, refused};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
@@ -33,7 +39,7 @@ use crate::state::{catalog, rows};
 
 /// A slot is moved at most this often, ms.
 const SLOT_INTERVAL_MS: u64 = 60_000;
-/// The records of one sum.
+/// How much one sum covers.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
 /// Comparing records is faster than writing them by about this factor.
 const SUM_SPEEDUP: usize = 4;
@@ -78,30 +84,43 @@ pub fn prepare(
         return Ok(commands);
     }
     if request.fence && !link.phase().is_fenced_for(&request.slot) {
-        let (epoch, slot) = (request.epoch.clone().unwrap_or_default(), name.to_string());
+        // A receiver that is already promoted only needs the writes to stop, as they have after a fence
+        // by an operator.
         let is_needed = !(request.fence_only && link.phase().is_fenced_by_hand());
-        let fence = Fence { scope: scope.to_string(), epoch: Some(epoch), slot };
+        let epoch = Some(request.epoch.clone().unwrap_or_default());
+        let fence = Fence { scope: scope.to_string(), epoch, slot: name.to_string() };
         commands.push((Command::Fence(fence), is_needed));
     }
-    if request.fence || request.moment.is_some() {
-        return Ok(commands);
+    let needs_slot = !request.fence && request.moment.is_none();
+    if needs_slot {
+        commands.extend(slot_commands(view, request, scope, name, now_ms)?);
     }
-    let (lag_ms_max, published_ms) = (request.lag_ms_max, request.published_ms);
+    Ok(commands)
+}
+
+/// The commands that create or move the receiver's slot, in the form that `prepare` returns.
+fn slot_commands(
+    view: &dyn View,
+    request: &PageRequest,
+    scope: Scope,
+    name: Name,
+    now_ms: u64,
+) -> Result<Vec<(Command, bool)>, RequestError> {
+    let PageRequest { lag_ms_max, published_ms, .. } = *request;
+    // A slot with a lag limit stops the writes when it is too old, so it must move well before that.
     let interval_ms =
         if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
-    match rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
-        Some(slot) if slot.collection_id != cursor_after(view, &scope, 0)?.scope_id => {
-            let (namespace, name) = (scope.namespace.clone(), name.clone());
-            commands.push((Command::drop_slot(namespace, name), false));
+    let mut commands = Vec::new();
+    if let Some(slot) = rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
+        let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
+        if is_for_other_collection {
+            commands.push((Command::drop_slot(scope.namespace.clone(), name.clone()), false));
+        } else if slot.lag_ms_max == lag_ms_max && now_ms < slot.set_at.monotonic_ms + interval_ms {
+            return Ok(Vec::new());
         }
-        Some(slot)
-            if slot.lag_ms_max == lag_ms_max && now_ms < slot.set_at.monotonic_ms + interval_ms =>
-        {
-            return Ok(commands);
-        }
-        _ => {}
     }
-    // After a forced promotion, a failback needs the changes since the published content.
+    // The slot stays at the receiver's published content, not at its cursor. If the receiver is promoted
+    // by force, this cluster needs its own changes since that content in order to become a mirror.
     let index = match (request.published_index, &request.cursor) {
         (0, Some(cursor)) => cursor.index.saturating_sub(1),
         (published, _) => published,
@@ -214,7 +233,7 @@ struct Source<'a> {
     view: &'a dyn View,
     request: &'a PageRequest,
     scope: Scope,
-    offset: Clock,
+    offset: ClockOffset,
     collections: BTreeMap<CollectionId, ReadView>,
     /// What the receiver will want after the pages so far.
     wanted: Vec<WantedRange>,
@@ -225,9 +244,11 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
+    /// Lists the collections of the scope, opens a read view of each, and completes the header.
     fn read_catalog(&mut self) -> Result<Vec<SourceCollection>, RequestError> {
         let Applied { mut index, mut time, .. } = rows::required(self.view, &Key::Applied)?;
-        let (mut catalog, mut has_mirror) = (Vec::new(), is_mirror(self.view, &self.scope)?);
+        let mut catalog = Vec::new();
+        let mut has_mirror = is_mirror(self.view, &self.scope)?;
         for (name, entry) in collections_of(self.view, &self.scope)? {
             if self.scope.name.is_none() && name.name.is_temporary() {
                 continue;
@@ -267,55 +288,80 @@ impl Source<'_> {
         Ok(catalog)
     }
 
-    /// At least one page.
+    /// The pages of the answer. There is at least one.
     fn read(&mut self) -> Result<Vec<Page>, RequestError> {
         let PageRequest { cursor, from_index, moment, page_bytes, total_bytes, .. } = self.request;
-        self.header.cursor = match (cursor, *from_index) {
-            (None, 0) => return Ok(vec![self.gap()?]),
-            (_, index) if moment.is_some() && index != self.header.index => {
-                return Ok(vec![self.gap()?]);
-            }
-            _ if moment.is_some() => None,
-            (None, index) => Some(cursor_after(self.view, &self.scope, index)?),
-            (Some(cursor), _) => Some(FeedCursor { with_content: false, ..cursor.clone() }),
-        };
+        let has_no_position = cursor.is_none() && *from_index == 0;
+        let is_other_moment = moment.is_some() && *from_index != self.header.index;
+        if has_no_position || is_other_moment {
+            return Ok(vec![self.gap()?]);
+        }
+        self.header.cursor = self.first_cursor()?;
         self.header.caught_up = moment.is_some();
         self.wanted.retain(|range| self.collections.contains_key(&range.collection_id));
-        let (size, mut pages) = (page_size(*page_bytes), Vec::new());
-        let mut total_left = (*total_bytes as usize).min(PAGES_BYTES_MAX);
+
+        let size = page_size(*page_bytes);
+        // Even a page with little content has cost work, so it counts as half a full one.
+        let page_cost_min = size.bytes as usize / 2;
+        let mut bytes_left = (*total_bytes as usize).min(PAGES_BYTES_MAX);
+        let mut pages = Vec::new();
         loop {
-            let mut page = self.header.clone();
-            if let Some(cursor) = page.cursor.as_ref().filter(|_| !page.caught_up) {
-                let changes = match feed(self.view, &self.scope, cursor, true, size) {
-                    Err(RequestError::Refused(failure)) if failure.code == Code::BelowGcHorizon => {
-                        return Ok(vec![self.gap()?]);
-                    }
-                    changes => changes?,
-                };
-                self.header.cursor = Some(changes.cursor);
-                self.header.caught_up = changes.caught_up;
-                page = self.header.clone();
-                self.work_bytes += changes.cost_bytes;
-                changes.events.into_iter().for_each(|event| self.add_change(&mut page, event));
-            }
-            if page.caught_up {
-                let bytes = page.rows.iter().map(Message::encoded_len).sum::<usize>() as u64;
-                let left = size.minus(ScanBudget { rows: page.rows.len(), bytes });
-                self.add_ranges(&mut page, left)?;
-            }
-            // Even a page with little content has cost work.
-            total_left = total_left.saturating_sub(page.encoded_len().max(size.bytes as usize / 2));
+            let Some(page) = self.next_page(size)? else { return Ok(vec![self.gap()?]) };
+            bytes_left = bytes_left.saturating_sub(page.encoded_len().max(page_cost_min));
             self.header.previous = page.cursor.clone();
             pages.push(page);
-            let is_costly = pages.len() == PAGES_MAX || self.work_bytes > SCAN_PAGE_READ_BYTES_MAX;
             let is_complete = self.header.caught_up && self.wanted.is_empty();
-            if is_complete || total_left < size.bytes as usize / 2 || is_costly {
+            let is_full = bytes_left < page_cost_min;
+            let is_costly = pages.len() == PAGES_MAX || self.work_bytes > SCAN_PAGE_READ_BYTES_MAX;
+            if is_complete || is_full || is_costly {
                 return Ok(pages);
             }
         }
     }
 
-    /// The page with which a receiver begins at this view.
+    /// Where the answer begins in the feed. A copy of a fixed moment does not read the feed.
+    fn first_cursor(&self) -> Result<Option<FeedCursor>, RequestError> {
+        if self.request.moment.is_some() {
+            return Ok(None);
+        }
+        Ok(Some(match &self.request.cursor {
+            Some(cursor) => FeedCursor { with_content: false, ..cursor.clone() },
+            None => cursor_after(self.view, &self.scope, self.request.from_index)?,
+        }))
+    }
+
+    /// Fills a page with changes, and with wanted ranges once no change is left. Returns None if the
+    /// changes after the cursor have been deleted.
+    fn next_page(&mut self, size: ScanBudget) -> Result<Option<Page>, RequestError> {
+        let mut events = Vec::new();
+        if !self.header.caught_up
+            && let Some(cursor) = &self.header.cursor
+        {
+            let changes = match feed(self.view, &self.scope, cursor, true, size) {
+                Err(RequestError::Refused(failure)) if failure.code == Code::BelowGcHorizon => {
+                    return Ok(None);
+                }
+                changes => changes?,
+            };
+            self.header.cursor = Some(changes.cursor);
+            self.header.caught_up = changes.caught_up;
+            self.work_bytes += changes.cost_bytes;
+            events = changes.events;
+        }
+        let mut page = self.header.clone();
+        for event in events {
+            self.add_change(&mut page, event);
+        }
+        if page.caught_up {
+            let bytes = page.rows.iter().map(Message::encoded_len).sum::<usize>() as u64;
+            let space_left = size.minus(ScanBudget { rows: page.rows.len(), bytes });
+            self.add_ranges(&mut page, space_left)?;
+        }
+        Ok(Some(page))
+    }
+
+    /// A page that gives the receiver a new position at this view. The changes before that position are
+    /// unknown, so the receiver must compare everything.
     fn gap(&self) -> Result<Page, RequestError> {
         let cursor = cursor_after(self.view, &self.scope, self.header.index)?;
         let cursor = self.request.moment.is_none().then_some(cursor);
@@ -324,14 +370,17 @@ impl Source<'_> {
 
     fn add_change(&mut self, page: &mut Page, event: FeedEvent) {
         let FeedEvent { kind, collection_id, key, value, end, .. } = event;
+        if !self.collections.contains_key(&collection_id) {
+            return;
+        }
         let kind = match kind {
-            _ if !self.collections.contains_key(&collection_id) => return,
             Event::Put | Event::Delete => {
                 return page.rows.push(self.row(collection_id, key, value));
             }
             Event::DeleteRange | Event::Truncate => Kind::Copy,
             Event::Create | Event::Enter => Kind::Compare,
-            // A failback finds its collections by name.
+            // Before its first publication, a receiver matches collections by name. After a rename, it
+            // may have matched the wrong one.
             Event::Rename if self.request.published_index == 0 => Kind::Compare,
             Event::Rename | Event::Configure | Event::Drop | Event::Unspecified => return,
         };
@@ -351,37 +400,74 @@ impl Source<'_> {
         Row { collection_id, key, value, content_type: content_type.unwrap_or_default(), expires }
     }
 
-    fn add_ranges(&mut self, page: &mut Page, mut left: ScanBudget) -> Result<(), RequestError> {
-        while left.rows > 0
-            && left.bytes > 0
-            && (self.work_bytes <= SCAN_PAGE_READ_BYTES_MAX || page.ranges.is_empty())
-            && let Some(mut range) = self.wanted.first().cloned()
-        {
-            let (id, mut sum) = (range.collection_id, None);
-            let read_view = &self.collections[&id];
-            let read = if range.kind() == Kind::Copy {
-                range.read(self.view, read_view, left, |record| {
-                    page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
-                })?
+    /// Answers the first wanted ranges until the page is full.
+    fn add_ranges(
+        &mut self,
+        page: &mut Page,
+        mut space_left: ScanBudget,
+    ) -> Result<(), RequestError> {
+        while let Some(mut range) = self.wanted.first().cloned() {
+            let is_full = space_left.rows == 0 || space_left.bytes == 0;
+            // A page answers one range whatever it costs, so that the link makes progress.
+            let is_costly = self.work_bytes > SCAN_PAGE_READ_BYTES_MAX && !page.ranges.is_empty();
+            if is_full || is_costly {
+                break;
+            }
+            let RangeAnswer { read, cost, sum } = if range.kind() == Kind::Copy {
+                self.copy_range(page, &range, space_left)?
             } else {
-                let sum = sum.insert(RangeSum::default());
-                let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
-                let size = ScanBudget { rows: size.rows.min(left.rows * SUM_SPEEDUP), ..size };
-                range.read(self.view, read_view, size, |record| sum.add(&record, self.offset))?
-            };
-            let speedup = if sum.is_some() { SUM_SPEEDUP } else { 1 };
-            let cost = ScanBudget {
-                rows: read.size.rows / speedup,
-                bytes: read.size.bytes / speedup as u64,
+                self.sum_range(&range, space_left)?
             };
             self.work_bytes += read.work.bytes;
-            range.end = read.rest.unwrap_or(range.end);
-            left =
-                left.minus(cost).minus(ScanBudget { rows: 1, bytes: range.encoded_len() as u64 });
+            if let Some(unread_key) = read.rest {
+                range.end = unread_key;
+            }
+            let bounds_cost = ScanBudget { rows: 1, bytes: range.encoded_len() as u64 };
+            space_left = space_left.minus(cost).minus(bounds_cost);
             advance(&mut self.wanted, &range);
-            let sum = sum.map(|sum| sum.finish()).unwrap_or_default();
             page.ranges.push(SentRange { range: Some(range), sum });
         }
         Ok(())
     }
+
+    /// Adds the first records of a range to a page.
+    fn copy_range(
+        &self,
+        page: &mut Page,
+        range: &WantedRange,
+        space_left: ScanBudget,
+    ) -> Result<RangeAnswer, RequestError> {
+        let id = range.collection_id;
+        let read = range.read(self.view, &self.collections[&id], space_left, |record| {
+            page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
+        })?;
+        Ok(RangeAnswer { cost: read.size, read, sum: Bytes::new() })
+    }
+
+    /// Computes one sum, of the first records of a range.
+    fn sum_range(
+        &self,
+        range: &WantedRange,
+        space_left: ScanBudget,
+    ) -> Result<RangeAnswer, RequestError> {
+        let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
+        let budget = ScanBudget { rows: size.rows.min(space_left.rows * SUM_SPEEDUP), ..size };
+        let read_view = &self.collections[&range.collection_id];
+        let mut sum = RangeSum::default();
+        let read =
+            range.read(self.view, read_view, budget, |record| sum.add(&record, self.offset))?;
+        let cost = ScanBudget {
+            rows: read.size.rows / SUM_SPEEDUP,
+            bytes: read.size.bytes / SUM_SPEEDUP as u64,
+        };
+        Ok(RangeAnswer { read, cost, sum: sum.finish() })
+    }
+}
+
+struct RangeAnswer {
+    read: RangeRead,
+    /// How much of the page's budget the answer takes.
+    cost: ScanBudget,
+    /// Empty for a copy.
+    sum: Bytes,
 }

@@ -1,4 +1,10 @@
 //! Reads of links and remotes: their state for people, and the next request for the source.
+//!
+//! A *link* copies or mirrors a *scope* (a collection or a namespace) from a *source* in another
+//! cluster, which is reached through a *remote*. The link *publishes* when it shows readers what it
+//! has received. Its *wanted ranges* are the keys that it must still copy or compare. An *epoch* is
+//! a period in which one cluster accepted the writes, and the *lineage* lists all epochs. A *fence*
+//! ends an epoch: the source then refuses writes.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,9 +14,9 @@ use crate::kv::View;
 use crate::limits::{KIB, LINK_HEARTBEAT_MS};
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Link, Page, PageRequest, Published};
+use crate::proto::internal::v1::{Link, Page, PageRequest, Published, WantedRange};
 use crate::proto::v1::{self, LinkState};
-use crate::types::{Code, CollectionName, Failure, Moment, Name, Scope, ShownDuration};
+use crate::types::{Code, CollectionName, Failure, Index, Moment, Name, Scope, ShownDuration};
 
 use super::phase::Phase;
 use super::ranges::advance;
@@ -66,16 +72,11 @@ pub fn next_request(
     let options = link.options.clone().unwrap_or_default();
     let is_fencing = link.phase().is_fencing();
     let fence_only = !link.phase().is_receiving();
-    // After a forced promotion, the last epoch is this cluster's own, and the fence is for the one before.
-    let mut epochs = link.lineage.iter().rev();
-    let epoch = if fence_only { epochs.nth(1) } else { epochs.next() };
-    let published = link.published.filter(|_| link.is_current).unwrap_or_default();
-    let mut bytes = 0;
-    let wanted = link.wanted.iter().take_while(|range| {
-        bytes += range.encoded_len();
-        // A promotion does not wait for a comparison.
-        bytes <= REQUEST_BYTES && !(is_fencing && range.kind() == Kind::Verify)
-    });
+    // After a forced promotion, the last epoch is this cluster's own. The request then names the
+    // epoch before it, which the former source must end.
+    let mut newest_first = link.lineage.iter().rev();
+    let epoch = if fence_only { newest_first.nth(1) } else { newest_first.next() };
+    let published = link.published_in_epoch().unwrap_or_default();
     let request = PageRequest {
         scope: options.source,
         slot: status.slot.clone(),
@@ -88,7 +89,7 @@ pub fn next_request(
             index => (&Moment::Index(index)).into(),
         },
         catalog_hash: link.catalog_hash,
-        wanted: wanted.cloned().collect(),
+        wanted: ranges_to_request(&link),
         published_index: published.source_index,
         published_ms: published.source_ms,
         lag_ms_max: options.lag_ms_max,
@@ -100,6 +101,22 @@ pub fn next_request(
     Ok((status, Some(request)))
 }
 
+/// The first wanted ranges, as many as fit one request.
+fn ranges_to_request(link: &Link) -> Vec<WantedRange> {
+    let is_fencing = link.phase().is_fencing();
+    let mut ranges = Vec::new();
+    let mut bytes = 0;
+    for range in &link.wanted {
+        bytes += range.encoded_len();
+        let would_delay_promotion = is_fencing && range.kind() == Kind::Verify;
+        if bytes > REQUEST_BYTES || would_delay_promotion {
+            break;
+        }
+        ranges.push(range.clone());
+    }
+    ranges
+}
+
 /// The request that probably follows these pages. During a long copy, the receiver sends it while it
 /// still applies them.
 pub fn following_request(request: PageRequest, pages: &[Bytes]) -> Option<PageRequest> {
@@ -107,11 +124,14 @@ pub fn following_request(request: PageRequest, pages: &[Bytes]) -> Option<PageRe
     request_after(request, &pages.collect::<Option<Vec<Page>>>()?)
 }
 
-/// The same for the source, which may answer that request before it arrives.
+/// The request that follows these pages, if it can be predicted and has ranges to copy or compare.
+/// The source may answer it before it arrives.
 pub fn request_after(mut request: PageRequest, pages: &[Page]) -> Option<PageRequest> {
     for page in pages {
-        if page.has_gap || page.catalog_hash != request.catalog_hash || !page.invalidated.is_empty()
-        {
+        let adds_wanted_ranges = page.has_gap
+            || page.catalog_hash != request.catalog_hash
+            || !page.invalidated.is_empty();
+        if adds_wanted_ranges {
             return None;
         }
         for range in page.ranges.iter().flat_map(|sent| &sent.range) {
@@ -122,8 +142,9 @@ pub fn request_after(mut request: PageRequest, pages: &[Page]) -> Option<PageReq
     request.wanted.first().is_some_and(|range| range.kind() < Kind::Verify).then_some(request)
 }
 
-/// Whether many requests after this one can be foreseen. Answers to wrong ones cross in vain. A comparison
-/// finds ranges to copy, and a long request may lack ranges that the next one has.
+/// Whether the source can predict many requests after this one. A wrong prediction wastes bandwidth.
+/// It is likely after a comparison, which finds new ranges to copy, and after a long request, which
+/// may not have had space for all wanted ranges.
 pub fn may_answer_ahead(request: &PageRequest) -> bool {
     request.encoded_len() < REQUEST_BYTES / 2
         && request.wanted.iter().all(|range| !matches!(range.kind(), Kind::Refine | Kind::Compare))
@@ -143,13 +164,20 @@ pub fn list_links(view: &dyn View, now: CommitTime) -> Result<Vec<(Scope, v1::Li
     select_links(view, None, described)?.into_iter().collect()
 }
 
+impl Link {
+    /// The last publication, unless its content is from an earlier epoch.
+    fn published_in_epoch(&self) -> Option<Published> {
+        self.published.filter(|_| self.is_current)
+    }
+}
+
 impl Published {
     /// An upper bound of the time since the source had this content, ms.
     fn age_at(&self, now: CommitTime) -> u64 {
         now.assumed_ms.saturating_sub(self.at_ms).saturating_add(self.age_ms)
     }
 
-    /// An idle source is not late until its heartbeat is.
+    /// Whether the next publication is not overdue. An idle source only sends heartbeats.
     fn is_recent(&self, now: CommitTime) -> bool {
         now.assumed_ms.saturating_sub(self.at_ms)
             <= self.age_ms.saturating_add(2 * LINK_HEARTBEAT_MS)
@@ -157,25 +185,34 @@ impl Published {
 }
 
 pub(super) fn state(link: &Link, now: CommitTime) -> LinkState {
-    let code =
-        link.failure.as_ref().map(|failure| Code::parse(&failure.code).unwrap_or(Code::Internal));
-    let published = link.published.filter(|_| link.is_current);
-    match (link.phase(), code, published) {
-        (Phase::Promoted | Phase::ForcePromoted { .. }, ..) => LinkState::Promoted,
-        (Phase::Fenced(_), ..) => LinkState::Fenced,
-        (Phase::Copy, None, _) => LinkState::Copied,
-        (Phase::Copy, Some(_), _) => LinkState::Failed,
-        (_, Some(Code::Diverged), _) => LinkState::Diverged,
-        (_, Some(code), _) if is_disconnection(code) => LinkState::Disconnected,
-        (_, Some(_), _) => LinkState::Degraded,
-        _ if now.assumed_ms.saturating_sub(link.contact_ms) > SILENCE_MS_MAX => {
-            LinkState::Disconnected
+    match link.phase() {
+        Phase::Promoted | Phase::ForcePromoted { .. } => LinkState::Promoted,
+        Phase::Fenced(_) => LinkState::Fenced,
+        Phase::Copy if link.failure.is_some() => LinkState::Failed,
+        Phase::Copy => LinkState::Copied,
+        Phase::Fetching | Phase::Mirror | Phase::Promoting | Phase::FailingBack(_) => {
+            receiving_state(link, now)
         }
-        (_, _, None) => LinkState::Bootstrapping,
-        (phase, _, Some(published)) if phase.is_mirror() && published.is_recent(now) => {
-            LinkState::Following
-        }
-        _ => LinkState::CatchingUp,
+    }
+}
+
+fn receiving_state(link: &Link, now: CommitTime) -> LinkState {
+    if let Some(failure) = &link.failure {
+        return match Code::parse(&failure.code).unwrap_or(Code::Internal) {
+            Code::Diverged => LinkState::Diverged,
+            code if is_disconnection(code) => LinkState::Disconnected,
+            _ => LinkState::Degraded,
+        };
+    }
+    let silence_ms = now.assumed_ms.saturating_sub(link.contact_ms);
+    if silence_ms > SILENCE_MS_MAX {
+        return LinkState::Disconnected;
+    }
+    let Some(published) = link.published_in_epoch() else { return LinkState::Bootstrapping };
+    if link.phase().is_mirror() && published.is_recent(now) {
+        LinkState::Following
+    } else {
+        LinkState::CatchingUp
     }
 }
 
@@ -190,8 +227,9 @@ fn describe(
     link: &Link,
     now: CommitTime,
 ) -> Result<v1::Link, StateError> {
-    let (options, published) =
-        (link.options.clone().unwrap_or_default(), link.published.unwrap_or_default());
+    let options = link.options.clone().unwrap_or_default();
+    let published = link.published.unwrap_or_default();
+    // While the source writes nothing, the lag does not grow between its heartbeats.
     let is_idle = published.is_recent(now) && published.source_index == link.contact_index;
     let lag_ms = if is_idle { published.age_ms } else { published.age_at(now) };
     let verified_ago_ms = now.assumed_ms.saturating_sub(link.verified_ms);
@@ -227,35 +265,77 @@ fn describe(
     })
 }
 
-/// Fails unless a collection is as fresh as a moment requires. One that accepts writes is never late.
+/// Fails unless a collection is as fresh as a read requires. `Moment::Within` limits the age of the
+/// content, and `Moment::SourceIndex` names an index of the source that it must have reached.
 pub fn require_fresh(
     view: &dyn View,
     name: &CollectionName,
     moment: &Moment,
 ) -> Result<(), RequestError> {
-    let links = [find_link(view, &(&name.namespace).into())?, find_link(view, &name.into())?];
-    let link = links.into_iter().flatten().max_by_key(Link::is_read_only);
-    let published = link.as_ref().and_then(|link| link.published.filter(|_| link.is_current));
+    let link = governing_link(view, name)?;
     let is_writable = !link.as_ref().is_some_and(Link::is_read_only);
-    let problem = match (moment, published) {
-        (Moment::Within(_), _) if is_writable => return Ok(()),
-        (_, None) if is_writable => {
+    if is_writable && matches!(moment, Moment::Within(_)) {
+        // A collection that accepts writes always has the newest content.
+        return Ok(());
+    }
+    let Some(published) = link.as_ref().and_then(Link::published_in_epoch) else {
+        if is_writable {
             return Err(Failure::new(Code::LinkNotFound, format!("{name} is not a mirror")).into());
         }
-        (_, None) => "has no content of the cluster that accepts the writes".to_owned(),
-        (Moment::Within(_), _) if link.is_some_and(|link| link.source_has_ended) => {
-            "follows a source that is fenced".to_owned()
-        }
-        (Moment::SourceIndex(index), Some(published)) if published.source_index < *index => {
-            format!("has reached index {} of its source, not {index}", published.source_index)
-        }
-        (Moment::Within(ms), Some(published)) if published.age_at(read::time(view)?) >= *ms => {
-            format!(
-                "may be too far behind its source: over {}",
-                ShownDuration(published.age_at(read::time(view)?))
-            )
-        }
-        _ => return Ok(()),
+        let message = format!("{name} has no content of the cluster that accepts the writes");
+        return Err(mirror_behind(message));
     };
-    Err(Failure::new(Code::MirrorBehind, format!("{name} {problem}")).into())
+    match moment {
+        Moment::SourceIndex(index) => require_source_index(name, &published, *index),
+        Moment::Within(age_ms_max) => {
+            if link.is_some_and(|link| link.source_has_ended) {
+                // Another cluster may accept the writes now, so the age of the content is unknown.
+                return Err(mirror_behind(format!("{name} follows a source that is fenced")));
+            }
+            require_younger(view, name, &published, *age_ms_max)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A collection and its namespace can both have a link. A read-only link has priority, because it
+/// supplies the content. Between equals, the collection's own link has priority.
+fn governing_link(view: &dyn View, name: &CollectionName) -> Result<Option<Link>, StateError> {
+    let of_namespace = find_link(view, &(&name.namespace).into())?;
+    let of_collection = find_link(view, &name.into())?;
+    let is_read_only = |link: &Option<Link>| link.as_ref().is_some_and(Link::is_read_only);
+    if is_read_only(&of_namespace) && !is_read_only(&of_collection) {
+        return Ok(of_namespace);
+    }
+    Ok(of_collection.or(of_namespace))
+}
+
+fn require_source_index(
+    name: &CollectionName,
+    published: &Published,
+    index: Index,
+) -> Result<(), RequestError> {
+    let reached = published.source_index;
+    if reached >= index {
+        return Ok(());
+    }
+    Err(mirror_behind(format!("{name} has reached index {reached} of its source, not {index}")))
+}
+
+fn require_younger(
+    view: &dyn View,
+    name: &CollectionName,
+    published: &Published,
+    age_ms_max: u64,
+) -> Result<(), RequestError> {
+    let age_ms = || read::time(view).map(|now| published.age_at(now));
+    if age_ms()? < age_ms_max {
+        return Ok(());
+    }
+    let age = ShownDuration(age_ms()?);
+    Err(mirror_behind(format!("{name} may be too far behind its source: over {age}")))
+}
+
+fn mirror_behind(message: String) -> RequestError {
+    Failure::new(Code::MirrorBehind, message).into()
 }
