@@ -1,5 +1,10 @@
 //! Promotions, fences, and the other commands that change a running link. `phase.rs` decides; this file
 //! writes the rows that follow from the decision.
+//!
+//! An *epoch* is a period in which one cluster accepts the writes of a *scope* (a collection or a
+//! namespace), and the *lineage* lists all epochs. A *fence* ends an epoch: the source refuses writes. A
+//! *promotion* opens the next one on a mirror. In a *failback*, the former source then mirrors the promoted
+//! cluster. A *slot* keeps a cluster's change feed for one mirror, and its name identifies that mirror.
 
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Epoch, Link};
@@ -32,11 +37,7 @@ impl Execution<'_> {
                 let next = phase.force_promote(readiness(&link, state)).map_err(explained)?;
                 self.enter_phase(scope, &mut link, &next)?;
             }
-            LinkAction::Verify
-                if phase.is_mirror() && link.is_current && link.catalog_hash != 0 =>
-            {
-                link.want_all(Kind::Verify);
-            }
+            LinkAction::Verify if can_verify(&link) => link.want_all(Kind::Verify),
             _ => return Err(explained(Refusal::WrongPhase)),
         }
         self.put_link(scope, link)
@@ -80,7 +81,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// The slot belongs to no client until the former source asks for it.
+    /// Keeps the changes from now on for a failback. The slot is set without a client, so that the former
+    /// source can take it over.
     fn set_failback_slot(&mut self, scope: &Scope, slot: CollectionName) -> Result<(), StateError> {
         self.remove_slot(slot.clone());
         let client = self.client.take();
@@ -105,6 +107,7 @@ impl Execution<'_> {
             return Err(Failure::new(Code::Diverged, message).into());
         }
         if !link.phase().is_fenced() {
+            // Nothing of an earlier role applies to a fenced source, except its epochs and clocks.
             let Link { lineage, offset, step, .. } = link;
             link = Link { lineage, offset, step, ..Link::default() };
             link.set_phase(&Phase::Fenced(Successor::FirstToAsk));
@@ -118,6 +121,7 @@ impl Execution<'_> {
         self.put_link(scope, link)
     }
 
+    /// Records a failure. A permanent one also ends a fetch or a planned promotion.
     pub(super) fn fail_link(
         &mut self,
         scope: &Scope,
@@ -134,6 +138,12 @@ impl Execution<'_> {
         }
         self.put_link(scope, link)
     }
+}
+
+/// A verification needs published content, and the ids that the collections have at the source.
+fn can_verify(link: &Link) -> bool {
+    let knows_catalog = link.catalog_hash != 0;
+    link.phase().is_mirror() && link.is_current && knows_catalog
 }
 
 fn readiness(link: &Link, state: v1::LinkState) -> Readiness {

@@ -1,5 +1,9 @@
 //! The members of a link are the layers that it has frozen. Clients cannot write to them until they are
 //! released.
+//!
+//! Readers see a *frozen* layer as it was at one log index, its *cut*. Rows that the link writes after
+//! that are *staged*, and become visible when it publishes. A *hidden* member has never been published,
+//! and has no name. A *scope* is a collection or a namespace.
 
 use crate::proto::internal::v1::{Link, Member, SourceCollection};
 use crate::types::Scope;
@@ -25,24 +29,27 @@ impl Execution<'_> {
                 }
             }
         }
-        let known = std::mem::take(&mut link.members);
+        let old_members = std::mem::take(&mut link.members);
         for (name, entry) in collections_of(&self.transaction, scope)? {
             let mut layer = self.layer(entry.layer)?;
             require_thawed(&name, &layer)?;
             self.cut(entry.layer, &mut layer, link.freeze_reason(), self.time());
             self.put_layer(entry.layer, &layer)?;
-            let known = known.iter().find(|member| member.layer == entry.layer);
-            let source = known.and_then(|member| member.source.clone()).unwrap_or_default();
+            let old_member = old_members.iter().find(|member| member.layer == entry.layer);
+            let source = old_member.and_then(|member| member.source.clone()).unwrap_or_default();
             let source = Some(SourceCollection { name: name.name.to_string(), ..source });
             link.members.push(Member { layer: entry.layer, source, is_hidden: false });
         }
         Ok(())
     }
 
+    /// Records in each layer why it is frozen, after the phase of the link has changed.
     pub(super) fn update_reasons(&mut self, link: &Link) -> Result<(), StateError> {
         for member in &link.members {
             let mut layer = self.layer(member.layer)?;
-            layer.frozen.iter_mut().for_each(|frozen| frozen.reason = link.freeze_reason());
+            if let Some(frozen) = &mut layer.frozen {
+                frozen.reason = link.freeze_reason();
+            }
             self.put_layer(member.layer, &layer)?;
         }
         Ok(())

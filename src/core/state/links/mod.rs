@@ -1,6 +1,11 @@
 //! Links copy or mirror a scope of another cluster. docs/links.md explains the protocol.
 //!
-//! The receiver's state has all progress. From it follows the next request (`status.rs`); any replica
+//! A *scope* is a collection or a namespace, and a *remote* says how to reach the other cluster, the
+//! *source*. A link's *step* is the log index of its last change; an answer is accepted only at the step
+//! at which it was requested. A *slot* keeps the source's change feed until the receiver has read it. A
+//! *fenced* source refuses writes, so that a mirror can be promoted.
+//!
+//! The receiver's state has all progress. It determines the next request (`status.rs`); any replica
 //! of the source answers with pages (`source.rs`); and one log entry applies a page together with its
 //! cursor (`receive.rs`). `phase.rs` has the table of a link's phases. This file dispatches the commands,
 //! and stores the rows of links and remotes.
@@ -63,10 +68,12 @@ fn select_links<T>(
     namespace: Option<&Name>,
     take: impl Fn(Scope, Link) -> Option<T>,
 ) -> Result<Vec<T>, StateError> {
-    let links = rows::links(namespace).rows(view);
-    let taken =
-        links.map(|row| row.and_then(|(scope, row)| Ok(take(scope, rows::decode_message(row)?))));
-    taken.filter_map(Result::transpose).collect()
+    let mut selected = Vec::new();
+    for row in rows::links(namespace).rows(view) {
+        let (scope, encoded) = row?;
+        selected.extend(take(scope, rows::decode_message(encoded)?));
+    }
+    Ok(selected)
 }
 
 /// The existing collections of a scope.
@@ -108,7 +115,8 @@ impl Link {
         (phase.is_receiving() && !self.has_diverged()) || phase.is_fencing()
     }
 
-    /// Such a link waits for an operator, because the source may later look as if nothing had happened.
+    /// Whether the source has turned out to have another history. Such a link stops until an operator
+    /// acts, because a later retry might no longer detect the difference.
     fn has_diverged(&self) -> bool {
         !self.phase().is_fenced()
             && self.failure.as_ref().is_some_and(|failure| failure.code == Code::Diverged.as_str())
@@ -135,7 +143,7 @@ impl Link {
         }
     }
 
-    /// The slot that the source's scope has here when the two change places.
+    /// The slot that the source would have in this cluster if it became a mirror of this scope.
     fn slot_of_source(&self, scope: &Scope) -> Option<CollectionName> {
         let source = self.options.as_ref()?.source.parse().ok()?;
         Some(scope.with_name(slot_name(&self.lineage.last()?.cluster, &source)))
@@ -143,26 +151,20 @@ impl Link {
 }
 
 impl Execution<'_> {
+    /// Adds or replaces a remote. One without endpoints is removed.
     pub fn set_remote(
         &mut self,
         name: &Name,
         new: &v1::Remote,
         replace: bool,
     ) -> Result<Reply, RequestError> {
-        let (view, key) = (&self.transaction, Key::Remote(name.clone()));
         if new.endpoints.is_empty() {
-            remote(view, name.as_str())?;
-            let needs = |scope, link: Link| {
-                (link.is_active() && link.remote() == name.as_str()).then_some(scope)
-            };
-            if let Some(scope) = select_links(view, None, needs)?.first() {
-                return Err(refused(format!("{scope} needs the remote {name}"), ""));
-            }
-            self.transaction.delete(&key);
-            return Ok(Reply::Done);
+            return self.remove_remote(name);
         }
+        let (view, key) = (&self.transaction, Key::Remote(name.clone()));
         let known = rows::message::<v1::Remote>(view, &key)?;
-        // A node stores what the other cluster has announced. That must not undo a new key, or a removal.
+        // A replacement without a client comes from a node, which stores what the other cluster has
+        // announced. It must not undo an operator's change of the key, or a removal.
         let is_announcement = replace && self.client.is_none();
         if is_announcement && known.as_ref().is_none_or(|known| known.key_pem != new.key_pem) {
             let message = format!("the remote {name} was replaced or removed meanwhile");
@@ -180,6 +182,19 @@ impl Execution<'_> {
             _ => self.transaction.put_message(&key, new),
         }
         Ok(Reply::Started)
+    }
+
+    fn remove_remote(&mut self, name: &Name) -> Result<Reply, RequestError> {
+        // This fails if there is no such remote.
+        remote(&self.transaction, name.as_str())?;
+        let if_user = |scope, link: Link| {
+            (link.is_active() && link.remote() == name.as_str()).then_some(scope)
+        };
+        if let Some(scope) = select_links(&self.transaction, None, if_user)?.first() {
+            return Err(refused(format!("{scope} needs the remote {name}"), ""));
+        }
+        self.transaction.delete(&Key::Remote(name.clone()));
+        Ok(Reply::Done)
     }
 
     pub fn resume_remote(&mut self, name: &Name) -> Result<Reply, RequestError> {
@@ -214,10 +229,10 @@ impl Execution<'_> {
         let awaited = awaited.unwrap_or_default();
         let mut link = self.link_at(scope, *step)?;
         link.contact_ms = self.time().assumed_ms;
-        // Bytes that cross prove a connection, but not that this cluster will accept them.
+        // Arriving bytes prove that the connection works, so only a failure to connect is cleared.
         link.failure.take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
         link.awaited = Some(awaited);
-        // Pages count when they are applied.
+        // The bytes of a page are counted later, by `receive_page`.
         if awaited.is_files {
             let received = link.received.get_or_insert_default();
             received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
@@ -240,31 +255,36 @@ impl Execution<'_> {
     /// Fails unless the link waits for an answer to the request of this step.
     fn link_at(&self, scope: &Scope, step: Index) -> Result<Link, RequestError> {
         let link = require_link(&self.transaction, scope)?;
-        // Only the leader may speak for a remote.
-        if link.step != step
-            || !link.is_active()
-            || (self.client.is_some() && !link.remote().is_empty())
-        {
+        // The leader fetches the pages of a remote. A client may only send those of a push.
+        let is_client_posing_as_remote = self.client.is_some() && !link.remote().is_empty();
+        if link.step != step || !link.is_active() || is_client_posing_as_remote {
             let message = format!("the link of {scope} does not expect this page");
             return Err(Failure::new(Code::ConditionFailed, message).hint("start again").into());
         }
         Ok(link)
     }
 
-    fn put_link(&mut self, scope: &Scope, link: Link) -> Result<(), RequestError> {
+    fn require_space_for_link(&self, scope: &Scope, link: &Link) -> Result<(), RequestError> {
         let count =
             |namespace| rows::links(namespace).range.map(&self.transaction, |_, _| Ok(())).count();
-        // The links of other namespaces must not prevent a promotion.
-        let is_new = link.step == 0;
-        if is_new
-            && (count(Some(&scope.namespace)) >= LINKS_OF_NAMESPACE_MAX
-                || (!link.phase().is_fenced() && count(None) >= LINKS_MAX))
-        {
+        let is_namespace_full = count(Some(&scope.namespace)) >= LINKS_OF_NAMESPACE_MAX;
+        // A fence is exempt from the cluster's limit, so other namespaces cannot prevent a promotion.
+        let is_exempt = link.phase().is_fenced();
+        if is_namespace_full || (!is_exempt && count(None) >= LINKS_MAX) {
             let message = format!(
                 "a cluster has at most {LINKS_MAX} links, a namespace {LINKS_OF_NAMESPACE_MAX}"
             );
             let hint = "`ratoon mirror drop` removes the link of a copy, but keeps its content";
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+        }
+        Ok(())
+    }
+
+    /// Stores a link with a new step, so answers to its earlier requests are refused.
+    fn put_link(&mut self, scope: &Scope, link: Link) -> Result<(), RequestError> {
+        let is_new = link.step == 0;
+        if is_new {
+            self.require_space_for_link(scope, &link)?;
         }
         if link.encoded_len() > LINK_BYTES_MAX {
             let message =

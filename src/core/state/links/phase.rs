@@ -1,5 +1,10 @@
 //! The phases of a link, and the rules by which one follows another. Nothing here reads the store.
 //!
+//! A link brings a *scope* (a collection or a namespace) from a *source* in another cluster: once, in a
+//! *fetch* or *push*, or continuously, as a *mirror*. A *publication* shows readers what has arrived. An
+//! *epoch* is a period in which one cluster accepts the writes. A *fence* ends it: the source refuses
+//! writes. A *promotion* begins the next epoch on a mirror, which the source knows by its *slot* name.
+//!
 //! | phase | event | next phase |
 //! |---|---|---|
 //! | `Copy`, `Promoted`, `ForcePromoted` | start of a fetch or push | `Fetching` |
@@ -151,7 +156,7 @@ impl Phase {
         }
     }
 
-    /// A fence ends with the lineage that it belongs to, so only if the content is replaced.
+    /// A fenced source keeps its fence, unless its content and its list of epochs are replaced.
     pub fn after_start(self, purpose: Purpose, is_replaced: bool) -> Phase {
         match (purpose, self) {
             (Purpose::Fetch, _) => Phase::Fetching,
@@ -216,7 +221,7 @@ impl Phase {
         }
     }
 
-    /// A fence that was asked for, or set, belongs to the earlier epoch.
+    /// A promotion or a failback ends, because its fence was for the earlier epoch.
     pub fn after_new_epoch(self) -> Phase {
         if self.is_mirror() { Phase::Mirror } else { self }
     }

@@ -1,4 +1,9 @@
 //! Publishes what a link has staged. One entry changes all members, so readers never see a part of it.
+//!
+//! A *member* is a local collection that the link writes to. Its layer is *frozen*: readers see it as it
+//! was at one log index, the *cut*, and rows written after that are *staged*. A mirror publishes by moving
+//! the cut. A fetch or push ends with its publication, so it *thaws* the layer: it removes the cut. A
+//! *hidden* member is new, and gets its name at its first publication.
 
 use crate::codec::stored::{CommitTime, Layer};
 use crate::limits::LINK_VERIFY_MS;
@@ -33,28 +38,40 @@ impl Execution<'_> {
             }
             // Records expire by the time of the cut, so it must move even if nothing was staged.
             let may_expire = layer.stored.has_expiry || !layer.below.is_empty();
+            let needs_new_cut = has_staged || may_expire || member.is_hidden || is_configured;
             if !phase.is_mirror() {
                 self.thaw(id, &mut layer);
-            } else if has_staged || may_expire || member.is_hidden || is_configured {
+            } else if needs_new_cut {
                 let time = self.not_before_cut(&layer, time);
                 self.cut(id, &mut layer, phase.freeze_reason(), time);
             } else {
                 continue;
             }
             if member.is_hidden {
-                member.is_hidden = false;
-                self.require_capacity(1)?;
-                layer.changes.trimmed_to = self.index();
-                self.put_collection(&name_of(scope, member)?, id, &layer, None)?;
+                self.reveal_member(scope, member, layer)?;
                 continue;
             }
             self.put_layer(id, &layer)?;
-            // A rename has already stored the event of this entry.
+            // The feed has one event for a collection and entry, and a rename has already stored it.
             if is_configured && !renamed.contains(&id) {
                 let place = catalog::placement(&self.transaction, layer.collection_id)?;
                 self.put_event(layer.collection_id, place)?;
             }
         }
+        Ok(())
+    }
+
+    /// Creates the collection of a hidden member. Its change feed begins at this entry.
+    fn reveal_member(
+        &mut self,
+        scope: &Scope,
+        member: &mut Member,
+        mut layer: Layer,
+    ) -> Result<(), RequestError> {
+        member.is_hidden = false;
+        self.require_capacity(1)?;
+        layer.changes.trimmed_to = self.index();
+        self.put_collection(&name_of(scope, member)?, member.layer, &layer, None)?;
         Ok(())
     }
 
@@ -69,7 +86,8 @@ impl Execution<'_> {
             let id = self.layer(member.layer)?.collection_id;
             let name = catalog::current_name(&self.transaction, id)?;
             let name = name.ok_or_else(|| StateError::corrupt("a member of a link has no name"))?;
-            if member.source_id() == 0 {
+            let is_dropped_at_source = member.source_id() == 0;
+            if is_dropped_at_source {
                 self.require_droppable(scope, link, &name)?;
                 self.release_member(member)?;
                 self.drop_one(&name, self.collection(&name)?)?;
@@ -87,10 +105,12 @@ impl Execution<'_> {
         Ok(renamed.iter().map(|(_, entry)| entry.layer).collect())
     }
 
-    /// The clock of a new source may be behind. Records that have expired here must not return, because
-    /// garbage collection may delete them at any time.
+    /// The time for the next cut: `time`, but not before the last cut, unless that is in this cluster's
+    /// future. The clock of a new source may be behind. Records that have expired here must not return,
+    /// because garbage collection may delete them at any time.
     fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
-        let (cut, now) = (layer.frozen.map_or(time, |frozen| frozen.cut.time), self.time());
+        let cut = layer.frozen.map_or(time, |frozen| frozen.cut.time);
+        let now = self.time();
         CommitTime {
             monotonic_ms: time.monotonic_ms.max(cut.monotonic_ms.min(now.monotonic_ms)),
             assumed_ms: time.assumed_ms.max(cut.assumed_ms.min(now.assumed_ms)),
@@ -118,6 +138,7 @@ impl Execution<'_> {
         Err(Failure::new(Code::HasDependants, message).hint(hint).into())
     }
 
+    /// Records a publication, and starts the periodic verification of a mirror if that is due.
     pub(super) fn note_published(&self, link: &mut Link, page: &Page, age_ms: u64) {
         let at_ms = self.time().assumed_ms;
         link.published = Some(Published {
@@ -129,9 +150,9 @@ impl Execution<'_> {
             source_ms: page.source_ms,
         });
         link.is_current = true;
-        let is_due =
+        let is_verification_due =
             link.verified_ms == 0 || at_ms.saturating_sub(link.verified_ms) > LINK_VERIFY_MS;
-        if link.phase().is_mirror() && is_due && link.wanted.is_empty() {
+        if link.phase().is_mirror() && is_verification_due && link.wanted.is_empty() {
             link.want_all(Kind::Verify);
         }
     }

@@ -1,4 +1,9 @@
-//! A read-only link reserves the names of its scope. A writable one only follows its collection.
+//! Keeps clients from creating or dropping collections that a link controls.
+//!
+//! A link ties a *scope* (a collection or a namespace) to another cluster. It is *read-only* while it
+//! receives, or while it is a source that is *fenced*: one that refuses writes in favour of a mirror. A
+//! read-only link reserves all names in its scope. Any other link reserves nothing, and is renamed or
+//! dropped together with its collection.
 
 use crate::proto::internal::v1::Link;
 use crate::types::{Code, CollectionName, Failure, Name, Scope};
@@ -23,9 +28,10 @@ impl Execution<'_> {
 
     pub(super) fn require_no_reservation(&self, namespace: &Name) -> Result<(), RequestError> {
         let refusal = |scope, link: Link| link.is_read_only().then(|| reserved(&scope, &link));
-        select_links(&self.transaction, Some(namespace), refusal)?
-            .pop()
-            .map_or(Ok(()), |failure| Err(failure.into()))
+        match select_links(&self.transaction, Some(namespace), refusal)?.pop() {
+            Some(failure) => Err(failure.into()),
+            None => Ok(()),
+        }
     }
 
     /// Removes the links of a namespace that is dropped.

@@ -1,7 +1,18 @@
-//! Stages the rows of a page above the cut, and decides which ranges are still wanted. Readers see none
-//! of this before a publication.
+//! Stages the rows of a page, and decides which ranges are still wanted.
+//!
+//! A *page* is one piece of the source's answer to a link. Its rows are *staged*: written to the layers
+//! of the link's *members* (its collections), but hidden from readers until the link publishes.
+//!
+//! A *wanted range* has keys that are not known to equal the source. For the kind `Copy`, a page has all
+//! its records. For the other kinds, it has their *sum*, a hash. The kinds are ordered: in `Refine` and
+//! `Compare` a difference is expected, and in `Prove` and `Verify` it is a defect.
+//!
+//! In a *failback*, a former source becomes a mirror of the cluster that was promoted. The link's `tail`
+//! is then a cursor into this cluster's own writes that the promoted one never received.
 
 use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use crate::codec::stored::CommitTime;
 use crate::limits::{BATCH_READ_BYTES_MAX, KIB, SCAN_PAGE_READ_BYTES_MAX};
@@ -22,7 +33,7 @@ use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::write::Values;
 
-/// The changes of its own that a failback asks for at once.
+/// How many of this cluster's own changes a failback turns into wanted ranges at once.
 const TAIL_SIZE: ScanBudget = ScanBudget { rows: 1_000, bytes: 512 * KIB as u64 };
 /// For each row that a page may have, the receiver reads this many of its own: to find what a copied
 /// range no longer has, and to compute sums.
@@ -90,7 +101,7 @@ impl Execution<'_> {
         values: &mut BTreeMap<LayerId, Values>,
     ) -> Result<(), RequestError> {
         let rows = page_size(page.page_bytes).rows * COPY_READS_PER_ROW;
-        let mut left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
+        let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
         for range in page.ranges.iter().flat_map(|sent| &sent.range) {
             if range.kind() != Kind::Copy || !link.awaits(range) {
                 continue;
@@ -98,14 +109,15 @@ impl Execution<'_> {
             let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
             let staged = self.staged_view(id, BEFORE_EXPIRY)?;
             let values = values.entry(id).or_default();
-            let RangeRead { rest, work, .. } = if left.rows > 0 && left.bytes > 0 {
-                range.read(&self.transaction, &staged, left, |record| {
+            let RangeRead { rest, work, .. } = if has_budget(budget_left) {
+                range.read(&self.transaction, &staged, budget_left, |record| {
+                    // None deletes the key. A key that the page has keeps its new value.
                     values.entry(record.key).or_insert(None);
                 })?
             } else {
                 RangeRead { rest: Some(range.start.clone()), ..RangeRead::default() }
             };
-            left = left.minus(work);
+            budget_left = budget_left.minus(work);
             self.work_bytes.update(|bytes| bytes + work.bytes as usize);
             advance(&mut link.wanted, range);
             if let Some(start) = rest {
@@ -116,6 +128,7 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// A view of a layer that includes its staged rows. `time` decides which records have expired.
     fn staged_view(&self, id: LayerId, time: CommitTime) -> Result<ReadView, StateError> {
         Ok(ReadView::of_layer(id, &self.layer(id)?, self.index(), time))
     }
@@ -129,37 +142,30 @@ impl Execution<'_> {
         time: CommitTime,
     ) -> Result<(), RequestError> {
         let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
-        let mut left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
+        let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
         let offset = link.offset.unwrap_or_default();
         for sent in &page.ranges {
             let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
                 continue;
             };
-            let is_proof = range.kind() >= Kind::Prove;
-            // While other ranges are wanted, a difference would not be a defect.
-            let is_early = is_proof && link.wants_before(Kind::Prove);
-            if left.rows == 0 || left.bytes == 0 || is_early || !link.awaits(range) {
+            // A proof must wait for all copies and comparisons. Before that, differences are normal.
+            let is_early_proof = range.kind() >= Kind::Prove && link.wants_before(Kind::Prove);
+            if !has_budget(budget_left) || is_early_proof || !link.awaits(range) {
                 continue;
             }
             let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
             let staged = self.staged_view(id, time)?;
             let mut sum = RangeSum::default();
-            let read =
-                range.read(&self.transaction, &staged, left, |record| sum.add(&record, offset))?;
-            left = left.minus(read.work);
+            let read = range
+                .read(&self.transaction, &staged, budget_left, |record| sum.add(&record, offset))?;
+            budget_left = budget_left.minus(read.work);
             self.work_bytes.update(|bytes| bytes + read.work.bytes as usize);
             advance(&mut link.wanted, range);
-            if read.rest.is_some() || sum.finish() != sent.sum {
-                let received = link.received.get_or_insert_default();
-                if is_proof && read.rest.is_none() {
-                    received.repaired_ranges += 1;
-                }
-                let kind = kind_after_difference(range.kind(), &read).into();
-                want(&mut link.wanted, WantedRange { kind, ..range.clone() });
+            let is_equal = read.rest.is_none() && sum.finish() == sent.sum;
+            if !is_equal {
+                link.want_repair(range, &read);
             }
-            let is_first_copy = link.lineage.len() == 1 && !link.is_current;
-            let covers_everything = range.kind() == Kind::Verify || is_first_copy;
-            if covers_everything && link.wanted.iter().all(|range| range.kind() <= Kind::Refine) {
+            if link.has_verified_everything(range.kind()) {
                 link.verified_ms = self.time().assumed_ms;
             }
         }
@@ -172,6 +178,7 @@ impl Execution<'_> {
         scope: &Scope,
         link: &mut Link,
     ) -> Result<(), RequestError> {
+        // The next changes wait until the earlier ones are fetched, so the list of ranges stays short.
         let is_due = link.wanted.iter().all(|range| range.kind() >= Kind::Prove);
         let Some(cursor) = link.tail.take_if(|_| is_due) else { return Ok(()) };
         let page = match feed(&self.transaction, scope, &cursor, true, TAIL_SIZE) {
@@ -190,7 +197,7 @@ impl Execution<'_> {
         for event in page.events {
             let Some(id) = source_ids.get(&event.collection_id) else { continue };
             let (kind, end) = match event.kind {
-                Event::Put | Event::Delete => (Kind::Copy, [&event.key[..], &[0]].concat().into()),
+                Event::Put | Event::Delete => (Kind::Copy, key_after(&event.key)),
                 Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
                 Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
                 Event::Configure | Event::Drop | Event::Unspecified => continue,
@@ -201,7 +208,10 @@ impl Execution<'_> {
             );
         }
         link.tail = (!page.caught_up).then_some(page.cursor);
-        if let Some(slot) = link.slot_of_source(scope).filter(|_| page.caught_up) {
+        // The slot has kept this cluster's own changes, which are now all read.
+        if page.caught_up
+            && let Some(slot) = link.slot_of_source(scope)
+        {
             self.remove_slot(slot);
         }
         Ok(())
@@ -213,9 +223,36 @@ impl Link {
     fn awaits(&self, sent: &WantedRange) -> bool {
         self.wanted.iter().any(|wanted| wanted.begins_with(sent))
     }
+
+    /// Wants a range again whose sum differs, or that was too large to be summed here.
+    fn want_repair(&mut self, range: &WantedRange, read: &RangeRead) {
+        let received = self.received.get_or_insert_default();
+        let is_defect = range.kind() >= Kind::Prove && read.rest.is_none();
+        if is_defect {
+            received.repaired_ranges += 1;
+        }
+        let kind = kind_after_difference(range.kind(), read).into();
+        want(&mut self.wanted, WantedRange { kind, ..range.clone() });
+    }
+
+    /// Whether a sum of this kind was the last of a pass over all records. Only repairs may remain.
+    fn has_verified_everything(&self, compared: Kind) -> bool {
+        let is_first_copy = self.lineage.len() == 1 && !self.is_current;
+        let is_full_pass = compared == Kind::Verify || is_first_copy;
+        is_full_pass && self.wanted.iter().all(|range| range.kind() <= Kind::Refine)
+    }
 }
 
-/// Finer sums cost a round trip, which only a large range repays.
+fn has_budget(budget: ScanBudget) -> bool {
+    budget.rows > 0 && budget.bytes > 0
+}
+
+/// The end of the range that contains only this key.
+fn key_after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+/// Finer sums cost another round trip, so a small range is copied at once.
 fn kind_after_difference(compared: Kind, read: &RangeRead) -> Kind {
     let is_large =
         read.size.rows > 2 * REFINED_SIZE.rows || read.size.bytes > 2 * REFINED_SIZE.bytes;

@@ -1,5 +1,10 @@
 //! Starts a fetch or a mirror, or points an existing link at a source. It never replaces records
 //! without permission.
+//!
+//! A link brings a *scope* (a collection or a namespace) from a *source* in another cluster: once, in a
+//! *fetch*, or continuously, as a *mirror*. Its *position* is how far it has read the source's changes.
+//! Its *lineage* lists the clusters that have accepted writes for the data. It has *diverged* if the
+//! source has another history than the local content.
 
 use crate::proto::internal::v1::Link;
 use crate::proto::v1;
@@ -42,17 +47,18 @@ impl Execution<'_> {
             link.forget_source();
         }
         if old.moment.is_some() || options.moment.is_some() {
+            // A copy of an earlier moment measures the offset of the clocks against that moment.
             link.offset = None;
         }
         if !is_same_source || options.moment.is_some() {
             link.forget_position();
         }
 
-        let is_frozen = phase.is_read_only();
+        let was_frozen = phase.is_read_only();
         link.set_phase(&phase.after_start(purpose, is_replaced));
         link.received = None;
         link.awaited = None;
-        if !is_frozen {
+        if !was_frozen {
             self.freeze(scope, &mut link)?;
         }
         self.update_reasons(&link)?;
@@ -69,34 +75,47 @@ impl Execution<'_> {
         has_diverged: bool,
     ) -> Result<bool, RequestError> {
         if collections_of(&self.transaction, scope)?.is_empty() {
+            // No records can be lost. Only a link that is still running keeps what it knows.
             return Ok(overwrite > 0 || !link.is_read_only());
         }
         let id = catalog::scope_id(&self.transaction, scope)?;
         if overwrite == id {
             return Ok(true);
         }
-        let (code, problem) = if overwrite > 0 {
-            (Code::AlreadyExists, format!("does not have the id {overwrite}"))
-        } else if has_diverged {
-            (Code::Diverged, "has diverged from its source".to_owned())
-        } else if link.is_read_only() {
-            return Ok(false);
-        } else if let (Phase::Copy, Some(published)) = (link.phase(), &link.published) {
-            if !self.has_changed(scope, published.index)? {
-                return Ok(false);
-            }
-            (Code::Diverged, "was changed here after it was copied".to_owned())
-        } else {
-            (Code::AlreadyExists, "exists already, and accepts writes".to_owned())
-        };
-        let mut hint = format!("choose another name, or replace its content with --overwrite {id}");
-        if code == Code::AlreadyExists
-            && link.options.as_ref().is_some_and(|options| options.mirror)
-        {
-            hint += &format!("; for a failback, first run `ratoon mirror fence {scope}`");
+        let refusal = |code, problem: &str| overwrite_refusal(scope, link, id, code, problem);
+        if overwrite > 0 {
+            return Err(refusal(Code::AlreadyExists, &format!("does not have the id {overwrite}")));
         }
-        Err(Failure::new(code, format!("{scope} {problem}")).hint(hint).into())
+        if has_diverged {
+            return Err(refusal(Code::Diverged, "has diverged from its source"));
+        }
+        if link.is_read_only() {
+            return Ok(false);
+        }
+        // A writable scope can only continue an earlier copy, and only if it was not written since.
+        let (Phase::Copy, Some(published)) = (link.phase(), &link.published) else {
+            return Err(refusal(Code::AlreadyExists, "exists already, and accepts writes"));
+        };
+        if self.has_changed(scope, published.index)? {
+            return Err(refusal(Code::Diverged, "was changed here after it was copied"));
+        }
+        Ok(false)
     }
+}
+
+fn overwrite_refusal(
+    scope: &Scope,
+    link: &Link,
+    id: u64,
+    code: Code,
+    problem: &str,
+) -> RequestError {
+    let mut hint = format!("choose another name, or replace its content with --overwrite {id}");
+    let is_mirror = link.options.as_ref().is_some_and(|options| options.mirror);
+    if code == Code::AlreadyExists && is_mirror {
+        hint += &format!("; for a failback, first run `ratoon mirror fence {scope}`");
+    }
+    Failure::new(code, format!("{scope} {problem}")).hint(hint).into()
 }
 
 impl Link {

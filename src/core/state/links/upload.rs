@@ -1,19 +1,25 @@
-//! A collection that a client sends as a stream is received like a push whose source has no name.
+//! Receives a collection that a client sends as a stream.
+//!
+//! An *upload* reuses the link that copies a collection from another cluster: each chunk of the stream
+//! becomes a *page*, the unit in which such a source sends records. The source of this link has no name.
+//! Readers see nothing before the last page. A link's *step* is the log index of its last change.
 
 use bytes::Bytes;
 use prost::Message;
 
 use crate::codec::stored::CommitTime;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX, TTL_MS_MAX};
-use crate::proto::internal::v1::{Clock, Epoch, Link, Page, Row, SourceCollection};
+use crate::proto::internal::v1::{Epoch, Page, Row, SourceCollection};
 use crate::proto::v1;
 use crate::types::{Code, CollectionName, Failure, Index, LinkAction, Scope, SettingsChange};
 
 use super::find_link;
+use super::ranges::ClockOffset;
 use super::source::catalog_hash;
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
 
+/// The id of the only collection of the imaginary source.
 const COLLECTION_ID: u64 = 1;
 
 /// Converts the chunks of a stream to pages.
@@ -37,17 +43,21 @@ impl UploadPages {
             );
             return Err(Failure::new(Code::BatchTooLarge, message));
         }
-        let after = |ms: u64| Clock::default().to_lineage(now.deadline(ms.min(TTL_MS_MAX)));
+        // The source is this cluster, so its clocks have no offset.
+        let time_in = |ms: u64| ClockOffset::default().to_lineage(now.deadline(ms.min(TTL_MS_MAX)));
         let rows = chunk.records.into_iter().map(|record| {
             let v1::Record { key, value, content_type, expires_unix_ms, .. } = record;
-            let expires = expires_unix_ms.map(|unix_ms| after(unix_ms.saturating_sub(now.unix_ms)));
+            let expires =
+                expires_unix_ms.map(|unix_ms| time_in(unix_ms.saturating_sub(now.unix_ms)));
             Row { collection_id: COLLECTION_ID, key, value: Some(value), content_type, expires }
         });
+        // A link expects the first page to name the clusters that have written the data.
+        let is_first_page = !self.catalog.is_empty();
         let page = Page {
-            lineage: self.catalog.iter().map(|_| Epoch::default()).collect(),
+            lineage: if is_first_page { vec![Epoch::default()] } else { Vec::new() },
             catalog: std::mem::take(&mut self.catalog),
             catalog_hash: self.catalog_hash,
-            time: Some(after(0)),
+            time: Some(time_in(0)),
             unix_ms: now.unix_ms,
             rows: rows.collect(),
             caught_up: chunk.last,
@@ -70,13 +80,12 @@ impl Execution<'_> {
 
     /// Removes the link of the upload that is at this step, or of any upload.
     pub fn end_upload(&mut self, scope: &Scope, step: Option<Index>) -> Result<(), RequestError> {
-        let is_meant = |link: Link| {
-            link.options.is_some_and(|options| options.source.is_empty())
-                && step.is_none_or(|step| step == link.step)
-        };
-        match find_link(&self.transaction, scope)?.is_some_and(is_meant) {
-            true => self.change_link(scope, LinkAction::Drop),
-            false => Ok(()),
+        let Some(link) = find_link(&self.transaction, scope)? else { return Ok(()) };
+        let is_upload = link.options.is_some_and(|options| options.source.is_empty());
+        let is_at_step = step.is_none_or(|step| step == link.step);
+        if is_upload && is_at_step {
+            self.change_link(scope, LinkAction::Drop)?;
         }
+        Ok(())
     }
 }
