@@ -2,7 +2,9 @@
 //!
 //! Both write the difference between two read views, which every replica computes by itself: the log
 //! contains no records. A difference that fits one entry is written at once. For a larger one, the
-//! target is frozen, and the leader proposes steps that stage it.
+//! target is *frozen*: it refuses writes, and readers see it as it was at one index, the *cut*. The leader
+//! then proposes steps that *stage* the difference: they write it where readers do not see it yet. The last
+//! step *publishes* it by thawing the target.
 //!
 //! A merge has three sides: the source (*ours*), the clone (*theirs*), and the *base*, which is the
 //! clone as it was last merged. The entry that publishes a merge also retains the next base.
@@ -106,7 +108,9 @@ impl Execution<'_> {
         let mut layer = self.layer(id)?;
         self.require_writable(target, &layer)?;
         let mut merge = Merge { theirs: Some(layer_at(theirs)), base: base.map(layer_at), ..merge };
-        if let (values, None) = self.merge_page(id, &layer, &merge)? {
+        let (values, next_key) = self.merge_page(id, &layer, &merge)?;
+        let fits_one_entry = next_key.is_none();
+        if fits_one_entry {
             let count = self.write_values(id, &mut layer, &values, u64::MAX)?.rows as u64;
             self.put_layer(id, &layer)?;
             if base.is_some() {
@@ -134,6 +138,7 @@ impl Execution<'_> {
         merge: &Merge,
     ) -> Result<(Values, Option<Bytes>), RequestError> {
         let ours = ReadView::published(id, layer, self.index(), self.time());
+        // All sides are read at the same time, so that a record expires on all of them alike.
         let side = |LayerAt { layer, index }| {
             self.layer(layer).map(|row| ReadView::of_layer(layer, &row, index, ours.time))
         };
@@ -180,7 +185,7 @@ impl Execution<'_> {
         let merge = rows::message::<Merge>(&self.transaction, &Key::Merge(id))?;
         let mut merge = merge.ok_or_else(|| StateError::corrupt("a merge has no row"))?;
         let page = if step.is_disk_full {
-            // Clients could not even delete records while the merge waits.
+            // The merge fails instead of waiting, because clients cannot free space in a frozen target.
             Err(Failure::new(Code::DiskFull, "a disk became full during the merge").into())
         } else {
             self.merge_page(id, &layer, &merge)
@@ -233,6 +238,7 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// Points the tag `merge-base` of a clone at new content, and retains that instead of the old.
     fn move_merge_base(&mut self, to: LayerAt, retention: Retention) -> Result<(), StateError> {
         let (collection_id, name) = (self.layer(to.layer)?.collection_id, merge_base_tag());
         let owner = RetainedBy::Tag { collection_id, name: name.clone() };

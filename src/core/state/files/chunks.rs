@@ -1,4 +1,11 @@
 //! Adds the rows of chunks, counts their references, and sweeps those that have had none for long enough.
+//!
+//! A file is a record whose value names *chunks* of content by their digests. A *list* is a chunk that
+//! names other chunks; its level is above 0. All other chunks are stored in *packs*, outside the state:
+//! either on nodes, the pack's *holders*, or in an object *store*.
+//!
+//! Records and lists *reference* chunks. A chunk without references waits in a *queue*, ordered by time,
+//! until a *sweep* deletes it.
 
 use bytes::Bytes;
 
@@ -60,7 +67,9 @@ impl Execution<'_> {
     }
 
     pub(super) fn add_chunks(&mut self, add: &AddChunks) -> Result<(), RequestError> {
-        if add.replaces.is_empty() {
+        // A command that replaces packs comes from the leader, and has no namespace.
+        let is_upload = add.replaces.is_empty();
+        if is_upload {
             Name::parse("namespace", &add.namespace)?;
         }
         if let Some(pack) = &add.pack {
@@ -97,6 +106,7 @@ impl Execution<'_> {
 
     pub(super) fn sweep_chunks(&mut self, sweep: SweepChunks) -> Result<Reply, RequestError> {
         let mut rows = 0;
+        // Counts the deleted chunks, and the children of the deleted lists.
         let mut work = 0;
         for digest in expired_chunks(&self.transaction, sweep, self.time(), SWEEP_ROWS_MAX)? {
             let row = self.take_chunk(&digest)?.ok_or_else(miscounted)?;

@@ -1,5 +1,9 @@
 //! The rows of chunks and packs. Applying an entry never needs the content of a file.
 //!
+//! A file is a record whose value names *chunks* of content by their digests. A *list* is a chunk that
+//! names other chunks; its level is above 0. All other chunks are stored in *packs*, outside the state:
+//! either on nodes, the pack's *holders*, or in an object *store*.
+//!
 //! The entry that stores or deletes a version of a record also counts its references. A chunk without
 //! references waits in a queue until it is swept, and the row of a pack is deleted with its last chunk.
 
@@ -12,7 +16,9 @@ use bytes::Bytes;
 use crate::codec::stored::Record;
 use crate::limits::FILE_STORES_MAX;
 use crate::proto::internal::v1::{ChunkRow, S3Key};
-use crate::types::{Code, Dependants, Failure, FileCommand, Name, Reply, validate_store_url};
+use crate::types::{
+    Code, Dependants, Failure, FileCommand, Index, Name, Reply, validate_store_url,
+};
 use ratoon_api::files::{ChunkRef, chunks_of};
 
 use super::apply::Execution;
@@ -61,37 +67,42 @@ impl Execution<'_> {
                 self.set_file_store(&namespace, &set.url)?;
             }
             FileCommand::DropBucket(bucket) => {
-                let namespace = Name::parse("namespace", &bucket.namespace)?;
-                if self.has_changed(&(&namespace).into(), bucket.empty_at)? {
-                    return Err(Failure::new(
-                        Code::NamespaceNotEmpty,
-                        format!("{namespace} has just been changed"),
-                    )
-                    .into());
-                }
-                for name in super::read::collection_names(&self.transaction, &namespace)? {
-                    self.drop_collection(&name, Dependants::Refuse)?;
-                }
-                self.drop_namespace(&namespace)?;
+                self.drop_bucket(&bucket.namespace, bucket.empty_at)?
             }
-            FileCommand::SetS3Key(key) => {
-                let name = Name::parse("client", &key.client)?;
-                let client = self
-                    .state
-                    .register
-                    .clients
-                    .get(&name)
-                    .ok_or_else(|| client_not_found(&name))?;
-                let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
-                self.transaction.put_message(&Key::S3Secret(name), &key);
-            }
+            FileCommand::SetS3Key(key) => self.set_s3_key(key)?,
         }
         Ok(Reply::Done)
     }
 
+    /// Drops a namespace that was found empty at the index `empty_at`, unless it has changed since.
+    fn drop_bucket(&mut self, namespace: &str, empty_at: Index) -> Result<(), RequestError> {
+        let namespace = Name::parse("namespace", namespace)?;
+        if self.has_changed(&(&namespace).into(), empty_at)? {
+            let message = format!("{namespace} has just been changed");
+            return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
+        }
+        for name in super::read::collection_names(&self.transaction, &namespace)? {
+            self.drop_collection(&name, Dependants::Refuse)?;
+        }
+        self.drop_namespace(&namespace)?;
+        Ok(())
+    }
+
+    /// The secret is stored with the client's present key, and is valid only while the client has that key.
+    fn set_s3_key(&mut self, key: &S3Key) -> Result<(), RequestError> {
+        let name = Name::parse("client", &key.client)?;
+        let client =
+            self.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
+        let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
+        self.transaction.put_message(&Key::S3Secret(name), &key);
+        Ok(())
+    }
+
+    /// Sets the object store for new packs of a namespace. An empty URL means the nodes.
     pub fn set_file_store(&mut self, namespace: &Name, url: &str) -> Result<(), RequestError> {
         let mut stores = stores(&self.transaction)?;
-        if stores.current.remove(namespace.as_str()).is_none() && url.is_empty() {
+        let had_store = stores.current.remove(namespace.as_str()).is_some();
+        if !had_store && url.is_empty() {
             return Ok(());
         }
         if !url.is_empty() {

@@ -1,4 +1,9 @@
 //! The rows of packs: which chunks are still in each, and which nodes hold it.
+//!
+//! A *pack* is an immutable file of *chunks*, the pieces of file content. It is kept either on nodes, its
+//! *holders*, or in an object *store*. Each chunk belongs to one pack, even if others have a copy. The
+//! *live bytes* of a pack are those of the chunks that belong to it. A pack that has other bytes, too, is
+//! *sparse*, and the leader may rewrite it as a new pack that *replaces* it.
 
 use crate::pack::{PackId, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
@@ -42,23 +47,23 @@ impl Execution<'_> {
             ..PackRow::default()
         });
         let pack = id.to_bytes();
-        // Otherwise the leader has rewritten sparse packs, which must not revive swept chunks.
         let is_upload = add.replaces.is_empty();
         for (offset, ChunkRef { digest, size, .. }) in index {
-            let (mut chunk, moves) = match self.take_chunk(&digest)? {
-                None if is_upload => (ChunkRow { size, ..ChunkRow::default() }, true),
+            let known = self.take_chunk(&digest)?;
+            let joins_pack = match &known {
+                None if is_upload => true,
+                // The chunk was deleted while the leader rewrote its pack, and must not return.
                 None => continue,
-                Some(old) if old.pack == pack || (old.level, old.size) != (0, size) => (old, false),
                 Some(old) => {
-                    let moves = add.replaces.contains(&old.pack)
-                        || (is_upload && !is_reusable(&self.transaction, &old, &new.store)?);
-                    if moves {
-                        self.leave_pack(&old)?;
-                    }
-                    (old, moves)
+                    let is_same_content = old.level == 0 && old.size == size;
+                    old.pack != pack && is_same_content && self.prefers_new_pack(old, new, add)?
                 }
             };
-            if moves {
+            if joins_pack && let Some(old) = &known {
+                self.leave_pack(old)?;
+            }
+            let mut chunk = known.unwrap_or(ChunkRow { size, ..ChunkRow::default() });
+            if joins_pack {
                 chunk.pack = pack.clone();
                 chunk.offset = offset;
                 row.live_bytes += size;
@@ -72,13 +77,28 @@ impl Execution<'_> {
         Ok(self.put_pack(id, row)?)
     }
 
+    /// Whether a chunk that belongs to another pack moves to the new one.
+    fn prefers_new_pack(
+        &self,
+        chunk: &ChunkRow,
+        new: &NewPack,
+        add: &AddChunks,
+    ) -> Result<bool, StateError> {
+        let is_upload = add.replaces.is_empty();
+        if is_upload {
+            Ok(!is_reusable(&self.transaction, chunk, &new.store)?)
+        } else {
+            Ok(add.replaces.contains(&chunk.pack))
+        }
+    }
+
     pub(super) fn leave_pack(&mut self, chunk: &ChunkRow) -> Result<(), StateError> {
         let (id, mut row) = pack_of(&self.transaction, chunk)?;
         row.live_bytes = row.live_bytes.checked_sub(chunk.size).ok_or_else(miscounted)?;
         self.put_pack(id, row)
     }
 
-    /// Deletes the row if no chunk is left.
+    /// Stores the row of a pack, or deletes it if no chunk is left, and updates the cluster's totals.
     fn put_pack(&mut self, id: PackId, mut row: PackRow) -> Result<(), StateError> {
         let mut totals = storage(&self.transaction)?;
         if let Some(old) = pack(&self.transaction, id)? {

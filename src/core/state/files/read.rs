@@ -1,4 +1,8 @@
 //! Reads of chunks, packs, and the settings for files.
+//!
+//! A file is a record whose value names *chunks* of content by their digests. A *list* is a chunk that
+//! names other chunks; its level is above 0. All other chunks are stored in *packs*, outside the state:
+//! either on nodes, the pack's *holders*, or in an object *store*.
 
 use std::collections::BTreeMap;
 
@@ -111,9 +115,13 @@ pub fn chunk(view: &dyn View, wanted: &ChunkRef) -> Result<Option<ChunkRow>, Sta
     Ok(row.filter(|row| (row.size, row.level) == (wanted.size, wanted.level)))
 }
 
-/// Whether an upload to `store` may use a stored chunk instead of replacing it. Another upload repairs all
-/// files with a damaged chunk, it is acknowledged only with a majority of copies, and a namespace on the
-/// nodes does not depend on the object store of another.
+/// Whether an upload to `store` (empty: to the nodes) may use a stored chunk instead of replacing it.
+/// It must replace the chunk in three cases:
+///
+/// - The pack is damaged. The new copy then repairs all files that have the chunk.
+/// - No majority of the voters holds the pack. An upload is acknowledged only with a majority of copies.
+/// - The pack is in an object store, but the upload goes to the nodes. Its namespace must not depend on
+///   the store of another.
 pub fn is_reusable(view: &dyn View, chunk: &ChunkRow, store: &str) -> Result<bool, StateError> {
     if chunk.level > 0 {
         return Ok(true);
@@ -151,10 +159,11 @@ pub fn list(view: &dyn View, wanted: &ChunkRef) -> Result<Chunk, RequestError> {
         .ok_or_else(|| StateError::corrupt("a list of chunks is damaged"))?)
 }
 
-/// Where the first of these chunks are. The very first must not be a list.
+/// The pack of the first chunk, which must not be a list, and the chunks that directly follow it there.
 pub fn locate(view: &dyn View, wanted: &[ChunkRef]) -> Result<Location, RequestError> {
     let first = chunk(view, &wanted[0])?.ok_or_else(chunk_missing)?;
-    let (mut run, mut offset) = (Vec::new(), first.offset);
+    let mut run = Vec::new();
+    let mut offset = first.offset;
     for next in wanted {
         if !chunk(view, next)?.is_some_and(|row| row.pack == first.pack && row.offset == offset) {
             break;
@@ -166,7 +175,8 @@ pub fn locate(view: &dyn View, wanted: &[ChunkRef]) -> Result<Location, RequestE
     Ok((id, row, run))
 }
 
-/// Up to `count_max` chunks from each of the two queues.
+/// The chunks that have had no references for long enough to be deleted: up to `count_max` that have
+/// lost their last reference, and up to `count_max` that were uploaded but not referenced since.
 pub fn expired_chunks(
     view: &dyn View,
     sweep: SweepChunks,
@@ -176,12 +186,12 @@ pub fn expired_chunks(
     let mut expired = Vec::new();
     for (is_uploaded, kept_ms) in [(false, sweep.grace_ms), (true, sweep.upload_ms)] {
         for row in rows::unreferenced(is_uploaded).rows(view).take(count_max) {
-            match row?.0 {
-                (since_ms, digest) if since_ms.saturating_add(kept_ms) <= now.monotonic_ms => {
-                    expired.push(digest)
-                }
-                _ => break,
+            let ((since_ms, digest), _) = row?;
+            let is_expired = since_ms.saturating_add(kept_ms) <= now.monotonic_ms;
+            if !is_expired {
+                break;
             }
+            expired.push(digest);
         }
     }
     Ok(expired)
@@ -196,9 +206,10 @@ pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestErr
     if needed.is_empty() || others.is_empty() {
         return Ok(());
     }
-    let only =
+    let only_on_node =
         needed.iter().filter(|(_, row)| !others.iter().any(|voter| row.holders.contains(voter)));
-    let (count, lost_bytes) = (needed.len(), only.map(|(_, row)| row.live_bytes).sum::<u64>());
+    let lost_bytes: u64 = only_on_node.map(|(_, row)| row.live_bytes).sum();
+    let count = needed.len();
     let message = format!(
         "node {node} has {count} packs of files that no majority of the other voters has yet"
     );
@@ -213,6 +224,7 @@ pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestErr
 pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
     // The references that were found, minus those that the rows claim.
     let mut counts = BTreeMap::<Bytes, i64>::new();
+    // The bytes of the chunks in each pack.
     let mut live = BTreeMap::<Bytes, u64>::new();
     let mut count = |chunks: Vec<ChunkRef>, by| {
         for chunk in chunks {

@@ -3,6 +3,10 @@
 //! Only rows that one view sees and the other does not can make a difference. For a clone, these are the
 //! rows of its own layer; for two moments, the changes between them. So the cost follows what was
 //! written, not the size of the collection.
+//!
+//! A *read view* is the content of a collection at one moment. A diff compares *ours* with *theirs*. For a
+//! merge, ours is the source of a clone, theirs is the clone, and the *base* is the clone as it was when it
+//! was created or last merged. A key *conflicts* if both sides have changed it since, in different ways.
 
 use bytes::Bytes;
 
@@ -53,19 +57,22 @@ impl Comparison {
         let Candidates { keys, end } =
             Candidates::find(view, [earlier, &self.theirs], start, budget)?;
         let mut lookup = Lookup::with_cursors(view, self.theirs.layers.len());
-        let (mut differences, mut bytes) = (Vec::new(), 0);
+        let mut differences = Vec::new();
+        let mut bytes = 0;
         let keys = keys.into_iter().take_while(|key| end.as_ref().is_none_or(|end| key < end));
         for (position, key) in keys.enumerate() {
-            let (ours, theirs) =
-                (lookup.value(&self.ours, &key)?, lookup.value(&self.theirs, &key)?);
+            let ours = lookup.value(&self.ours, &key)?;
+            let theirs = lookup.value(&self.theirs, &key)?;
             let base = self.base.as_ref().map(|base| lookup.value(base, &key)).transpose()?;
             let values = ours.iter().chain(&theirs).chain(base.iter().flatten());
             bytes += (3 * key.len() + values.map(Value::size).sum::<usize>()) as u64;
-            if position > 0 && (position >= budget.rows || bytes > budget.bytes) {
+            let is_over_budget = position >= budget.rows || bytes > budget.bytes;
+            // The first key is always compared, so that every page makes progress.
+            if position > 0 && is_over_budget {
                 return Ok((differences, Some(key)));
             }
-            let is_unchanged = base.as_ref().is_some_and(|base| is_same(base, &theirs));
-            if !is_same(&ours, &theirs) && !is_unchanged {
+            let is_theirs_unchanged = base.as_ref().is_some_and(|base| is_same(base, &theirs));
+            if !is_same(&ours, &theirs) && !is_theirs_unchanged {
                 let is_conflict = base.is_some_and(|base| !is_same(&base, &ours));
                 differences.push(Difference { key, ours, theirs, is_conflict });
             }
@@ -74,7 +81,7 @@ impl Comparison {
     }
 }
 
-/// A clone of an earlier moment sees the same version with a later expiry.
+/// A clone of an earlier moment shifts the expiry of the records that it inherits. That is no difference.
 fn is_same(one: &Option<Value>, other: &Option<Value>) -> bool {
     let (Some(one), Some(other)) = (one, other) else { return one == other };
     let is_shifted = one.version == other.version && one.expires.and(other.expires).is_some();
@@ -112,19 +119,17 @@ pub fn merge_base(
         return at(tag.layer, tag.at);
     }
     let descriptor = catalog::newest_descriptor(view, id)?;
-    // The first layer has the id of the collection. It retains the layers below, whatever its history.
+    // The first layer of a clone has the id of the collection. Until the clone is materialized or
+    // truncated, that layer retains the source's layers, so the first content is still readable.
     let first = rows::find::<Layer>(view, &Key::Layer(id))?;
     if first.is_some_and(|layer| !layer.copies.complete && !layer.is_being_removed()) {
         return at(id, descriptor.created);
     }
+    // Otherwise the history of the clone, or that of its source, may still reach back far enough.
     let origin = descriptor.origin.map(|origin| (origin.collection_id, origin.at.index));
     for (id, index) in [(id, descriptor.created.index)].into_iter().chain(origin) {
         match read_view_at(view, clone, id, index) {
-            Ok(base)
-                if base.layers.first().is_some_and(|top| top.shift == RunningTime::default()) =>
-            {
-                return Ok(base);
-            }
+            Ok(base) if has_original_expiry(&base) => return Ok(base),
             // The other collection may still have this content.
             Ok(_) | Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {}
             Err(error) => return Err(error),
@@ -133,6 +138,10 @@ pub fn merge_base(
     let message = format!("{clone} was materialized or truncated, and its first content is gone");
     let hint = "`ratoon diff` still compares it with its source; next time, clone from a tag";
     Err(Failure::new(Code::BelowGcHorizon, message).hint(hint).into())
+}
+
+fn has_original_expiry(read_view: &ReadView) -> bool {
+    read_view.layers.first().is_some_and(|top| top.shift == RunningTime::default())
 }
 
 #[derive(Clone, Debug)]
@@ -147,20 +156,22 @@ pub struct DiffOptions {
 
 /// One page of a diff.
 pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, RequestError> {
-    // A cursor of the first side without a key, followed by one of the second side.
+    // The cursor of a diff consists of two page cursors: one for `from`, which has no key and so a fixed
+    // length, and one for `to`. They keep later pages at the indexes of the first.
     let mut to_cursor = options.cursor.clone();
     let from_cursor = to_cursor.split_to(PageCursor::HEADER_BYTES.min(to_cursor.len()));
-    let side = |(name, moment): &(CollectionName, Moment), cursor: &Bytes| {
-        if options.cursor.is_empty() {
-            return resolve(view, name, moment)
-                .map(|(id, read_view)| (id, read_view, Bytes::new()));
+    let open_side = |(name, moment): &(CollectionName, Moment), cursor: &Bytes| {
+        let is_first_page = options.cursor.is_empty();
+        if is_first_page {
+            let (id, read_view) = resolve(view, name, moment)?;
+            return Ok::<_, RequestError>((id, read_view, Bytes::new()));
         }
         let id = catalog::collection(view, name)?.collection_id;
         let PageCursor { position, key, .. } = PageCursor::decode(cursor, id)?;
         Ok((id, read_view_at(view, name, id, position)?, key))
     };
-    let (from_id, ours, _) = side(&options.from, &from_cursor)?;
-    let (to_id, theirs, start) = side(&options.to, &to_cursor)?;
+    let (from_id, ours, _) = open_side(&options.from, &from_cursor)?;
+    let (to_id, theirs, start) = open_side(&options.to, &to_cursor)?;
     let base = options.is_merge.then(|| merge_base(view, &options.to.0, to_id)).transpose()?;
     if base.as_ref().is_some_and(|base| base.index > theirs.index) {
         return Err(invalid("or the moment is older than the last merge").into());
@@ -179,8 +190,8 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
                 record
             })
         };
-        let (from, to) =
-            (record(difference.ours, ours.time), record(difference.theirs, theirs.time));
+        let from = record(difference.ours, ours.time);
+        let to = record(difference.theirs, theirs.time);
         v1::Difference { key: difference.key, from, to, conflict: difference.is_conflict }
     });
     let cursor = next.map(|key| {

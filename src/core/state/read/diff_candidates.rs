@@ -1,10 +1,14 @@
 //! Finds the keys in which two read views may differ. It never compares values.
+//!
+//! A *read view* is a stack of *layers*, and sees each layer up to a highest *version*: the log index
+//! of a write. A key is a *candidate* if only one view sees one of its versions, if a range deletion
+//! that only one view sees covers it, or if it may have expired in only one view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::codec::stored::LayerRef;
+use crate::codec::stored::{Layer, LayerRef};
 use crate::kv::{Family, View};
 use crate::limits::DIFF_CHANGES_MAX;
 use crate::types::{Index, LayerId};
@@ -17,9 +21,9 @@ use crate::state::key::{record_key, version_row, versions_of};
 use crate::state::{catalog, rows};
 
 pub struct Candidates {
-    /// Complete only before `end`.
+    /// Has every candidate before `end`, but only some of the later ones.
     pub keys: BTreeSet<Bytes>,
-    /// The lowest key at which a budget was spent.
+    /// The lowest key at which a scan ran out of budget. None: the search is complete.
     pub end: Option<Bytes>,
 }
 
@@ -31,116 +35,216 @@ impl Candidates {
         start: &Bytes,
         budget: ScanBudget,
     ) -> Result<Candidates, StateError> {
-        let mut search = Search { view, start, budget, keys: BTreeSet::new(), end: None };
+        let found = Candidates { keys: BTreeSet::new(), end: None };
+        let mut search = Search { view, page_start: start, budget, found };
         search.collect(one, other)?;
-        Ok(Candidates { keys: search.keys, end: search.end })
+        Ok(search.found)
     }
+}
+
+/// The versions above `after`, up to and including `up_to`.
+#[derive(Clone, Copy)]
+struct Versions {
+    after: Index,
+    up_to: Index,
+}
+
+impl Versions {
+    const ALL: Versions = Versions { after: 0, up_to: Index::MAX };
+
+    /// The versions of a layer that one view sees and the other does not.
+    fn seen_by_only_one(sides: Sides<'_>) -> Versions {
+        let [one, other] = sides.map(|side| side.map_or(0, |side| side.max_version));
+        Versions { after: one.min(other), up_to: one.max(other) }
+    }
+
+    fn contains(self, version: Index) -> bool {
+        self.after < version && version <= self.up_to
+    }
+
+    fn is_empty(self) -> bool {
+        self.after >= self.up_to
+    }
+}
+
+/// How each of the two views sees a layer. None: that view does not have the layer.
+type Sides<'a> = [Option<&'a LayerRef>; 2];
+
+/// Ordered by `start`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct KeyRange {
+    start: Bytes,
+    /// Exclusive. None: no upper bound.
+    end: Option<Bytes>,
+}
+
+impl KeyRange {
+    fn everything() -> KeyRange {
+        KeyRange { start: Bytes::new(), end: None }
+    }
+}
+
+/// The scan of one layer, which may cover several ranges.
+struct LayerScan {
+    layer: LayerId,
+    /// A key is a candidate if it has one of these versions.
+    versions: Versions,
+    budget_left: ScanBudget,
 }
 
 struct Search<'a> {
     view: &'a dyn View,
-    start: &'a Bytes,
+    /// Earlier pages of the diff have covered the keys before this one.
+    page_start: &'a Bytes,
+    /// The budget of each scan.
     budget: ScanBudget,
-    keys: BTreeSet<Bytes>,
-    end: Option<Bytes>,
+    found: Candidates,
 }
 
 impl Search<'_> {
     fn collect(&mut self, one: &ReadView, other: &ReadView) -> Result<(), StateError> {
-        let mut layers: BTreeMap<LayerId, [Option<&LayerRef>; 2]> = BTreeMap::new();
+        let mut layers: BTreeMap<LayerId, Sides<'_>> = BTreeMap::new();
         for (side, read_view) in [one, other].into_iter().enumerate() {
             for layer in read_view.layers.iter() {
                 layers.entry(layer.layer).or_default()[side] = Some(layer);
             }
         }
         let mut deleted = Vec::new();
-        for (&id, sides) in &layers {
+        for (&id, &sides) in &layers {
             let layer = catalog::layer(self.view, id)?;
-            // Only one of the views sees the versions after `low` up to `high`.
-            let [first, second] = sides.map(|side| side.map_or(0, |side| side.max_version));
-            let (low, high) = (first.min(second), first.max(second));
+            let versions = Versions::seen_by_only_one(sides);
             if layer.stored.ranges > 0 {
-                let ranges = RangeDeletion::all(self.view, id)?.into_iter();
-                let ranges = ranges.filter(|range| low < range.index && range.index <= high);
-                deleted.extend(ranges.map(|range| (range.start, range.end)));
+                deleted.extend(self.deleted_ranges(id, versions)?);
             }
+            // A view's shift is added to the expiry times of the layer's records.
             let [one_shift, other_shift] = sides.map(|side| side.map(|side| side.shift));
-            let everything = [(Bytes::new(), None)];
-            if layer.stored.has_expiry && (one.time != other.time || one_shift != other_shift) {
+            let has_other_clock = one.time != other.time || one_shift != other_shift;
+            if layer.stored.has_expiry && has_other_clock {
                 // Any record may have expired in only one of the views.
-                self.scan(id, &everything, 0, high)?;
-            } else if low < high {
-                let has_changes =
-                    low > 0 && low >= layer.stored.first_write.max(layer.changes.trimmed_to);
-                let is_listed = has_changes && self.add_changes(id, low, high)?;
-                if !is_listed {
-                    self.scan(id, &everything, low, high)?;
-                }
+                self.scan(id, &[KeyRange::everything()], Versions { after: 0, ..versions })?;
+            } else if !versions.is_empty() {
+                self.add_written_keys(id, &layer, versions)?;
             }
         }
         // A range deletion may hide keys of every layer.
         deleted.sort();
-        layers.keys().try_for_each(|id| self.scan(*id, &deleted, 0, Index::MAX))
+        layers.keys().try_for_each(|id| self.scan(*id, &deleted, Versions::ALL))
     }
 
-    /// Adds the keys written after `low` up to `high`. False if there are too many.
-    fn add_changes(&mut self, id: LayerId, low: Index, high: Index) -> Result<bool, StateError> {
-        let mut keys = Vec::new();
-        for row in rows::changes_from(id, low + 1, Bytes::new()).rows(self.view) {
-            match row? {
-                ((version, _), _) if version > high => break,
-                _ if keys.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) => return Ok(false),
-                ((_, key), _) => keys.push(key),
-            }
-        }
-        self.keys.extend(keys.into_iter().filter(|key| !key.is_empty() && key >= self.start));
-        Ok(true)
+    fn deleted_ranges(&self, id: LayerId, versions: Versions) -> Result<Vec<KeyRange>, StateError> {
+        let all = RangeDeletion::all(self.view, id)?.into_iter();
+        let deletions = all.filter(|deletion| versions.contains(deletion.index));
+        Ok(deletions
+            .map(|deletion| KeyRange { start: deletion.start, end: deletion.end })
+            .collect())
     }
 
-    /// Adds the keys in `ranges`, which are sorted, that have a version after `low` up to `high`.
-    fn scan(
+    /// Adds the keys that have one of these versions. The layer's list of changes is cheaper than a
+    /// scan of its records, but it can only be used if it is complete and short.
+    fn add_written_keys(
         &mut self,
         id: LayerId,
-        ranges: &[(Bytes, Option<Bytes>)],
-        low: Index,
-        high: Index,
+        layer: &Layer,
+        versions: Versions,
     ) -> Result<(), StateError> {
-        let mut left = self.budget;
-        let mut from = self.start.clone();
-        for (start, end) in ranges {
-            let mut cursor = self.view.cursor(Family::Records);
-            cursor.seek(&versions_of(id, start.max(&from)));
-            let mut previous = None;
-            while let Some((row, value)) =
-                cursor.entry().filter(|(row, _)| row.starts_with(&id.to_be_bytes()))
-            {
-                let (key, version) = record_key(row)?;
-                if end.iter().chain(&self.end).any(|end| key >= *end) {
-                    break;
-                }
-                let is_repeated = previous.as_ref() == Some(&key);
-                if !is_repeated && (left.rows == 0 || left.bytes == 0) {
-                    self.end = Some(key);
-                    return Ok(());
-                }
-                left = left.minus(ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 });
-                if low < version && version <= high {
-                    self.keys.insert(key.clone());
-                }
-                // A key may have many versions, and only the newest up to `high` matters.
-                if version > high {
-                    cursor.seek(&version_row(&versions_of(id, &key), high));
-                } else if is_repeated {
-                    cursor.seek(&version_row(&versions_of(id, &key), 0));
-                } else {
-                    cursor.next();
-                }
-                previous = Some(key);
+        let listed_after = layer.stored.first_write.max(layer.changes.trimmed_to);
+        let is_listed = versions.after > 0 && versions.after >= listed_after;
+        if is_listed && let Some(keys) = self.changed_keys(id, versions)? {
+            let in_page = keys.into_iter().filter(|key| !key.is_empty() && key >= self.page_start);
+            self.found.keys.extend(in_page);
+            return Ok(());
+        }
+        self.scan(id, &[KeyRange::everything()], versions)
+    }
+
+    /// The keys in the layer's list of changes, or None if there are too many.
+    fn changed_keys(
+        &self,
+        id: LayerId,
+        versions: Versions,
+    ) -> Result<Option<Vec<Bytes>>, StateError> {
+        let mut keys = Vec::new();
+        for row in rows::changes_from(id, versions.after + 1, Bytes::new()).rows(self.view) {
+            let ((version, key), _) = row?;
+            if version > versions.up_to {
+                break;
             }
-            cursor.status()?;
-            let Some(end) = end else { break };
-            from = from.max(end.clone());
+            if keys.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) {
+                return Ok(None);
+            }
+            keys.push(key);
+        }
+        Ok(Some(keys))
+    }
+
+    /// Adds the keys in `ranges` that have one of these versions. The ranges are sorted, and may overlap.
+    fn scan(
+        &mut self,
+        layer: LayerId,
+        ranges: &[KeyRange],
+        versions: Versions,
+    ) -> Result<(), StateError> {
+        let mut scan = LayerScan { layer, versions, budget_left: self.budget };
+        let mut scanned_to = self.page_start.clone();
+        for range in ranges {
+            let start = (&range.start).max(&scanned_to).clone();
+            let unscanned = KeyRange { start, end: range.end.clone() };
+            if let Some(unread_key) = self.scan_range(&mut scan, &unscanned)? {
+                self.found.end = Some(unread_key);
+                break;
+            }
+            // A range without an end covers all later ranges.
+            let Some(end) = unscanned.end else { break };
+            scanned_to = scanned_to.max(end);
         }
         Ok(())
+    }
+
+    /// Returns the first unread key if the budget runs out.
+    fn scan_range(
+        &mut self,
+        scan: &mut LayerScan,
+        range: &KeyRange,
+    ) -> Result<Option<Bytes>, StateError> {
+        let LayerScan { layer, versions, .. } = *scan;
+        // The page ends where an earlier scan ran out of budget, so later keys are of no use.
+        let stop_at = range.end.iter().chain(&self.found.end).min().cloned();
+        // Rows are sorted by layer and key, and the versions of a key from newest to oldest.
+        let mut cursor = self.view.cursor(Family::Records);
+        cursor.seek(&versions_of(layer, &range.start));
+        let mut previous_key = None;
+        while let Some((row, value)) = cursor.entry() {
+            if !row.starts_with(&layer.to_be_bytes()) {
+                break;
+            }
+            let (key, version) = record_key(row)?;
+            if stop_at.as_ref().is_some_and(|stop_at| key >= *stop_at) {
+                break;
+            }
+            // The scan stops only between keys, because the next page begins at a key.
+            let is_new_key = previous_key.as_ref() != Some(&key);
+            let is_spent = scan.budget_left.rows == 0 || scan.budget_left.bytes == 0;
+            if is_new_key && is_spent {
+                return Ok(Some(key));
+            }
+            let cost = ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 };
+            scan.budget_left = scan.budget_left.minus(cost);
+            if versions.contains(version) {
+                self.found.keys.insert(key.clone());
+            }
+            if version > versions.up_to {
+                // This version is too new. Skip to the newest one that can matter.
+                cursor.seek(&version_row(&versions_of(layer, &key), versions.up_to));
+            } else if is_new_key {
+                // Most keys have one version, and a step is cheaper than a seek.
+                cursor.next();
+            } else {
+                // The key is decided. Skip its older versions.
+                cursor.seek(&version_row(&versions_of(layer, &key), 0));
+            }
+            previous_key = Some(key);
+        }
+        cursor.status()?;
+        Ok(None)
     }
 }

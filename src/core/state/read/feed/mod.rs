@@ -1,8 +1,13 @@
 //! The change feed of a scope, page by page.
 //!
+//! A *scope* is a collection or a namespace. Its *feed* lists the writes to its records, and the events
+//! of its collections, such as a rename, in the order of the log. A *cursor* names the next event to send.
+//! A *watch* is a client's stream of the feed, and may begin with the *content*: all existing records.
+//!
 //! The events of collections divide the past into *spans*, in which a collection had one name and one
 //! layer. The feed merges the changes of all spans by the index at which readers first saw them. A page
-//! and the index that it vouches for come from the same view, so a heartbeat cannot overtake an event.
+//! and the index up to which it is complete come from the same view, so a response never claims an index
+//! before it has sent the events up to it.
 
 mod reader;
 mod spans;
@@ -42,7 +47,7 @@ pub struct FeedPage {
     pub events: Vec<FeedEvent>,
     pub cursor: FeedCursor,
     pub caught_up: bool,
-    /// What the page has read, as the bytes of records that take as long.
+    /// The work of reading the page, expressed as the bytes of records that take as long to read.
     pub cost_bytes: u64,
 }
 
@@ -163,7 +168,8 @@ pub fn watch(
     })
 }
 
-/// The events from a cursor on: at most `size.rows`, and more than `size.bytes` only if it is one.
+/// The events from a cursor on: at most `size.rows`. Only a page with a single event may exceed
+/// `size.bytes`.
 ///
 /// With `is_latest`, a change is omitted if its key was written again, and values are those of the view.
 pub fn feed(
@@ -179,7 +185,9 @@ pub fn feed(
     if cursor.index == 0 || cursor.key.len() > KEY_BYTES_MAX {
         return Err(invalid("is malformed").into());
     }
+    // This replica must not be behind the one that sent the previous page.
     let applied = require_applied(view, cursor.min_index.max(cursor.index - 1))?;
+    // The cursor has the commit time of that page's index. Another time means another log.
     if cursor.min_ms > 0 && !may_have_committed(view, cursor.min_index, cursor.min_ms)? {
         let message = format!(
             "the log of {scope} has another entry at index {} than before",

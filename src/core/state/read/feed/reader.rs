@@ -1,4 +1,11 @@
 //! Fills one page of a feed. The cursor always names the next event, so a page can end anywhere.
+//!
+//! A *span* is a period in which a collection had one name and one layer. It begins with its *opening*
+//! event, such as a rename. A collection *enters* the feed if it appears with records, its *content*.
+//!
+//! The *version* of a change is the log index at which it was written. Readers usually see it from the
+//! same index on. But a merge or a link hides many versions until one entry publishes them all, a *cut*.
+//! The feed reports each change at the index at which it became visible.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +48,7 @@ pub fn read_page(
         scope,
         applied,
         is_latest,
-        left: size,
+        space_left: size,
         reads_left: ScanBudget {
             rows: size.rows * ROWS_READ_PER_EVENT,
             bytes: SCAN_PAGE_READ_BYTES_MAX,
@@ -65,9 +72,11 @@ struct Reader<'a> {
     lookup: Lookup<'a>,
     scope: &'a Scope,
     applied: Applied,
+    /// Only the last change of each key is reported, with its present value.
     is_latest: bool,
-    /// What the page may still return, and read.
-    left: ScanBudget,
+    /// What the page may still return.
+    space_left: ScanBudget,
+    /// What the page may still read.
     reads_left: ScanBudget,
     /// Events of collections, and spans, that were read. A page needs all of them.
     catalog_rows: usize,
@@ -75,7 +84,7 @@ struct Reader<'a> {
     events: Vec<FeedEvent>,
 }
 
-/// Methods that return a bool return false when the page is full.
+/// `push` and the methods named `read*` return false when the page is full.
 impl Reader<'_> {
     fn read(&mut self) -> Result<bool, RequestError> {
         let Spans { all: spans, event_rows } = Spans::load(self.view, self.scope, &self.cursor)?;
@@ -97,7 +106,8 @@ impl Reader<'_> {
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
             }
-            if (index, collection_id) >= position && !self.read_commit(span, layer)? {
+            let is_already_sent = (index, collection_id) < position;
+            if !is_already_sent && !self.read_commit(span, layer)? {
                 return Ok(false);
             }
             let next = self.next_commit(span, layer, index + 1)?;
@@ -125,7 +135,9 @@ impl Reader<'_> {
     /// None if the records of the span are of no interest.
     fn layer_of(&self, span: &Span) -> Result<Option<Layer>, RequestError> {
         let FeedEvent { kind, index, .. } = span.opening;
-        if kind == Kind::Drop || index == span.until || (self.is_latest && !span.is_current) {
+        let is_empty = kind == Kind::Drop || index == span.until;
+        let is_superseded = self.is_latest && !span.is_current;
+        if is_empty || is_superseded {
             return Ok(None);
         }
         let layer = rows::find::<Layer>(self.view, &Key::Layer(span.layer))?;
@@ -173,8 +185,10 @@ impl Reader<'_> {
     fn read_changes(&mut self, span: &Span, layer: &Layer) -> Result<bool, RequestError> {
         let index = self.cursor.index;
         let seen = cuts::version_at(self.view, span.layer, layer, index - 1)?;
-        let (from, key) =
-            (seen + 1, Bytes::new()).max((self.cursor.version, self.cursor.key.clone()));
+        let first_change = (seen + 1, Bytes::new());
+        let cursor_position = (self.cursor.version, self.cursor.key.clone());
+        // An earlier page may have ended in the middle of these changes.
+        let (from, key) = first_change.max(cursor_position);
         let newest = self.newest(span, layer);
         for row in rows::changes_from(span.layer, from, key).rows(self.view) {
             let ((version, key), change) = row?;
@@ -187,37 +201,57 @@ impl Reader<'_> {
                 return Ok(false);
             }
             self.reads_left.rows -= 1;
-            let (value, end) = match change {
-                Change::DeleteRange { end } => (None, Some(end.unwrap_or_default())),
-                _ if self.is_latest => match self.lookup.own_version(&newest, &key)? {
-                    Some((newer, bytes)) if newer > version => {
-                        self.reads_left = self.reads_left.minus(ScanBudget { rows: 0, bytes });
+            let put_or_delete = |key, value: Option<Value>| {
+                let kind = if value.is_some() { Kind::Put } else { Kind::Delete };
+                span.event(kind, index, key, value)
+            };
+            let event = match change {
+                Change::DeleteRange { end } => {
+                    let end = end.unwrap_or_default().into();
+                    FeedEvent { end, ..span.event(Kind::DeleteRange, index, key, None) }
+                }
+                _ if self.is_latest => {
+                    if self.is_overwritten(&newest, &key, version)? {
                         continue;
                     }
-                    _ => (self.lookup.value(&newest, &key)?, None),
-                },
-                Change::Delete => (None, None),
-                Change::Put => (Some(self.version(span, layer, &key, version)?), None),
+                    let value = self.lookup.value(&newest, &key)?;
+                    put_or_delete(key, value)
+                }
+                Change::Delete => put_or_delete(key, None),
+                Change::Put => {
+                    let value = self.written_value(span, layer, &key, version)?;
+                    put_or_delete(key, Some(value))
+                }
             };
-            let kind = match (&value, &end) {
-                (Some(_), _) => Kind::Put,
-                (None, Some(_)) => Kind::DeleteRange,
-                (None, None) => Kind::Delete,
-            };
-            let end = end.unwrap_or_default().into();
-            if !self.push(FeedEvent { end, ..span.event(kind, index, key, value) }) {
+            if !self.push(event) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
+    /// Whether a key has a later version, which the feed will report instead. Reading that version is
+    /// then charged to the page.
+    fn is_overwritten(
+        &mut self,
+        newest: &ReadView,
+        key: &Bytes,
+        version: Index,
+    ) -> Result<bool, RequestError> {
+        match self.lookup.own_version(newest, key)? {
+            Some((last_version, bytes)) if last_version > version => {
+                self.reads_left = self.reads_left.minus(ScanBudget { rows: 0, bytes });
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
     fn newest(&self, span: &Span, layer: &Layer) -> ReadView {
         ReadView::published(span.layer, layer, self.applied.index, self.applied.time)
     }
 
-    /// The value that a put has written.
-    fn version(
+    fn written_value(
         &self,
         span: &Span,
         layer: &Layer,
@@ -234,6 +268,7 @@ impl Reader<'_> {
         Ok(Value { version, expires, content_type, bytes })
     }
 
+    /// Reports every record of a collection that enters the feed, from the key of the cursor on.
     fn read_content(&mut self, span: &Span, layer: &Layer) -> Result<bool, RequestError> {
         let index = self.cursor.index;
         let read_view = if self.is_latest {
@@ -267,10 +302,12 @@ impl Reader<'_> {
     /// The first event of a page is always accepted, so that the cursor moves.
     fn push(&mut self, event: FeedEvent) -> bool {
         let bytes = event.key.len() + event.end.len() + event.value.as_ref().map_or(0, Value::size);
-        if !self.events.is_empty() && (self.left.rows == 0 || bytes as u64 > self.left.bytes) {
+        if !self.events.is_empty()
+            && (self.space_left.rows == 0 || bytes as u64 > self.space_left.bytes)
+        {
             return false;
         }
-        self.left = self.left.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
+        self.space_left = self.space_left.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
         self.events.push(event);
         true
     }

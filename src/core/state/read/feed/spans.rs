@@ -1,4 +1,8 @@
 //! Divides the past of a scope into spans, by the events of its collections. It reads no records.
+//!
+//! A *scope* is a collection or a namespace. An *event* is a change of a collection itself, such as its
+//! creation, a rename or a truncation. It stores the *placement* before and after: the namespace, the name
+//! and the layer of the records. A *span* lasts from one event of a collection to the next.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +22,7 @@ use crate::state::{catalog, rows};
 
 /// A collection from one of its events to the next.
 pub struct Span {
-    /// The event that began it; of no kind if that was before the cursor.
+    /// The event that began it. Its kind is `Unspecified` if that was before the cursor.
     pub opening: FeedEvent,
     pub layer: u64,
     /// Index of the next event.
@@ -69,26 +73,22 @@ impl Spans {
         for row in events.rows(view) {
             let ((index, id), CollectionEvent { before, after, is_empty }) = row?;
             event_rows += 1;
-            let is_in_scope = |place: &Placement| {
-                place.namespace == scope.namespace.as_str() && [0, id].contains(&cursor.scope_id)
-            };
-            let (before, after) = (before.filter(is_in_scope), after.filter(is_in_scope));
+            let is_watched = cursor.scope_id == 0 || cursor.scope_id == id;
+            let is_in_scope =
+                |place: &Placement| is_watched && place.namespace == scope.namespace.as_str();
+            let before = before.filter(is_in_scope);
+            let after = after.filter(is_in_scope);
             let Some((kind, place)) = classify(before.as_ref(), after.as_ref(), is_empty) else {
                 continue;
             };
-            let first = before.iter().map(|before| first_span(id, before));
-            let of_collection = spans.entry(id).or_insert_with(|| first.collect());
-            let mut span = Span::new(id, index, kind, place);
-            if let Some(previous) = of_collection.last_mut() {
-                previous.until = index;
-                if kind == Kind::Rename {
-                    span.opening.previous_name = previous.opening.collection.clone();
-                }
-            }
-            of_collection.push(span);
+            // A collection that was in the scope before its first event has a span up to that event.
+            let earlier = before.iter().map(|before| first_span(id, before));
+            let of_collection = spans.entry(id).or_insert_with(|| earlier.collect());
+            append(of_collection, Span::new(id, index, kind, place));
         }
         for (id, place) in current_places(view, scope, cursor)? {
             let all = spans.entry(id).or_insert_with(|| vec![first_span(id, &place)]);
+            // A collection may have left the scope and returned. Its spans before that are not current.
             for span in all.iter_mut().rev().take_while(|span| span.opening.kind != Kind::Drop) {
                 span.is_current = span.layer == place.layer;
             }
@@ -102,6 +102,17 @@ impl Spans {
         }
         Ok(Spans { all: spans.into_values().flatten().collect(), event_rows })
     }
+}
+
+/// Ends the last span of a collection where the next one begins.
+fn append(spans: &mut Vec<Span>, mut next: Span) {
+    if let Some(previous) = spans.last_mut() {
+        previous.until = next.opening.index;
+        if next.opening.kind == Kind::Rename {
+            next.opening.previous_name = previous.opening.collection.clone();
+        }
+    }
+    spans.push(next);
 }
 
 /// What an event means to a reader of the scope. A side that is outside the scope is None.
