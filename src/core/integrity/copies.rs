@@ -1,8 +1,17 @@
-//! The states of all nodes at one index, and the vote among them.
+//! Calls all nodes about their rows at one log index, and counts their votes.
+//!
+//! - A *view* is a read-only snapshot of a node's state. Every node keeps one when it applies the entry
+//!   `COMPUTE_DIGEST`, so these views should be equal. `Copies` is the set of them.
+//! - A node is *stale* if it takes part with a view at another index, and *lost* if a call to it failed.
+//! - A *sum* is the hash, number and size of the rows in a range of keys. It is *whole* if the node has
+//!   read the range to its end. The *verdict* is the sum that wins the vote.
+//! - The *chain* is a running hash of all writes that a node has applied.
+//! - *Patience* is the time for which a failing call is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
@@ -15,13 +24,14 @@ use crate::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
 use crate::types::{Code, Command, Failure, Index, NodeId, Retry};
 
 const PAUSE_MS_MAX: u64 = 1_000;
-/// How long calls are repeated: if somebody waits for the result, and otherwise.
+/// The patience when a person or a repair is waiting to go on.
 pub(super) const SHORT_PATIENCE_MS: u64 = 5_000;
+/// The patience of background work. It ends before the other nodes drop their idle views.
 pub(super) const LONG_PATIENCE_MS: u64 = VIEW_IDLE_MS / 2;
 
 pub(super) type Sums = BTreeMap<NodeId, RowSum>;
 
-/// Calls any node, and repeats the call while that may help.
+/// Calls a node, which may be this one. Repeats the call after a retryable failure, for `patience_ms`.
 pub async fn ask(
     host: &Arc<dyn Host>,
     node: NodeId,
@@ -31,25 +41,27 @@ pub async fn ask(
     let ends_ms = host.elapsed_ms() + patience_ms;
     let mut backoff = Backoff::new(2, PAUSE_MS_MAX);
     loop {
-        let result = match node == host.id() {
-            true => answer(host, call.clone()).await,
-            false => host.call(node, call.clone()).await,
+        let result = if node == host.id() {
+            answer(host, call.clone()).await
+        } else {
+            host.call(node, call.clone()).await
         };
-        if !result.as_ref().is_err_and(|it| it.retry != Retry::Never)
-            || host.elapsed_ms() >= ends_ms
-        {
+        let is_retryable = result.as_ref().is_err_and(|failure| failure.retry != Retry::Never);
+        if !is_retryable || host.elapsed_ms() >= ends_ms {
             return result;
         }
         host.sleep(backoff.next_ms()).await;
     }
 }
 
+/// What the calls and votes have shown so far.
 #[derive(Default)]
 pub(super) struct Tally {
     /// Nodes that are not asked again, each with its last failure.
     pub lost: BTreeMap<NodeId, Failure>,
+    /// Nodes that have reported damage to their own state.
     pub damaged: BTreeSet<NodeId>,
-    /// Each with the first range in which it differed from the majority, and the right sum.
+    /// Nodes that differ from the majority, each with the first such range and its right sum.
     pub outvoted: BTreeMap<NodeId, (RowRange, RowSum)>,
     pub wire_bytes: u64,
     /// The longest time that a node took for one call.
@@ -60,10 +72,12 @@ pub(super) struct Copies<'a> {
     pub host: &'a Arc<dyn Host>,
     pub nodes: Vec<NodeId>,
     pub quorum: Quorum,
+    /// The index, chain and voters that most nodes have reported for their views.
     pub opened: OpenedView,
     pub patience_ms: u64,
+    /// Names the views in calls: the index of the entry, or a timestamp if there is no entry.
     index: Index,
-    /// Nodes whose views no entry has fixed.
+    /// Nodes that are asked for the state that they happen to have, instead of that at `index`.
     stale_views: BTreeSet<NodeId>,
     tally: Mutex<Tally>,
 }
@@ -82,31 +96,34 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Commits an entry, and waits until the nodes have applied it.
+    /// Commits an entry, and waits until the nodes have applied it. With `refreshes`, each node also
+    /// verifies the files of its state, and empties its block cache.
     pub async fn open(
         host: &'a Arc<dyn Host>,
         nodes: Vec<NodeId>,
         refreshes: bool,
         patience_ms: u64,
     ) -> Result<Self, Failure> {
-        let mut copies =
-            Self::new(host, host.propose(Command::COMPUTE_DIGEST).await?.0, nodes, patience_ms);
+        let (index, _) = host.propose(Command::COMPUTE_DIGEST).await?;
+        let mut copies = Self::new(host, index, nodes, patience_ms);
         let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
-        let views: Vec<_> = answers.into_values().filter_map(|it| it.opened).collect();
-        let most = views.iter().max_by_key(|one| views.iter().filter(|it| it == one).count());
-        copies.opened = most.cloned().ok_or_else(|| copies.too_few())?;
-        copies.quorum.is_forked = views.iter().any(|it| *it != copies.opened);
+        let views: Vec<_> = answers.into_values().filter_map(|answer| answer.opened).collect();
+        let occurrences = |view: &OpenedView| views.iter().filter(|other| *other == view).count();
+        let most_common = views.iter().max_by_key(|view| occurrences(view));
+        copies.opened = most_common.cloned().ok_or_else(|| copies.too_few())?;
+        copies.quorum.is_forked = views.iter().any(|view| *view != copies.opened);
         copies.quorum.voters = copies.opened.voters.iter().copied().map(NodeId).collect();
         Ok(copies)
     }
 
-    /// The newest state of one node, which alone decides. This needs no leader.
+    /// Opens the newest state of a node that an operator trusts, and makes that node the only voter.
+    /// This commits no entry, so it needs no leader.
     pub async fn open_trusted(host: &'a Arc<dyn Host>, trusted: NodeId) -> Result<Self, Failure> {
         let nodes = vec![trusted, host.id()];
         let mut copies = Self::new(host, host.now().monotonic_ms, nodes, SHORT_PATIENCE_MS);
         copies.stale_views.extend(&copies.nodes);
         let answer = copies.ask(&copies.nodes, CallKind::Open(false)).await.remove(&trusted);
-        let Some(opened) = answer.and_then(|it| it.opened) else {
+        let Some(opened) = answer.and_then(|answer| answer.opened) else {
             copies.end_trust_if_damaged(trusted);
             return Err(copies.too_few());
         };
@@ -116,7 +133,8 @@ impl<'a> Copies<'a> {
         Ok(copies)
     }
 
-    /// Call it after a failure. A damaged node may need the votes of those that trust it.
+    /// Call it after a failure. If the trusted node is damaged itself, this node stops trusting it,
+    /// because its repair may need the vote of this node.
     pub fn end_trust_if_damaged(&self, trusted: NodeId) {
         if self.tally().damaged.contains(&trusted) {
             self.host.live().health().update(Findings::end_trust);
@@ -127,11 +145,16 @@ impl<'a> Copies<'a> {
     pub async fn add_stale(&mut self) {
         let lost: Vec<_> = std::mem::take(&mut self.tally().lost).into_keys().collect();
         self.stale_views.extend(&lost);
-        let patience_ms = std::mem::take(&mut self.patience_ms);
-        let answered = self.ask(&lost, CallKind::Open(false)).await;
-        self.patience_ms = patience_ms;
-        let own = self.host.id();
-        self.quorum.stale.extend(lost.iter().filter(|it| **it == own || answered.contains_key(it)));
+        // These nodes have used up their patience already, so each gets a single attempt.
+        let usual_patience_ms = std::mem::replace(&mut self.patience_ms, 0);
+        let answers = self.ask(&lost, CallKind::Open(false)).await;
+        self.patience_ms = usual_patience_ms;
+        let own_id = self.host.id();
+        for node in lost {
+            if node == own_id || answers.contains_key(&node) {
+                self.quorum.stale.insert(node);
+            }
+        }
     }
 
     pub fn tally(&self) -> MutexGuard<'_, Tally> {
@@ -139,29 +162,29 @@ impl<'a> Copies<'a> {
     }
 
     pub fn own_view(&self) -> Result<Arc<dyn View>, Failure> {
-        self.host
-            .live()
-            .health()
-            .lock()
-            .view(self.index, self.stale_views.contains(&self.host.id()))
+        let is_stale = self.stale_views.contains(&self.host.id());
+        self.host.live().health().lock().view(self.index, is_stale)
     }
 
+    /// The failure to return when too few nodes answer. It lists the lost nodes.
     pub fn too_few(&self) -> Failure {
         let lost: String = self
             .tally()
             .lost
             .iter()
-            .map(|(node, it)| format!("; node {node}: {}", it.message))
+            .map(|(node, failure)| format!("; node {node}: {}", failure.message))
             .collect();
         Failure::new(Code::Unavailable, format!("too few replicas can be compared{lost}"))
     }
 
+    /// Calls the nodes concurrently. Lost nodes are absent from the result.
     pub async fn ask(&self, nodes: &[NodeId], kind: CallKind) -> BTreeMap<NodeId, ScrubAnswer> {
         let calls: Vec<_> = nodes.iter().map(|node| self.ask_one(*node, kind.clone())).collect();
         let answers = nodes.iter().zip(join_all(calls).await);
         answers.filter_map(|(node, answer)| Some((*node, answer?))).collect()
     }
 
+    /// Calls one node, and updates the tally. None: the node is lost.
     pub async fn ask_one(&self, node: NodeId, kind: CallKind) -> Option<ScrubAnswer> {
         if self.tally().lost.contains_key(&node) {
             return None;
@@ -170,10 +193,19 @@ impl<'a> Copies<'a> {
         let call = ScrubCall { index: self.index, is_stale, kind: Some(kind) };
         let result = ask(self.host, node, &call, self.patience_ms).await;
         let mut tally = self.tally();
-        let is_damaged =
-            result.as_ref().map_or_else(|it| it.code == Code::Corrupt, |it| it.is_damaged);
-        tally.damaged.extend(is_damaged.then_some(node));
-        let answer = result.map_err(|failure| tally.lost.insert(node, failure)).ok()?;
+        let answer = match result {
+            Ok(answer) => answer,
+            Err(failure) => {
+                if failure.code == Code::Corrupt {
+                    tally.damaged.insert(node);
+                }
+                tally.lost.insert(node, failure);
+                return None;
+            }
+        };
+        if answer.is_damaged {
+            tally.damaged.insert(node);
+        }
         tally.work_ms = tally.work_ms.max(answer.work_ms);
         if node != self.host.id() {
             tally.wire_bytes += (call.encoded_len() + answer.encoded_len()) as u64;
@@ -192,59 +224,107 @@ impl<'a> Copies<'a> {
         all
     }
 
-    /// The first part of a range that each node reads in one call, with its sums.
+    async fn sums_of_one(&self, range: &RowRange) -> Sums {
+        self.sums(vec![range.clone()]).await.remove(0)
+    }
+
+    /// A node reads a limited number of bytes in one call. Returns the first part of `range` that is
+    /// within this limit on all nodes, and their sums of that part.
     pub async fn first_part(&self, range: &RowRange) -> (RowRange, Sums) {
-        let mut sums = self.sums(vec![range.clone()]).await.remove(0);
-        let is_readable = sums.values().any(|sum| !sum.is_unreadable);
-        let rests =
-            sums.values().filter(|sum| sum.is_unreadable != is_readable).map(|sum| &sum.rest);
-        let Some(end) = rests.filter(|rest| **rest > range.start).min().cloned() else {
+        let mut sums = self.sums_of_one(range).await;
+        let Some(end) = earliest_stop(range, &sums) else {
             return (range.clone(), sums);
         };
         let part = RowRange { end, ..range.clone() };
-        match sums.values().all(|sum| sum.rest == part.end && !sum.is_unreadable) {
-            true => sums.values_mut().for_each(|sum| sum.rest.clear()),
-            false => sums = self.sums(vec![part.clone()]).await.remove(0),
+        let all_have_read_the_part =
+            sums.values().all(|sum| sum.rest == part.end && !sum.is_unreadable);
+        if all_have_read_the_part {
+            // The same sums are whole sums of the part, which saves a second round of calls.
+            for sum in sums.values_mut() {
+                sum.rest.clear();
+            }
+        } else {
+            sums = self.sums_of_one(&part).await;
         }
         (part, sums)
     }
 }
 
+/// The smallest key inside `range` at which a node has stopped reading. A stop at damage counts only
+/// if all nodes have met damage.
+fn earliest_stop(range: &RowRange, sums: &Sums) -> Option<Bytes> {
+    let are_all_unreadable = sums.values().all(|sum| sum.is_unreadable);
+    let counted = sums.values().filter(|sum| are_all_unreadable || !sum.is_unreadable);
+    counted.map(|sum| &sum.rest).filter(|stop| **stop > range.start).min().cloned()
+}
+
+/// Decides whose votes count, and how many a verdict needs.
 #[derive(Default)]
 pub(super) struct Quorum {
     pub voters: BTreeSet<NodeId>,
-    /// Nodes whose state is at another index.
+    /// Nodes whose state is at another index. The others are *current*.
     pub stale: BTreeSet<NodeId>,
-    /// The chains differ. A node that has missed a write then agrees with the stale ones.
+    /// The chains of the current nodes differ. One of them may have missed a write, and would then
+    /// wrongly agree with the stale nodes.
     pub is_forked: bool,
 }
 
 impl Quorum {
-    /// The sum of the right rows; None if that would be a guess.
-    ///
-    /// It needs a majority of the voters that can read the range at this index, including those that do
-    /// not answer. With three voters or more, it also needs two copies. A stale voter can be the second:
-    /// if no other voter disagrees, or for one row that it has. It may lack a row because the row is new.
+    /// The sum of the right rows; None if that would be a guess. Current voters decide. Stale voters
+    /// are counted only if the current ones are not enough.
     pub fn verdict<'a>(&self, sums: &'a Sums) -> Option<&'a RowSum> {
-        let votes = sums.iter().filter(|(node, sum)| self.voters.contains(node) && sum.is_whole());
-        let (stale, current): (Vec<_>, Vec<_>) =
-            votes.partition(|(node, _)| self.stale.contains(node));
+        let mut current = Vec::new();
+        let mut stale = Vec::new();
+        for (node, sum) in sums {
+            if !self.voters.contains(node) || !sum.is_whole() {
+                continue;
+            }
+            if self.stale.contains(node) {
+                stale.push(sum);
+            } else {
+                current.push(sum);
+            }
+        }
+        let needed = self.votes_needed(sums);
+        let winner = current.iter().copied().find(|sum| votes_for(sum, &current) >= needed);
+        winner.or_else(|| self.confirmed_by_stale(&current, &stale, needed))
+    }
+
+    /// A majority of the current voters that can read the range. A voter that does not answer counts as
+    /// able to. With three voters or more, a verdict also needs at least two votes.
+    fn votes_needed(&self, sums: &Sums) -> usize {
         let can_read = |node: &&NodeId| sums.get(node).is_none_or(RowSum::is_whole);
         let able = self.voters.difference(&self.stale).filter(can_read).count();
-        let needed = (able / 2 + 1).max(self.voters.len().saturating_sub(1).min(2));
-        let count =
-            |votes: &[(_, &RowSum)], sum: &RowSum| votes.iter().filter(|it| it.1 == sum).count();
-        let candidates = || current.iter().map(|(_, sum)| *sum);
-        candidates().find(|sum| count(&current, sum) >= needed).or_else(|| {
-            let is_one_row = !self.is_forked && candidates().all(|sum| sum.rows <= 1);
-            let mut confirmed = candidates().filter(|sum| {
-                let may_confirm =
-                    count(&current, sum) == current.len() || (is_one_row && sum.rows == 1);
-                may_confirm && count(&current, sum) + count(&stale, sum) >= needed
-            });
-            confirmed.next().filter(|first| confirmed.all(|other| other == *first))
-        })
+        let majority = able / 2 + 1;
+        let copies_min = if self.voters.len() >= 3 { 2 } else { 1 };
+        majority.max(copies_min)
     }
+
+    /// The only current sum that reaches `needed` votes with the help of stale voters.
+    ///
+    /// They may confirm a sum on which all current voters agree. They may also break a tie about a
+    /// single row, but only in favour of a row that they have: they may lack a row because it is new.
+    fn confirmed_by_stale<'a>(
+        &self,
+        current: &[&'a RowSum],
+        stale: &[&RowSum],
+        needed: usize,
+    ) -> Option<&'a RowSum> {
+        let may_break_tie = !self.is_forked && current.iter().all(|sum| sum.rows <= 1);
+        let mut confirmed = current.iter().copied().filter(|sum| {
+            let current_votes = votes_for(sum, current);
+            let is_unanimous = current_votes == current.len();
+            let may_confirm = is_unanimous || (may_break_tie && sum.rows == 1);
+            may_confirm && current_votes + votes_for(sum, stale) >= needed
+        });
+        let first = confirmed.next()?;
+        let is_unambiguous = confirmed.all(|other| other == first);
+        is_unambiguous.then_some(first)
+    }
+}
+
+fn votes_for(sum: &RowSum, votes: &[&RowSum]) -> usize {
+    votes.iter().filter(|vote| **vote == sum).count()
 }
 
 #[cfg(test)]
@@ -257,14 +337,19 @@ mod tests {
         let (mut quorum, mut sums) = (Quorum::default(), Sums::new());
         for (node, vote) in (1..).map(NodeId).zip(votes.bytes()) {
             quorum.voters.insert(node);
-            quorum.stale.extend(vote.is_ascii_uppercase().then_some(node));
+            if vote.is_ascii_uppercase() {
+                quorum.stale.insert(node);
+            }
             let vote = vote.to_ascii_lowercase();
-            let (hash, rows, is_unreadable) =
-                (vec![vote].into(), u64::from(vote != b'n'), vote == b'!');
-            sums.extend(
-                (vote != b'?')
-                    .then_some((node, RowSum { hash, rows, is_unreadable, ..RowSum::default() })),
-            );
+            let sum = RowSum {
+                hash: vec![vote].into(),
+                rows: u64::from(vote != b'n'),
+                is_unreadable: vote == b'!',
+                ..RowSum::default()
+            };
+            if vote != b'?' {
+                sums.insert(node, sum);
+            }
         }
         quorum.verdict(&sums).map(|sum| sum.hash[0].into())
     }

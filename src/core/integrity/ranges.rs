@@ -1,4 +1,12 @@
-//! Reads, sums and splits ranges of stored rows.
+//! Reads, sums and splits ranges of stored rows. It never writes.
+//!
+//! - A *range* (`RowRange`) is the keys of one column family from `start` to before `end`. An empty
+//!   `end` is the end of the family.
+//! - A *sum* (`RowSum`) is the hash, number and size of the rows that one read has seen. If the read
+//!   stopped early, `rest` is the key after its last row. Otherwise `rest` is empty.
+//! - A *cut* is a key at which a range is divided into *parts*.
+//!
+//! Values are hashed as `compared` returns them: without what may differ between healthy nodes.
 
 use bytes::Bytes;
 use twox_hash::{XxHash3_64, XxHash3_128};
@@ -11,7 +19,7 @@ use crate::state::scrub::compared;
 pub(super) const PARTS: u64 = 8;
 const CUTS_MAX: usize = 2 * PARTS as usize;
 
-/// The next possible key.
+/// The smallest key that is greater than `key`.
 pub(super) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
@@ -20,6 +28,7 @@ fn row_hash(key: &[u8], value: &[u8]) -> u128 {
     XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot(key), value)
 }
 
+/// The hash that the sum of `range` has if the range contains exactly these rows.
 pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
     let hash = |StoredRow { key, value }: &StoredRow| {
         row_hash(key, &compared(range.column_family(), key, value))
@@ -28,34 +37,47 @@ pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
 }
 
 /// Reads all rows of a state, one range at a time.
-pub(super) struct Sweep(Option<RowRange>);
+pub(super) struct Sweep {
+    /// The unread rows of the current family. None after the last family.
+    unread: Option<RowRange>,
+}
+
+/// Why a read of a range has stopped.
+#[derive(Clone, Copy, PartialEq)]
+enum Stop {
+    EndOfRange,
+    SizeLimit,
+    Damage,
+}
 
 impl Sweep {
     pub fn new() -> Sweep {
-        Sweep(Some(RowRange::default()))
+        Sweep { unread: Some(RowRange::default()) }
     }
 
-    /// Returns what was left of the family, and the sum of its first rows.
+    /// Reads about `bytes_max` bytes. Returns the range that was unread before this call, and the sum
+    /// of the rows that the call has read from its start.
     pub fn next(
         &mut self,
         view: &dyn View,
         bytes_max: u64,
     ) -> Result<Option<(RowRange, RowSum)>, KvError> {
-        let Some(range) = self.0.take() else { return Ok(None) };
+        let Some(range) = self.unread.take() else { return Ok(None) };
         let sum = range.sum(view, bytes_max)?;
         let next_family = Family::ALL.get(range.family as usize + 1).copied().map(RowRange::whole);
-        self.0 = range.rest_after(sum.rest.clone()).or(next_family);
+        self.unread = range.rest_after(sum.rest.clone()).or(next_family);
         Ok(Some((range, sum)))
     }
 }
 
 impl RowSum {
-    /// The hash of a range is the sum of those of its rows, so that of a state does not depend on how it
-    /// was divided.
+    /// The hash as a number. The hashes of rows are added, so the total for a state does not depend on
+    /// how the state was divided into ranges.
     pub(super) fn number(&self) -> u128 {
         self.hash[..].try_into().map_or(0, u128::from_le_bytes)
     }
 
+    /// Whether the read has reached the end of its range.
     pub(super) fn is_whole(&self) -> bool {
         !self.is_unreadable && self.rest.is_empty()
     }
@@ -74,43 +96,61 @@ impl RowRange {
         self.end.is_empty() || key < &self.end[..]
     }
 
-    /// What follows a part of this range that ends at `end`.
+    /// The remainder of this range after a part that ends at `end`. None if nothing remains.
     pub(super) fn rest_after(&self, end: Bytes) -> Option<RowRange> {
-        (!end.is_empty() && self.ends_after(&end)).then(|| RowRange { start: end, ..self.clone() })
+        let has_remainder = !end.is_empty() && self.ends_after(&end);
+        has_remainder.then(|| RowRange { start: end, ..self.clone() })
     }
 
-    /// Visits rows until they exceed `bytes_max`. Damage is a result, not an error.
+    /// Passes each row to `on_row`, until the rows exceed `bytes_max`, and returns their sum. A damaged
+    /// block is not an error: it ends the read, and the sum reports it.
     fn visit(
         &self,
         view: &dyn View,
         bytes_max: u64,
-        mut visit: impl FnMut(&[u8], &[u8]),
+        mut on_row: impl FnMut(&[u8], &[u8]),
     ) -> Result<RowSum, KvError> {
-        let (family, mut sum, mut hash) = (self.column_family(), RowSum::default(), 0_u128);
-        let (mut cursor, mut rest) = (view.cursor(family), Vec::new());
+        let family = self.column_family();
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut hash = 0_u128;
+        let mut after_last_row = Vec::new();
+        let mut cursor = view.cursor(family);
         cursor.seek(&self.start);
-        let is_cut = loop {
-            let Some((key, value)) = cursor.entry().filter(|it| self.ends_after(it.0)) else {
+        let stop = loop {
+            let row_in_range = cursor.entry().filter(|(key, _)| self.ends_after(key));
+            let Some((key, value)) = row_in_range else {
                 match cursor.status() {
-                    Err(error) if error.fault == StoreFault::Corrupt => sum.is_unreadable = true,
-                    status => status?,
+                    Ok(()) => break Stop::EndOfRange,
+                    Err(error) if error.fault == StoreFault::Corrupt => break Stop::Damage,
+                    Err(error) => return Err(error),
                 }
-                break sum.is_unreadable;
             };
-            visit(key, value);
+            on_row(key, value);
             let value = compared(family, key, value);
             hash = hash.wrapping_add(row_hash(key, &value));
-            (sum.rows, sum.bytes) = (sum.rows + 1, sum.bytes + (key.len() + value.len()) as u64);
-            key.clone_into(&mut rest);
-            rest.push(0);
-            // The row after the range may be damaged.
-            if rest == self.end || sum.bytes > bytes_max {
-                break rest != self.end;
+            rows += 1;
+            bytes += (key.len() + value.len()) as u64;
+            // This is `after(key)`, without an allocation for each row.
+            key.clone_into(&mut after_last_row);
+            after_last_row.push(0);
+            // No further key fits into the range. The cursor must not move on, because damage in the
+            // next row would then count against this range.
+            if after_last_row == self.end {
+                break Stop::EndOfRange;
+            }
+            if bytes > bytes_max {
+                break Stop::SizeLimit;
             }
             cursor.next();
         };
-        let rest = if is_cut { rest.into() } else { Bytes::new() };
-        Ok(RowSum { hash: hash.to_le_bytes().to_vec().into(), rest, ..sum })
+        let rest = match stop {
+            Stop::EndOfRange => Bytes::new(),
+            Stop::Damage if rows == 0 => Bytes::new(),
+            Stop::Damage | Stop::SizeLimit => after_last_row.into(),
+        };
+        let hash = hash.to_le_bytes().to_vec().into();
+        Ok(RowSum { hash, rows, bytes, rest, is_unreadable: stop == Stop::Damage })
     }
 
     pub(super) fn sum(&self, view: &dyn View, bytes_max: u64) -> Result<RowSum, KvError> {
@@ -129,33 +169,42 @@ impl RowRange {
         Ok((sum, rows))
     }
 
-    /// Keys at which to divide the range. A single row is separated from the gaps around it.
+    /// Keys that divide the range into parts of about `part_bytes`.
     pub(super) fn cuts(
         &self,
         view: &dyn View,
         part_bytes: u64,
         bytes_max: u64,
     ) -> Result<Vec<Bytes>, KvError> {
-        let (mut cuts, mut last, mut filled) = (Vec::new(), Vec::new(), 0);
+        let mut cuts = Vec::new();
+        let mut last_key = Vec::new();
+        let mut bytes_in_part = 0;
         self.visit(view, bytes_max, |key, value| {
-            let bytes = (key.len() + value.len()) as u64;
-            if filled > 0 && filled + bytes > part_bytes && cuts.len() < CUTS_MAX {
-                cuts.push(after(&last));
-                filled = 0;
+            let row_bytes = (key.len() + value.len()) as u64;
+            let is_part_full = bytes_in_part > 0 && bytes_in_part + row_bytes > part_bytes;
+            if is_part_full && cuts.len() < CUTS_MAX {
+                cuts.push(after(&last_key));
+                bytes_in_part = 0;
             }
-            filled += bytes;
-            key.clone_into(&mut last);
+            bytes_in_part += row_bytes;
+            key.clone_into(&mut last_key);
         })?;
-        Ok(if cuts.is_empty() && filled > 0 { vec![after(&last), last.into()] } else { cuts })
+        let is_single_part = cuts.is_empty() && bytes_in_part > 0;
+        if is_single_part {
+            // Cut on both sides of the last row. That separates it from the gaps around it, in which
+            // other nodes may have rows.
+            return Ok(vec![after(&last_key), last_key.into()]);
+        }
+        Ok(cuts)
     }
 
-    /// Ignores cuts that are not inside the range.
+    /// The parts between the cuts, in order. Ignores cuts that are not inside the range.
     pub(super) fn split(&self, mut cuts: Vec<Bytes>) -> Vec<RowRange> {
         cuts.retain(|cut| self.start < cut && self.ends_after(cut));
         cuts.sort();
         cuts.dedup();
         let starts = [&self.start].into_iter().chain(&cuts).cloned();
-        let bounds = starts.zip(cuts.iter().chain([&self.end]).cloned());
-        bounds.map(|(start, end)| RowRange { family: self.family, start, end }).collect()
+        let ends = cuts.iter().chain([&self.end]).cloned();
+        starts.zip(ends).map(|(start, end)| RowRange { family: self.family, start, end }).collect()
     }
 }

@@ -1,6 +1,16 @@
-//! Finds the right rows of a range. Ranges are split until a majority agrees on each, so the nodes may be
-//! damaged at different rows. For a repair, they are also split until little of what this node lacks
-//! is mixed with what it has.
+//! Finds the right rows of a range of keys, for a scrub (which only compares) or a repair (which
+//! *wants the rows*).
+//!
+//! - A *sum* is the hash, number and size of a node's rows in a range. It is *whole* if the node could
+//!   read the range to its end. The *verdict* is the sum on which a majority agrees.
+//! - A node is *current* if its state is at the compared log index, and *stale* otherwise.
+//! - A current node is *outvoted* if its whole sum differs from the verdict.
+//! - A node is *uncompared* if it has received a snapshot that no scrub has checked yet.
+//!
+//! A range without a verdict is split into parts until each has one, so the nodes may be damaged at
+//! different rows. A repair also splits a range in order to fetch few rows that this node already has.
+
+use std::collections::BTreeMap;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -12,33 +22,38 @@ use crate::proto::internal::v1::{RowRange, RowSum, SplitRange, StoredRow};
 use crate::state::scrub::describe;
 use crate::types::{Code, Failure, NodeId};
 
+/// The number of ranges that are examined concurrently.
 const CALLS_MAX: usize = 8;
-/// A part is fetched once it is this many times smaller than a range: if this node has some of its rows,
-/// and if it has none.
+/// If this node has some rows of a part, it fetches at most `range_bytes` divided by this at once.
 const MIXED_DIVISOR: u64 = 1_024;
+/// The same for a part of which this node has no row. No byte is fetched in vain, so it may be larger.
 const LACKING_DIVISOR: u64 = 16;
 
+/// The result of examining one range.
 enum Outcome {
+    /// The range is done. These are its right rows, if rows are wanted.
     Rows(Vec<StoredRow>),
+    /// The range was split, and each part must be examined.
     Parts(Vec<(RowRange, Sums)>),
 }
 
 impl Copies<'_> {
-    /// Notes who is outvoted, and returns the right rows if they are wanted, in any order. Fails with
-    /// `diverged` at a row on which no majority agrees.
+    /// Records the outvoted nodes in the tally, and returns the right rows if they are wanted, in any
+    /// order. Fails with `Code::Diverged` at a row on which no majority agrees.
     pub async fn reconcile(
         &self,
         range: RowRange,
         sums: Sums,
         wants_rows: bool,
     ) -> Result<Vec<StoredRow>, Failure> {
-        let (mut rows, mut waiting) = (Vec::new(), vec![(range, sums)]);
+        let mut rows = Vec::new();
+        let mut waiting = vec![(range, sums)];
         let mut running = FuturesUnordered::new();
         loop {
             while running.len() < CALLS_MAX
                 && let Some((range, sums)) = waiting.pop()
             {
-                running.push(self.settle(range, sums, wants_rows));
+                running.push(self.examine(range, sums, wants_rows));
             }
             match running.next().await.transpose()? {
                 Some(Outcome::Rows(found)) => rows.extend(found),
@@ -48,46 +63,98 @@ impl Copies<'_> {
         }
     }
 
-    async fn settle(
+    async fn examine(
         &self,
         range: RowRange,
         sums: Sums,
         wants_rows: bool,
     ) -> Result<Outcome, Failure> {
-        let current = || sums.iter().filter(|(node, _)| !self.quorum.stale.contains(node));
         let verdict = self.quorum.verdict(&sums);
         let may_blame = verdict.is_some_and(|right| self.is_independent(&sums, right));
-        let is_trusted = wants_rows && self.host.live().health().lock().is_trusted;
-        let own =
-            current().find(|(node, sum)| is_trusted && **node == self.host.id() && sum.is_whole());
-        let Some(right) = verdict.filter(|_| may_blame || wants_rows).or(own.map(|it| it.1)) else {
-            let mut read = current().map(|(_, sum)| sum).filter(|sum| sum.is_whole());
-            let first = read.next();
-            if !wants_rows && read.all(|sum| Some(sum) == first) {
-                return Ok(Outcome::Rows(Vec::new()));
-            }
-            let bytes = sums.values().map(|sum| sum.bytes).max().unwrap_or(0);
-            let parts = self.split(&range, &self.nodes, bytes / PARTS).await;
-            return parts.ok_or_else(|| self.dispute(&range, &sums));
+        let right = if wants_rows {
+            verdict.or(self.own_sum_if_trusted(&sums))
+        } else {
+            verdict.filter(|_| may_blame)
         };
-        for (node, _) in current().filter(|(_, sum)| may_blame && sum.is_whole() && *sum != right) {
-            self.tally().outvoted.entry(*node).or_insert_with(|| (range.clone(), right.clone()));
+        let Some(right) = right else {
+            return self.split_undecided(&range, &sums, wants_rows).await;
+        };
+        if may_blame {
+            self.note_outvoted(&range, &sums, right);
         }
         if !wants_rows || right.rows == 0 {
             return Ok(Outcome::Rows(Vec::new()));
         }
-        let (own, rows) = self.own_rows(&range)?;
+        self.obtain_rows(&range, &sums, right).await
+    }
+
+    /// The whole sums of the current nodes.
+    fn comparable<'s>(&'s self, sums: &'s Sums) -> impl Iterator<Item = (&'s NodeId, &'s RowSum)> {
+        sums.iter().filter(|(node, sum)| !self.quorum.stale.contains(node) && sum.is_whole())
+    }
+
+    /// If an operator trusts this node, its own rows are right wherever there is no verdict.
+    fn own_sum_if_trusted<'s>(&'s self, sums: &'s Sums) -> Option<&'s RowSum> {
+        let is_trusted = self.host.live().health().lock().is_trusted;
+        if !is_trusted {
+            return None;
+        }
+        self.comparable(sums).find(|(node, _)| **node == self.host.id()).map(|(_, sum)| sum)
+    }
+
+    fn note_outvoted(&self, range: &RowRange, sums: &Sums, right: &RowSum) {
+        for (node, _) in self.comparable(sums).filter(|(_, sum)| *sum != right) {
+            self.tally().outvoted.entry(*node).or_insert_with(|| (range.clone(), right.clone()));
+        }
+    }
+
+    fn do_readers_agree(&self, sums: &Sums) -> bool {
+        let mut comparable = self.comparable(sums).map(|(_, sum)| sum);
+        let Some(first) = comparable.next() else { return true };
+        comparable.all(|sum| sum == first)
+    }
+
+    /// Handles a range whose right sum is unknown. Fails if the range cannot be split any further.
+    async fn split_undecided(
+        &self,
+        range: &RowRange,
+        sums: &Sums,
+        wants_rows: bool,
+    ) -> Result<Outcome, Failure> {
+        // A scrub looks only for differences, so it accepts too few votes as long as they are equal.
+        if !wants_rows && self.do_readers_agree(sums) {
+            return Ok(Outcome::Rows(Vec::new()));
+        }
+        let bytes = sums.values().map(|sum| sum.bytes).max().unwrap_or(0);
+        let parts = self.split(range, &self.nodes, bytes / PARTS).await;
+        parts.ok_or_else(|| self.dispute(range, sums))
+    }
+
+    /// Takes the rows of this node if they have the `right` sum. Otherwise it turns to a node that has
+    /// this sum: it fetches a small range from there, and has a large one split.
+    async fn obtain_rows(
+        &self,
+        range: &RowRange,
+        sums: &Sums,
+        right: &RowSum,
+    ) -> Result<Outcome, Failure> {
+        let (own, rows) = self.own_rows(range)?;
         if own == *right {
             return Ok(Outcome::Rows(rows));
         }
+        // The wrong rows must not occupy memory during the calls.
         drop(rows);
         let divisor = if own.rows == 0 { LACKING_DIVISOR } else { MIXED_DIVISOR };
-        let fetched_max = self.host.options().scrub.range_bytes / divisor;
-        let sources: Vec<_> = sums.iter().filter(|it| it.1 == right).map(|it| *it.0).collect();
+        let fetch_bytes_max = self.host.options().scrub.range_bytes / divisor;
+        let is_small = right.rows == 1 || right.bytes <= fetch_bytes_max;
+        let sources: Vec<_> =
+            sums.iter().filter(|(_, sum)| *sum == right).map(|(node, _)| *node).collect();
         for source in sources {
-            let outcome = match right.rows == 1 || right.bytes <= fetched_max {
-                true => self.fetch(&range, source, right).await,
-                false => self.split(&range, &[source], fetched_max.max(right.bytes / PARTS)).await,
+            let outcome = if is_small {
+                self.fetch(range, source, right).await
+            } else {
+                let part_bytes = fetch_bytes_max.max(right.bytes / PARTS);
+                self.split(range, &[source], part_bytes).await
             };
             if let Some(outcome) = outcome {
                 return Ok(outcome);
@@ -96,33 +163,43 @@ impl Copies<'_> {
         Err(self.too_few())
     }
 
-    /// A snapshot copies wrong rows, too. So a majority may overrule voters that seem intact only if it
-    /// outnumbers them without the receivers of recent snapshots.
+    /// Whether the verdict holds without the uncompared nodes. A snapshot copies wrong rows, too, so
+    /// their votes must not be what overrules a voter that seems intact.
     fn is_independent(&self, sums: &Sums, right: &RowSum) -> bool {
-        let (mut agreeing, mut others) = (0, 0);
-        for (node, sum) in sums.iter().filter(|(node, _)| !self.opened.uncompared.contains(&node.0))
-        {
-            if self.quorum.voters.contains(node) && sum.is_whole() {
-                let is_excused =
-                    self.quorum.stale.contains(node) || self.tally().damaged.contains(node);
-                agreeing += usize::from(sum == right);
-                others += usize::from(sum != right && !is_excused);
+        let mut agreeing = 0_usize;
+        let mut dissenting = 0_usize;
+        for (node, sum) in sums {
+            let is_uncompared = self.opened.uncompared.contains(&node.0);
+            if is_uncompared || !self.quorum.voters.contains(node) || !sum.is_whole() {
+                continue;
+            }
+            let is_expected_to_differ =
+                self.quorum.stale.contains(node) || self.tally().damaged.contains(node);
+            if sum == right {
+                agreeing += 1;
+            } else if !is_expected_to_differ {
+                dissenting += 1;
             }
         }
-        others == 0 || agreeing > others || self.opened.uncompared.is_empty()
+        dissenting == 0 || agreeing > dissenting || self.opened.uncompared.is_empty()
     }
 
-    /// A damaged block hides the rows of other files, too. Without its file, they can be read.
+    /// Reads the rows of this node. A damaged block also hides the rows of other files, so after damage
+    /// it reads again from a *salvaged* copy of the database, which lacks the damaged file.
     fn own_rows(&self, range: &RowRange) -> Result<(RowSum, Vec<StoredRow>), Failure> {
         let bytes_max = self.host.options().scrub.range_bytes;
+        // A node without a view has no rows to keep, and fetches all of them.
         let Ok(view) = self.own_view() else { return Ok(Default::default()) };
-        let read = range.rows(&*view, bytes_max)?;
-        match read.0.is_unreadable.then(|| self.host.disk().salvage()).flatten() {
-            Some(salvaged) => Ok(range.rows(&*salvaged, bytes_max)?),
-            None => Ok(read),
+        let (sum, rows) = range.rows(&*view, bytes_max)?;
+        if sum.is_unreadable
+            && let Some(salvaged) = self.host.disk().salvage()
+        {
+            return Ok(range.rows(&*salvaged, bytes_max)?);
         }
+        Ok((sum, rows))
     }
 
+    /// None: the source is lost, or its rows do not have the right hash.
     async fn fetch(&self, range: &RowRange, source: NodeId, right: &RowSum) -> Option<Outcome> {
         let rows = self.ask_one(source, CallKind::Rows(range.clone())).await?.rows;
         (hash_of(range, &rows) == right.number()).then_some(Outcome::Rows(rows))
@@ -132,7 +209,8 @@ impl Copies<'_> {
     async fn split(&self, range: &RowRange, nodes: &[NodeId], part_bytes: u64) -> Option<Outcome> {
         let call = CallKind::Split(SplitRange { range: Some(range.clone()), part_bytes });
         let answers = self.ask(nodes, call).await;
-        let parts = range.split(answers.into_values().flat_map(|it| it.cuts).collect());
+        let cuts = answers.into_values().flat_map(|answer| answer.cuts).collect();
+        let parts = range.split(cuts);
         if parts.len() == 1 {
             return None;
         }
@@ -144,29 +222,37 @@ impl Copies<'_> {
         describe(self.own_view().ok().as_deref(), range)
     }
 
+    /// The failure for a range that stays undecided. Its message says what each voter has found.
     fn dispute(&self, range: &RowRange, sums: &Sums) -> Failure {
-        let mut groups = std::collections::BTreeMap::<_, Vec<_>>::new();
+        let mut voters_by_finding = BTreeMap::<String, Vec<NodeId>>::new();
         for node in &self.quorum.voters {
-            let is_stale = self.quorum.stale.contains(node);
-            let finding = match sums.get(node).filter(|_| !is_stale) {
-                None if self.tally().damaged.contains(node) => "damaged".to_owned(),
-                None if is_stale => "not up to date".to_owned(),
-                None => "no answer".to_owned(),
-                Some(sum) if !sum.is_whole() => "unreadable".to_owned(),
-                Some(sum) if sum.rows == 0 => "readable, no row".to_owned(),
-                Some(sum) => format!("readable, hash {:08x}", sum.number() as u32),
-            };
-            groups.entry(finding).or_default().push(*node);
+            voters_by_finding.entry(self.finding_of(node, sums)).or_default().push(*node);
         }
-        let mut groups: Vec<_> =
-            groups.into_iter().map(|(it, nodes)| format!("{}: {it}", listed(nodes))).collect();
+        let mut details: Vec<_> = voters_by_finding
+            .into_iter()
+            .map(|(finding, nodes)| format!("{}: {finding}", listed(nodes)))
+            .collect();
+        // If there is a verdict, it was rejected because it depends on uncompared nodes.
         if self.quorum.verdict(sums).is_some() {
-            let copies =
-                self.quorum.voters.iter().filter(|it| self.opened.uncompared.contains(&it.0));
-            groups.push(format!("{} may have copied it with a snapshot", listed(copies.copied())));
+            let voters = self.quorum.voters.iter().copied();
+            let uncompared = voters.filter(|node| self.opened.uncompared.contains(&node.0));
+            details.push(format!("{} may have copied it with a snapshot", listed(uncompared)));
         }
         let message =
-            format!("no majority agrees on {} ({})", self.describe(range), groups.join("; "));
+            format!("no majority agrees on {} ({})", self.describe(range), details.join("; "));
         Failure::new(Code::Diverged, message)
+    }
+
+    fn finding_of(&self, node: &NodeId, sums: &Sums) -> String {
+        let is_stale = self.quorum.stale.contains(node);
+        let current_sum = if is_stale { None } else { sums.get(node) };
+        match current_sum {
+            None if self.tally().damaged.contains(node) => "damaged".to_owned(),
+            None if is_stale => "not up to date".to_owned(),
+            None => "no answer".to_owned(),
+            Some(sum) if !sum.is_whole() => "unreadable".to_owned(),
+            Some(sum) if sum.rows == 0 => "readable, no row".to_owned(),
+            Some(sum) => format!("readable, hash {:08x}", sum.number() as u32),
+        }
     }
 }
