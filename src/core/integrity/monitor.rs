@@ -1,5 +1,10 @@
-//! Acts on what the node learns about its state. When two chains differ, each node asks the voters, and
-//! judges only itself.
+//! Two jobs that act on what a node learns about its own state.
+//!
+//! - The *chain* is a running hash of all writes that a node has applied. A *mark* is its value at one
+//!   log index. Raft messages carry the sender's newest mark.
+//! - If a peer's mark contradicts the chain, the node holds a *vote*: it asks the voters for their recent
+//!   values. It judges only itself, and quarantines itself if a majority differs from it.
+//! - An *alarm* tells the operator about a difference that no majority decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -60,10 +65,14 @@ impl HealthReport {
 impl Job for HealthReport {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let host = self.host.clone();
-        let (health, is_doubted) = (host.live().health(), host.live().doubt().is_some());
+        let health = host.live().health();
+        let is_doubted = host.live().doubt().is_some();
         host.live().note_failed_reads();
-        let (condition, began_ms) = (health.condition(), host.elapsed_ms());
-        if self.reported.replace((condition, is_doubted)) != Some((condition, is_doubted)) {
+        let condition = health.condition();
+        let began_ms = host.elapsed_ms();
+        let report = Some((condition, is_doubted));
+        if self.reported != report {
+            self.reported = report;
             host.report(Input::Health { condition, is_doubted });
         }
         let damage = health.lock().damage.clone();
@@ -72,6 +81,7 @@ impl Job for HealthReport {
         let changed = health.until(|findings| findings.condition() != condition);
         select(pin!(changed), host.sleep(POLL_MS)).await;
         let passed_ms = host.elapsed_ms() - began_ms;
+        // Drop the views that no scrub or repair has used for a while.
         health.lock().views.retain(|_, (_, idle_ms)| {
             *idle_ms += passed_ms;
             *idle_ms < VIEW_IDLE_MS
@@ -130,7 +140,12 @@ impl ChainVote {
         let mismatch = findings.chain.mismatch.take();
         let since_ms = self.contradicted_ms.unwrap_or(self.host.elapsed_ms());
         self.contradicted_ms = mismatch.map(|_| since_ms);
-        mismatch.or((!findings.alarm.is_empty()).then_some(findings.chain.last))
+        let has_alarm = !findings.alarm.is_empty();
+        if mismatch.is_none() && has_alarm {
+            // Votes go on during an alarm, because only a vote can end it.
+            return Some(findings.chain.last);
+        }
+        mismatch
     }
 
     /// Quarantines this node if the majority differs from it.
@@ -178,7 +193,7 @@ impl ChainVote {
         Ok(Vote::Open { difference: first, silent })
     }
 
-    /// Empty: there is none. None: it stays as it is.
+    /// The new text of the alarm. An empty text ends the alarm, and None leaves it as it is.
     fn alarm_after(&self, vote: Vote, index: Index) -> Option<String> {
         let Vote::Open { difference, silent } = vote else { return Some(String::new()) };
         let difference = match (difference, self.contradicted_ms) {
@@ -209,7 +224,8 @@ impl ChainVote {
     }
 }
 
-/// Both histories go back from `index`.
+/// Names the entry at which two chains began to differ. Both slices hold the values from `index`
+/// backwards. None: they agree at `index`.
 fn first_difference(index: Index, own: &[u64], theirs: &[u64]) -> Option<String> {
     let differing = own.iter().zip(theirs).take_while(|(own, theirs)| own != theirs).count();
     let first = index - (differing as u64).checked_sub(1)?;

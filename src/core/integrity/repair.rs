@@ -1,5 +1,11 @@
-//! Builds a new state from the rows on which the majority agrees. The damaged state is only read, and stays
-//! until the new one is durable and verified.
+//! Builds a new state from the rows on which the majority agrees, and restarts the node with it. The
+//! damaged state is only read, and stays until the new one is durable and verified.
+//!
+//! - An *attempt* opens `Copies`, the views of all nodes' states at one log index. It then copies the
+//!   right rows into a new database, one *part* of a range of keys at a time.
+//! - The *obstacle* is the part at which the last attempt has failed.
+//! - A *trusted* node is one whose rows an operator has declared right. It replaces the majority.
+//! - *Events* ("started", "failed", and the completion) are log entries that operators can list.
 
 use std::sync::Arc;
 
@@ -22,6 +28,8 @@ use crate::types::{Code, Command, Failure, ScrubCommand};
 const POLL_MS: u64 = 250;
 const REPLACED: &str = "a snapshot has replaced the state";
 const EVENT_ATTEMPTS: usize = 3;
+/// Unlike a scrub, a repair needs `Copies::reconcile` to return the right rows.
+const WANTS_ROWS: bool = true;
 
 /// Waits for damage, and repairs it. It finishes with the restart of the node.
 pub struct Repair {
@@ -35,9 +43,9 @@ struct Running {
     wire_bytes: u64,
     /// Where the last attempt failed. The next one copies nothing until this part can be decided.
     obstacle: Option<RowRange>,
-    /// The failures that the audit has got.
+    /// The codes of the failures that have an event. Each code is published only once.
     published: Vec<Code>,
-    /// By `Clock::elapsed_ms`.
+    /// The earliest time of the next attempt, by `Clock::elapsed_ms`.
     next_attempt_ms: u64,
 }
 
@@ -50,8 +58,10 @@ impl Repair {
 #[async_trait]
 impl Job for Repair {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        let (host, health) = (&self.host, self.host.live().health());
+        let host = &self.host;
+        let health = host.live().health();
         let Some(damage) = health.lock().damage.clone() else {
+            // If a repair was running, a snapshot from the leader has ended the damage.
             if let Some(ended) = self.running.take() {
                 ended.publish(REPAIR_COMPLETED, REPLACED.to_owned()).await;
             }
@@ -64,8 +74,8 @@ impl Job for Repair {
         host.sleep(running.next_attempt_ms.saturating_sub(host.elapsed_ms())).await;
         let began_ms = host.elapsed_ms();
         if let Err(failure) = running.attempt().await {
-            running.failed(&failure, began_ms).await;
-            // A repair waits for other nodes, also for one that is not ready.
+            running.handle_failure(&failure, began_ms).await;
+            // Whatever the cause was, the supervisor must treat it as temporary, and try again.
             return Err(Failure { code: Code::Unavailable, ..failure });
         }
         info!(host.logger(), "the state is rebuilt: restarting"; "wire_bytes" => running.wire_bytes);
@@ -88,19 +98,25 @@ impl Running {
         running
     }
 
-    async fn failed(&mut self, failure: &Failure, began_ms: u64) {
-        let (host, health) = (&self.host, self.host.live().health());
+    /// Cleans up after the attempt that began at `began_ms`, and reports its failure.
+    async fn handle_failure(&mut self, failure: &Failure, began_ms: u64) {
+        let host = &self.host;
+        let health = host.live().health();
         let has_written = health.lock().rebuilt_bytes > 0;
-        if has_written && !matches!(failure.code, Code::Diverged | Code::Unavailable) {
+        let waits_for_others = matches!(failure.code, Code::Diverged | Code::Unavailable);
+        if has_written && !waits_for_others {
             // A failing disk must not be filled over and over.
             let now_ms = host.elapsed_ms();
-            self.next_attempt_ms = now_ms + LONG_PATIENCE_MS + (now_ms - began_ms);
+            let attempt_ms = now_ms - began_ms;
+            self.next_attempt_ms = now_ms + LONG_PATIENCE_MS + attempt_ms;
         }
         if let Err(error) = host.disk().discard_rebuild() {
             warn!(host.logger(), "an unfinished state stays on the disk"; "error" => %error);
         }
         health.update(|findings| {
-            findings.repair_failure = findings.damage.iter().map(|_| &*failure.message).collect();
+            let is_still_damaged = findings.damage.is_some();
+            findings.repair_failure =
+                if is_still_damaged { failure.message.clone() } else { String::new() };
             findings.rebuilt_bytes = 0;
         });
         if !self.published.contains(&failure.code) {
@@ -110,11 +126,15 @@ impl Running {
         }
     }
 
-    /// The repair continues without its events, because there may be no leader.
+    /// Tries to commit an event. It gives up silently, because a repair must work without a leader.
     async fn publish(&self, event: &str, reason: String) {
-        let (node, event, wire_bytes) = (self.host.id().0, event.to_owned(), self.wire_bytes);
-        let event =
-            ScrubCommand::Repair(v1::Repair { node, event, reason, wire_bytes, unix_ms: 0 });
+        let event = ScrubCommand::Repair(v1::Repair {
+            node: self.host.id().0,
+            event: event.to_owned(),
+            reason,
+            wire_bytes: self.wire_bytes,
+            unix_ms: 0,
+        });
         for _ in 0..EVENT_ATTEMPTS {
             if self.host.propose(Command::from(event.clone())).await.is_ok() {
                 return;
@@ -127,9 +147,11 @@ impl Running {
         let host = &self.host.clone();
         let health = host.live().health();
         let trusted = health.lock().trusted();
-        if host.nodes().len() < 2 && self.obstacle.is_none() {
-            // The node cannot expect a repair, so it serves its clients during the search.
-            health.update(|it| it.repair_failure = "there is no other node".to_owned());
+        let is_alone = host.nodes().len() < 2;
+        if is_alone && self.obstacle.is_none() {
+            // A single node cannot expect a repair. Reporting that first lets it serve its clients
+            // while it searches for the damage.
+            health.update(|findings| findings.repair_failure = "there is no other node".to_owned());
             self.obstacle = self.first_unreadable().await?;
         }
         let mut copies = match trusted {
@@ -138,11 +160,13 @@ impl Running {
         };
         copies.add_stale().await;
         copies.patience_ms = LONG_PATIENCE_MS;
-        // A node that needs a snapshot would copy its state in vain.
+        // Check the log before the copying, too: if this node needs a snapshot, that work is in vain.
         self.await_log(&copies.opened).await?;
         let rebuilt = self.rebuild(&copies).await;
         self.wire_bytes += copies.tally().wire_bytes;
-        if let Some(node) = trusted.filter(|_| rebuilt.is_err()) {
+        if rebuilt.is_err()
+            && let Some(node) = trusted
+        {
             copies.end_trust_if_damaged(node);
         }
         let rebuilt = rebuilt?;
@@ -150,8 +174,10 @@ impl Running {
         rebuilt.finish(copies.opened.index)
     }
 
+    /// The range from the first damage in this node's state to the end of that column family.
     async fn first_unreadable(&self) -> Result<Option<RowRange>, Failure> {
-        let (view, mut sweep) = (own_view(&self.host)?, Sweep::new());
+        let view = own_view(&self.host)?;
+        let mut sweep = Sweep::new();
         while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
             if sum.is_unreadable {
                 return Ok(Some(range.rest_after(sum.rest).unwrap_or(range)));
@@ -161,62 +187,89 @@ impl Running {
         Ok(None)
     }
 
+    /// Writes the right rows of all column families into a new database, and verifies it.
     async fn rebuild(&mut self, copies: &Copies<'_>) -> Result<Box<dyn Rebuild>, Failure> {
         if let Some(range) = &self.obstacle {
             let (part, sums) = copies.first_part(range).await;
-            copies.reconcile(part, sums, true).await?;
+            copies.reconcile(part, sums, WANTS_ROWS).await?;
         }
-        let (health, db) = (copies.host.live().health(), copies.host.disk().begin_rebuild()?);
-        health.update(|it| it.repair_failure.clear());
-        let mut hashes = Vec::new();
+        let db = copies.host.disk().begin_rebuild()?;
+        let health = copies.host.live().health();
+        health.update(|findings| findings.repair_failure.clear());
+        let mut written_hashes = Vec::new();
         for family in Family::ALL {
-            let (mut rest, mut hash) = (Some(RowRange::whole(family)), 0_u128);
-            while let Some(range) = rest {
-                if health.lock().damage.is_none() {
-                    return Err(Failure::new(Code::Unavailable, REPLACED));
-                }
-                let (part, sums) = copies.first_part(&range).await;
-                (rest, self.obstacle) = (range.rest_after(part.end.clone()), Some(part.clone()));
-                let (rows, mut batch) =
-                    (copies.reconcile(part, sums, true).await?, Batch::default());
-                name_outvoted(copies).await;
-                hash = hash.wrapping_add(hash_of(&range, &rows));
-                for row in rows {
-                    batch.put(family, row.key.into(), row.value.into());
-                }
-                db.write(&batch)?;
-                fault::point(Point::RepairRangeWritten);
-                health.lock().rebuilt_bytes += batch.bytes() as u64;
-            }
-            hashes.push(hash);
+            written_hashes.push(self.copy_family(copies, family, &*db).await?);
         }
         self.obstacle = None;
-        self.verify(&*db, hashes).await.map(|()| db)
+        self.verify(&*db, &written_hashes).await?;
+        Ok(db)
     }
 
-    /// Reads the new state back from its files.
-    async fn verify(&self, db: &dyn Rebuild, mut hashes: Vec<u128>) -> Result<(), Failure> {
-        let (view, mut sweep) = (db.read_back()?, Sweep::new());
+    /// Writes the right rows of one column family into `db`, and returns the sum of their hashes.
+    async fn copy_family(
+        &mut self,
+        copies: &Copies<'_>,
+        family: Family,
+        db: &dyn Rebuild,
+    ) -> Result<u128, Failure> {
+        let health = copies.host.live().health();
+        let mut hash = 0_u128;
+        let mut uncopied = Some(RowRange::whole(family));
+        while let Some(range) = uncopied {
+            if health.lock().damage.is_none() {
+                return Err(Failure::new(Code::Unavailable, REPLACED));
+            }
+            let (part, sums) = copies.first_part(&range).await;
+            uncopied = range.rest_after(part.end.clone());
+            // If anything below fails, the next attempt begins by checking this part.
+            self.obstacle = Some(part.clone());
+            let rows = copies.reconcile(part, sums, WANTS_ROWS).await?;
+            name_outvoted(copies).await;
+            hash = hash.wrapping_add(hash_of(&range, &rows));
+            let mut batch = Batch::default();
+            for row in rows {
+                batch.put(family, row.key.into(), row.value.into());
+            }
+            db.write(&batch)?;
+            fault::point(Point::RepairRangeWritten);
+            health.lock().rebuilt_bytes += batch.bytes() as u64;
+        }
+        Ok(hash)
+    }
+
+    /// Reads the new state back from its files. Each column family must have the hash that was written,
+    /// and the state must load.
+    async fn verify(&self, db: &dyn Rebuild, written_hashes: &[u128]) -> Result<(), Failure> {
+        let view = db.read_back()?;
+        let mut sweep = Sweep::new();
+        let mut read_hashes = vec![0_u128; written_hashes.len()];
         while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
-            let hash = &mut hashes[range.family as usize];
-            *hash = hash.wrapping_sub(sum.number());
+            let hash = &mut read_hashes[range.family as usize];
+            *hash = hash.wrapping_add(sum.number());
+            // Let other tasks run.
             self.host.sleep(0).await;
         }
-        if hashes.iter().any(|hash| *hash != 0) {
+        if read_hashes != written_hashes {
             return Err(Failure::new(Code::LocalFault, "the disk has damaged the new state, too"));
         }
-        Ok(State::load(&*view).map(drop)?)
+        State::load(&*view)?;
+        Ok(())
     }
 
-    /// A node can start only with a state whose last entry is in its log. Waits as long as the log grows.
+    /// Waits until the log contains the entry of the views, because a node can start only with a state
+    /// whose last entry is in its log. Fails if the log stops growing, or begins after that entry.
     async fn await_log(&self, opened: &OpenedView) -> Result<(), Failure> {
-        let (log, mut last, mut ends_ms) = (|| self.host.disk().log(), None, 0);
+        let log = || self.host.disk().log();
+        let mut seen_last_index = None;
+        let mut deadline_ms = 0;
         while log().term(opened.index) != Ok(Some(opened.term)) {
-            if last != Some(log().last_index()) {
-                last = Some(log().last_index());
-                ends_ms = self.host.elapsed_ms() + SHORT_PATIENCE_MS;
+            let last_index = Some(log().last_index());
+            if last_index != seen_last_index {
+                seen_last_index = last_index;
+                deadline_ms = self.host.elapsed_ms() + SHORT_PATIENCE_MS;
             }
-            if self.host.elapsed_ms() > ends_ms || log().start().index > opened.index {
+            let has_stalled = self.host.elapsed_ms() > deadline_ms;
+            if has_stalled || log().start().index > opened.index {
                 let message = format!("the log of this node lacks entry {}", opened.index);
                 return Err(Failure::new(Code::Unavailable, message));
             }

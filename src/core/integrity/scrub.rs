@@ -1,5 +1,12 @@
-//! Reads everything that the nodes store. The leader compares the rows of all nodes, and has each verify
-//! its packs. The position is replicated, so the next leader continues there.
+//! Two jobs that read everything that the nodes store: `Scrubber` on the leader, and `SelfCheck` on
+//! every node. They find damage, and never repair it.
+//!
+//! - A *scrub* compares the rows of all nodes, and then has each node verify its *packs*, the files that
+//!   hold the content of users' files. It is paced, unless an operator has asked for it `now`.
+//! - A *cycle* is a periodic scrub of all collections.
+//! - The *position* is where a scrub continues. It is replicated, so the next leader continues there.
+//! - `Copies` are the views of all nodes' states at one log index. A node is *absent* from them if a call
+//!   to it has failed (*lost*), or if its view is at another index (*stale*).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +21,7 @@ use crate::backoff::Backoff;
 use crate::files::{PackId, Packs};
 use crate::host::{Job, JobStep};
 use crate::kv::{Family, View};
-use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, Verdict};
+use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, ScrubRow, Verdict};
 use crate::proto::v1::{Scrub, ScrubRequest};
 use crate::raft::Condition;
 use crate::state::{files, read, scrub as stored};
@@ -32,13 +39,16 @@ const REPEAT_DIVISOR: u64 = 7;
 /// The `family` of a position among the packs.
 const PACKS: u32 = Family::ALL.len() as u32;
 
+/// Pauses after a read of `bytes` that took `work_ms`, to limit both the rate and the load on the disk.
 async fn pace(host: &Arc<dyn Host>, bytes: u64, work_ms: u64) {
-    let by_rate = (bytes * 1000 / host.options().scrub.bytes_per_second).saturating_sub(work_ms);
-    host.sleep(by_rate.max(PAUSE_FACTOR * work_ms).min(PAUSE_MS_MAX)).await;
+    let allotted_ms = bytes * 1000 / host.options().scrub.bytes_per_second;
+    let pause_for_rate_ms = allotted_ms.saturating_sub(work_ms);
+    let pause_for_disk_ms = PAUSE_FACTOR * work_ms;
+    host.sleep(pause_for_rate_ms.max(pause_for_disk_ms).min(PAUSE_MS_MAX)).await;
 }
 
-/// After a crash or an install, a node reads its own rows and packs without waiting for a cycle. That
-/// verifies their checksums; the chain compares what it has applied.
+/// After a crash or the install of a snapshot, a node reads its own rows and packs without waiting for
+/// a cycle. That verifies their checksums, and compares nothing with other nodes.
 pub struct SelfCheck {
     host: Arc<dyn Host>,
     /// The first step only waits, so that the start of the node has the disk to itself.
@@ -54,13 +64,16 @@ impl SelfCheck {
 #[async_trait]
 impl Job for SelfCheck {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        let (live, pause_ms) = (self.host.live(), 2 * POLL_MS);
+        let live = self.host.live();
+        let pause_ms = 2 * POLL_MS;
         let generation = live.generation();
         let is_due = !live.health().is_checked() && live.health().mark().is_some();
-        if std::mem::take(&mut self.is_starting) || !is_due {
+        let is_first_step = std::mem::replace(&mut self.is_starting, false);
+        if is_first_step || !is_due {
             return Ok(JobStep::Idle { pause_ms });
         }
         let bytes = read_own(&self.host).await?;
+        // If a snapshot has replaced the state meanwhile, the new state needs a check of its own.
         if generation == live.generation() {
             info!(self.host.logger(), "has read all data of this node"; "bytes" => bytes);
             live.health().note_checked(true);
@@ -69,8 +82,10 @@ impl Job for SelfCheck {
     }
 }
 
+/// Reads all rows and packs of this node, and returns their size in bytes.
 async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
-    let (mut sweep, mut total) = (Sweep::new(), 0);
+    let mut sweep = Sweep::new();
+    let mut total = 0;
     loop {
         let began_ms = host.elapsed_ms();
         let next = sweep.next(&*own_view(host)?, host.options().scrub.range_bytes)?;
@@ -79,7 +94,7 @@ async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
         pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
     }
     let packs = files::packs(&*own_view(host)?, |_, row| row.holders.contains(&host.id().0))?;
-    // The newest packs were the last to be written.
+    // The newest packs come first, because a crash is most likely to have damaged them.
     for (id, row) in packs.into_iter().rev() {
         let began_ms = host.elapsed_ms();
         Packs::new(host.clone()).verify(id).await?;
@@ -93,31 +108,36 @@ async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
 pub(super) async fn name_outvoted(copies: &Copies<'_>) {
     let outvoted = std::mem::take(&mut copies.tally().outvoted);
     for (node, (range, sum)) in outvoted {
-        let (place, index) = (copies.describe(&range), copies.opened.index);
+        let place = copies.describe(&range);
+        let index = copies.opened.index;
         let reason = format!("{place} differ from those of the majority at index {index}");
-        copies
-            .ask_one(
-                node,
-                CallKind::Outvoted(Verdict { range: Some(range), sum: Some(sum), reason }),
-            )
-            .await;
+        let verdict = Verdict { range: Some(range), sum: Some(sum), reason };
+        copies.ask_one(node, CallKind::Outvoted(verdict)).await;
     }
 }
 
 /// The leader's job. It begins cycles when they are due, and advances the running scrubs.
 pub struct Scrubber {
     host: Arc<dyn Host>,
-    /// The packs of the scrub that began at this index, in order.
-    packs: Option<(Index, Vec<PackId>)>,
+    /// Cached, so that the packs are listed only once for each scrub.
+    packs: Option<PackList>,
+}
+
+struct PackList {
+    /// The log index at which the scrub began.
+    scrub_index: Index,
+    /// In ascending order.
+    ids: Vec<PackId>,
 }
 
 #[async_trait]
 impl Job for Scrubber {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        Ok(match self.advance().await? {
-            true => JobStep::Worked { pause_ms: 0 },
-            false => JobStep::Idle { pause_ms: POLL_MS },
-        })
+        let Some(command) = self.next_command().await? else {
+            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+        };
+        self.host.propose(Command::from(command)).await?;
+        Ok(JobStep::Worked { pause_ms: 0 })
     }
 
     fn backoff(&self) -> Backoff {
@@ -134,44 +154,50 @@ impl Scrubber {
         self.host.leads() && self.host.live().health().condition() < Condition::Quarantined
     }
 
-    async fn commit(&self, command: ScrubCommand) -> Result<bool, Failure> {
-        self.host.propose(Command::from(command)).await.map(|_| true)
+    /// Works on the most urgent scrub, and returns the command that records its progress. If no scrub
+    /// is running, returns the command that starts a cycle, once that is due.
+    async fn next_command(&mut self) -> Result<Option<ScrubCommand>, Failure> {
+        if !self.is_in_charge() {
+            return Ok(None);
+        }
+        let view = own_view(&self.host)?;
+        let row = stored::row(&*view)?;
+        let members = read::conf_state(&*view)?;
+        let Some((scrub, position)) = most_urgent(&row.running) else {
+            self.packs = None;
+            let is_due = self.is_cycle_due(row);
+            return Ok(is_due.then(|| ScrubCommand::Start(ScrubRequest::default())));
+        };
+        let nodes = [members.voters, members.learners].concat().into_iter().map(NodeId).collect();
+        let progress = self.advance(nodes, scrub, position).await?;
+        Ok(Some(ScrubCommand::Advance(progress)))
     }
 
-    /// Returns whether there was work.
-    async fn advance(&mut self) -> Result<bool, Failure> {
-        if !self.is_in_charge() {
-            return Ok(false);
-        }
+    fn is_cycle_due(&self, row: ScrubRow) -> bool {
+        let last_cycle = row.status.and_then(|status| status.last_cycle);
+        let was_conclusive = last_cycle.is_none_or(|cycle| cycle.is_conclusive());
+        let has_unchecked_snapshots = !row.uncompared.is_empty();
+        let divisor = if was_conclusive && !has_unchecked_snapshots { 1 } else { REPEAT_DIVISOR };
+        let every_ms = self.host.options().scrub.every_ms / divisor;
+        let is_enabled = every_ms != 0;
+        is_enabled && self.host.now().monotonic_ms >= row.cycle_ms + every_ms
+    }
+
+    /// Opens new views on all nodes, and continues a scrub with them.
+    async fn advance(
+        &mut self,
+        nodes: Vec<NodeId>,
+        mut scrub: Scrub,
+        position: ScrubPosition,
+    ) -> Result<ScrubProgress, Failure> {
         let host = &self.host.clone();
-        let view = own_view(host)?;
-        let (row, members) = (stored::row(&*view)?, read::conf_state(&*view)?);
-        let running = row.running.into_iter().filter_map(|it| it.scrub.zip(it.position));
-        let Some((mut scrub, position)) =
-            running.min_by_key(|(it, _)| (!it.now, it.collection.is_empty()))
-        else {
-            let last = row.status.and_then(|it| it.last_cycle);
-            let is_settled = last.is_none_or(|it| it.is_conclusive()) && row.uncompared.is_empty();
-            let divisor = if is_settled { 1 } else { REPEAT_DIVISOR };
-            let every_ms = host.options().scrub.every_ms / divisor;
-            self.packs = None;
-            if every_ms == 0 || host.now().monotonic_ms < row.cycle_ms + every_ms {
-                return Ok(false);
-            }
-            return self.commit(ScrubCommand::Start(ScrubRequest::default())).await;
-        };
-        let members = [members.voters, members.learners].concat().into_iter().map(NodeId).collect();
-        // A paced scrub waits for a node that restarts, but only until one has stayed away.
-        let patience_ms = match (scrub.missed_nodes.is_empty(), scrub.now) {
-            (true, false) => LONG_PATIENCE_MS,
-            (true, true) => SHORT_PATIENCE_MS,
-            (false, _) => POLL_MS,
-        };
-        let mut copies =
-            Copies::open(host, members, position == ScrubPosition::default(), patience_ms).await?;
+        // At the beginning, the nodes empty their block caches, which would hide damage.
+        let is_beginning = position == ScrubPosition::default();
+        let mut copies = Copies::open(host, nodes, is_beginning, patience_ms(&scrub)).await?;
         copies.add_stale().await;
         let position = match self.read_from(&copies, &mut scrub, position).await {
-            // This node cannot tell what to read, and no other can lead.
+            // Damage keeps this node from finding out what to read. It still leads, so no other node can
+            // take over. The scrub ends, and reports all nodes as missed.
             Err(_) if host.live().health().condition() == Condition::Damaged => {
                 add_nodes(&mut scrub.missed_nodes, copies.nodes.iter().map(|node| node.0));
                 None
@@ -184,50 +210,53 @@ impl Scrubber {
             }
             info!(host.logger(), "a scrub has ended"; "result" => scrub.outcome());
         }
-        self.commit(ScrubCommand::Advance(ScrubProgress { scrub: Some(scrub), position })).await
+        Ok(ScrubProgress { scrub: Some(scrub), position })
     }
 
+    /// Compares ranges and then verifies packs, for about `STEP_MS`. Returns the position at which to
+    /// continue, or None if the scrub is complete.
     async fn read_from(
         &mut self,
         copies: &Copies<'_>,
         scrub: &mut Scrub,
         mut position: ScrubPosition,
     ) -> Result<Option<ScrubPosition>, Failure> {
-        let (view, ends_ms) = (copies.own_view()?, self.host.elapsed_ms() + STEP_MS);
-        let (ranges, mut absent) = (stored::ranges(&*view, &scrub.collection)?, None);
+        let view = copies.own_view()?;
+        let ends_ms = self.host.elapsed_ms() + STEP_MS;
+        let ranges = stored::ranges(&*view, &scrub.collection)?;
+        let mut absent_after_first_read = None;
         loop {
-            let before = scrub.bytes;
+            let bytes_before = scrub.bytes;
             let next = match remaining(&ranges, &position) {
                 Some(range) => Some(compare(copies, &range, scrub).await),
                 None => self.verify_next_pack(copies, &*view, &position, scrub).await?,
             };
-            let (lost, work_ms) = {
-                let mut tally = copies.tally();
-                add_nodes(&mut scrub.damaged_nodes, tally.damaged.iter().map(|it| it.0));
-                let lost: Vec<_> =
-                    tally.lost.keys().chain(&copies.quorum.stale).map(|node| node.0).collect();
-                (lost, std::mem::take(&mut tally.work_ms))
-            };
-            if *absent.get_or_insert(lost.len()) < lost.len() {
-                // The node gets another chance, with a new view.
-                scrub.bytes = before;
+            add_nodes(&mut scrub.damaged_nodes, copies.tally().damaged.iter().map(|node| node.0));
+            let absent = absent_nodes(copies);
+            let work_ms = std::mem::take(&mut copies.tally().work_ms);
+            let has_lost_a_node =
+                absent.len() > *absent_after_first_read.get_or_insert(absent.len());
+            if has_lost_a_node {
+                // The next step repeats this read with new views, which gives the node another chance.
+                scrub.bytes = bytes_before;
                 return Ok(Some(position));
             }
-            // The repair of a damaged node compares all its rows.
-            let missed = lost.into_iter().filter(|it| !scrub.damaged_nodes.contains(it));
+            // A damaged node does not count as missed, because its repair compares all its rows.
+            let missed = absent.into_iter().filter(|node| !scrub.damaged_nodes.contains(node));
             add_nodes(&mut scrub.missed_nodes, missed);
             if !scrub.now {
-                pace(&self.host, scrub.bytes - before, work_ms).await;
+                pace(&self.host, scrub.bytes - bytes_before, work_ms).await;
             }
-            match next {
-                Some(next) if self.host.elapsed_ms() < ends_ms && self.is_in_charge() => {
-                    position = next
-                }
-                next => return Ok(next),
+            let Some(next) = next else { return Ok(None) };
+            if self.host.elapsed_ms() >= ends_ms || !self.is_in_charge() {
+                return Ok(Some(next));
             }
+            position = next;
         }
     }
 
+    /// Has the nodes verify the first pack from `position` on. Returns the position after that pack, or
+    /// None if no pack is left.
     async fn verify_next_pack(
         &mut self,
         copies: &Copies<'_>,
@@ -235,43 +264,79 @@ impl Scrubber {
         position: &ScrubPosition,
         scrub: &mut Scrub,
     ) -> Result<Option<ScrubPosition>, Failure> {
-        let (_, packs) = match &mut self.packs {
-            Some(listed) if listed.0 == scrub.index => listed,
-            other => other.insert((scrub.index, stored::packs(view, &scrub.collection)?)),
+        let packs = match &mut self.packs {
+            Some(cached) if cached.scrub_index == scrub.index => cached,
+            outdated => {
+                let ids = stored::packs(view, &scrub.collection)?;
+                outdated.insert(PackList { scrub_index: scrub.index, ids })
+            }
         };
-        let done =
-            packs.partition_point(|id| position.family == PACKS && id.to_bytes() < position.key);
-        let Some(id) = packs.get(done).copied() else { return Ok(None) };
+        let is_done = |id: &PackId| position.family == PACKS && id.to_bytes() < position.key;
+        let done_count = packs.ids.partition_point(is_done);
+        let Some(id) = packs.ids.get(done_count).copied() else { return Ok(None) };
+        // A row that names an object store has no pack on the nodes.
         if let Some(row) = files::pack(view, id)?.filter(|row| row.store.is_empty()) {
-            // They check their packs after their repair.
+            // Other nodes that are damaged are skipped, because they verify their packs after their repair.
             let mut nodes = copies.nodes.clone();
             nodes.retain(|node| *node == self.host.id() || !copies.tally().damaged.contains(node));
             let answers = copies.ask(&nodes, CallKind::VerifyPack(id.to_bytes())).await;
-            scrub.damaged_packs += answers.values().filter(|it| it.is_pack_damaged).count() as u64;
+            scrub.damaged_packs +=
+                answers.values().filter(|answer| answer.is_pack_damaged).count() as u64;
             scrub.bytes += row.bytes;
         }
         Ok(Some(ScrubPosition { family: PACKS, key: after(&id.to_bytes()) }))
     }
 }
 
+/// Scrubs that an operator wants `now` come first. Among equals, those of one collection come first.
+fn most_urgent(running: &[ScrubProgress]) -> Option<(Scrub, ScrubPosition)> {
+    running
+        .iter()
+        .filter_map(|progress| progress.scrub.clone().zip(progress.position.clone()))
+        .min_by_key(|(scrub, _)| (!scrub.now, scrub.collection.is_empty()))
+}
+
+/// How long a failing call is repeated. A paced scrub waits long enough for a node to restart. Once a
+/// scrub has missed a node, it hardly waits any more.
+fn patience_ms(scrub: &Scrub) -> u64 {
+    if !scrub.missed_nodes.is_empty() {
+        POLL_MS
+    } else if scrub.now {
+        SHORT_PATIENCE_MS
+    } else {
+        LONG_PATIENCE_MS
+    }
+}
+
+fn absent_nodes(copies: &Copies<'_>) -> Vec<u64> {
+    copies.tally().lost.keys().chain(&copies.quorum.stale).map(|node| node.0).collect()
+}
+
 /// What is left of the first range that is not done.
-fn remaining(ranges: &[RowRange], at: &ScrubPosition) -> Option<RowRange> {
-    ranges.iter().find_map(|range| match range.family == at.family && range.start < at.key {
-        true => range.rest_after(at.key.clone()),
-        false => (range.family >= at.family).then(|| range.clone()),
+fn remaining(ranges: &[RowRange], position: &ScrubPosition) -> Option<RowRange> {
+    ranges.iter().find_map(|range| {
+        let is_begun = range.family == position.family && range.start < position.key;
+        if is_begun {
+            range.rest_after(position.key.clone())
+        } else if range.family >= position.family {
+            Some(range.clone())
+        } else {
+            None
+        }
     })
 }
 
 /// Compares the first part of a range, and returns the position after it.
 async fn compare(copies: &Copies<'_>, range: &RowRange, scrub: &mut Scrub) -> ScrubPosition {
     let (part, sums) = copies.first_part(range).await;
-    let next = ScrubPosition {
-        family: part.family + u32::from(part.end.is_empty()),
-        key: part.end.clone(),
-    };
+    let ends_family = part.end.is_empty();
+    let family = if ends_family { part.family + 1 } else { part.family };
+    let next = ScrubPosition { family, key: part.end.clone() };
     scrub.bytes += sums.values().map(|sum| sum.bytes).max().unwrap_or(0);
-    if let Err(Failure { code: Code::Diverged, message, .. }) =
-        copies.reconcile(part, sums, false).await
+    let wants_rows = false;
+    let result = copies.reconcile(part, sums, wants_rows).await;
+    // A scrub reports only its first dispute, and goes on after it.
+    if let Err(Failure { code: Code::Diverged, message, .. }) = result
         && scrub.disputed.is_empty()
     {
         error!(copies.host.logger(), "replicas differ"; "alarm" => &message);
@@ -281,6 +346,7 @@ async fn compare(copies: &Copies<'_>, range: &RowRange, scrub: &mut Scrub) -> Sc
     next
 }
 
+/// Keeps `nodes` sorted and free of duplicates.
 fn add_nodes(nodes: &mut Vec<u64>, more: impl Iterator<Item = u64>) {
     *nodes = nodes.iter().copied().chain(more).collect::<BTreeSet<_>>().into_iter().collect();
 }

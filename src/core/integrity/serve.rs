@@ -1,4 +1,7 @@
-//! Answers the calls of scrubs and repairs.
+//! Answers the calls of scrubs, which compare the nodes, and of repairs, which copy rows from them.
+//!
+//! Most calls read a *view*: the snapshot of the state that this node kept when it applied the entry at
+//! `call.index`. A *stale* call instead reads whichever state the node had at the call `Open`.
 
 use std::sync::Arc;
 
@@ -11,8 +14,10 @@ use crate::types::{Code, Failure, Index};
 
 pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
     let ScrubCall { index, is_stale, kind } = call;
-    let (health, bytes_max) = (host.live().health(), host.options().scrub.range_bytes);
-    let (began_ms, mut answer) = (host.elapsed_ms(), ScrubAnswer::default());
+    let health = host.live().health();
+    let bytes_max = host.options().scrub.range_bytes;
+    let began_ms = host.elapsed_ms();
+    let mut answer = ScrubAnswer::default();
     let view = || health.lock().view(index, is_stale);
     match kind.ok_or_else(malformed)? {
         CallKind::Open(refreshes) => {
@@ -21,13 +26,15 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
                 let view = view.ok_or_else(|| health.lock().not_at(Index::MAX))?;
                 health.lock().keep_view((index, true), view);
             }
-            // The next read reports the damage.
+            // An error can be dropped here, because the next read reports the damage.
             answer.opened = opened(&*view()?).ok();
-            match refreshes.then(|| host.disk().refresh()) {
-                Some(Err(error)) if error.fault == StoreFault::Corrupt => {
-                    health.note_damage(Cause::Unreadable, error);
+            if refreshes {
+                match host.disk().refresh() {
+                    Err(error) if error.fault == StoreFault::Corrupt => {
+                        health.note_damage(Cause::Unreadable, error);
+                    }
+                    result => result?,
                 }
-                other => other.unwrap_or(Ok(()))?,
             }
         }
         CallKind::Sums(wanted) => {
