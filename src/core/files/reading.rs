@@ -1,5 +1,12 @@
 //! How a node reads chunks. Every read is verified, and goes to other nodes if this one lacks the right
 //! bytes.
+//!
+//! - A *chunk* is a piece of a file, named by its digest. A *list* is a chunk that names other chunks.
+//!   Lists are stored in the replicated state.
+//! - Other chunks are in *packs*: an index, followed by their bytes. The *row* of a pack lists its
+//!   *holders*, the nodes that have it, or names the object `store` that has it instead.
+//! - A *place* is a node or an object store from which a pack can be read.
+//! - A *suspect* is a pack that this node has failed to read. `upkeep.rs` fetches it again.
 
 use std::ops::Range;
 
@@ -39,12 +46,15 @@ impl Packs {
             )?)
         };
         if check().is_err() {
+            // The state of this node may be too old to know the chunks.
             self.host.catch_up().await?;
             check()?;
         }
         let chunks = self.read(wanted).await?;
         let children: Vec<_> = chunks.iter().flat_map(Chunk::children).collect();
-        self.share(user, &children).await.map(|()| chunks)
+        // The client will ask for the chunks in these lists next, so it must be allowed to read them.
+        self.share(user, &children).await?;
+        Ok(chunks)
     }
 
     /// Reads the first chunks, as long as they follow each other in one pack.
@@ -65,7 +75,7 @@ impl Packs {
         }
         let chunks = self.read_run(id, &row, &run).await?;
         for Chunk { reference, bytes, .. } in &chunks {
-            // Without the copy, the next read is only slower.
+            // A failure can be ignored: without the cached copy, the next read is only slower.
             let _cached = cache
                 .put(&HEXLOWER.encode(&reference.digest), vec![bytes.clone()], PutMode::Overwrite)
                 .await;
@@ -84,6 +94,7 @@ impl Packs {
                 let at = (offset - start) as usize;
                 *chunk = wanted.verify(bytes.slice(at..at + wanted.size as usize));
             }
+            // This is None, and the next place is tried, as long as any chunk is missing.
             chunks.iter().cloned().collect()
         })
         .await
@@ -130,7 +141,8 @@ impl Packs {
         Err(failure)
     }
 
-    /// This node, the holders, and then the other members. Different packs begin with different holders.
+    /// The places to try, in order: this node, the holders, and then the other members. To spread the
+    /// load, different packs begin with different holders. An object store is tried several times.
     fn places(&self, id: PackId, row: &PackRow) -> Result<Vec<Place>, Failure> {
         if !row.store.is_empty() {
             return Ok(vec![self.store_place(&row.store)?; FETCH_ATTEMPTS]);
@@ -138,11 +150,10 @@ impl Packs {
         let members = read::conf_state(&*self.host.state()?)?;
         let mut nodes = [members.voters, members.learners].concat();
         nodes.sort_by_key(|node| {
-            (
-                *node != self.host.id().0,
-                !row.holders.contains(node),
-                id.digest.0[*node as usize % 32],
-            )
+            let is_remote = *node != self.host.id().0;
+            let lacks_pack = !row.holders.contains(node);
+            let random_rank = id.digest.0[*node as usize % 32];
+            (is_remote, lacks_pack, random_rank)
         });
         Ok(nodes.into_iter().map(|node| Place::Node(NodeId(node))).collect())
     }
@@ -181,7 +192,8 @@ impl Packs {
     ) -> Result<Vec<Chunk>, Failure> {
         let mut index = self.fetch_index(id, row).await?;
         index.retain(|(_, chunk)| is_wanted(chunk));
-        let runs = index.chunk_by(|one, next| one.0 + one.1.size == next.0);
+        let runs =
+            index.chunk_by(|(offset, chunk), (next_offset, _)| offset + chunk.size == *next_offset);
         let reads: Vec<_> = runs.map(|run| self.fetch_run(id, row, run)).collect();
         stream::iter(reads).buffered(FETCH_READS).try_concat().await
     }
@@ -205,18 +217,22 @@ impl Packs {
             Ok::<_, Failure>(row.filter(|row| row.holders.contains(&self.host.id().0)))
         };
         let Some(row) = held()? else { return Ok(true) };
-        let (own, name) = (self.host.objects(&Place::Node(self.host.id()))?, id.to_string());
-        let reading = async {
-            let index = own.get(&name, Some(0..index_bytes(row.chunks))).await.ok()??;
-            for (offset, chunk) in
-                parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?
-            {
-                chunk.verify(own.get(&name, Some(offset..offset + chunk.size)).await.ok()??)?;
+        let own = self.host.objects(&Place::Node(self.host.id()))?;
+        let name = id.to_string();
+        // None: some part is unreadable, missing or wrong.
+        let verify_all = async {
+            let index = own.get(&name, Some(0..index_bytes(row.chunks))).await.ok().flatten()?;
+            let entries = parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?;
+            for (offset, chunk) in entries {
+                let bytes =
+                    own.get(&name, Some(offset..offset + chunk.size)).await.ok().flatten()?;
+                chunk.verify(bytes)?;
             }
             Some(())
         };
-        // The pack may have been deleted meanwhile.
-        let is_intact = reading.await.is_some() || held()?.is_none();
+        let is_verified = verify_all.await.is_some();
+        // A pack that was deleted meanwhile cannot be read, but it is not damaged.
+        let is_intact = is_verified || held()?.is_none();
         if !is_intact {
             self.suspects().insert(id);
         }
@@ -232,7 +248,8 @@ impl Packs {
 #[async_trait]
 impl ChunkSource for Packs {
     async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let (wanted, mut chunks) = (first_chunks(wanted, CHUNKS_READ_BYTES_MAX), Vec::new());
+        let wanted = first_chunks(wanted, CHUNKS_READ_BYTES_MAX);
+        let mut chunks = Vec::new();
         while chunks.len() < wanted.len() {
             chunks.extend(self.read_next(&wanted[chunks.len()..]).await?);
         }

@@ -1,5 +1,11 @@
-//! How a node stores chunks. A pack is durable on a majority of the voters before an entry names it.
-//! `reading.rs` reads them.
+//! How a node stores chunks. `reading.rs` reads them.
+//!
+//! - A *chunk* is a piece of a file, named by its digest. It has a *row* in the replicated state. A *list*
+//!   is a chunk that names other chunks.
+//! - A *pack* is an immutable object with chunks. It is durable on a majority of the voters, or in an
+//!   object *store*, before an entry names it. That entry must come before the pack's *deadline*.
+//! - The leader *sweeps* chunks that no record refers to. An upload prevents that by reporting them as
+//!   `known`, which also makes them visible to its namespace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +45,7 @@ impl User {
         }
     }
 
-    /// Empty: the nodes.
+    /// The URL of the object store for this namespace's packs. It is empty if the nodes store them.
     fn store(&self, view: &dyn View) -> Result<String, Failure> {
         Ok(files::stores(view)?.current.remove(self.namespace.as_str()).unwrap_or_default())
     }
@@ -90,7 +96,9 @@ impl Packs {
         let view = self.host.state()?;
         let mut known = Vec::new();
         let mut missing = Vec::new();
-        let (store, storage) = (user.store(&*view)?, files::storage(&*view)?);
+        let store = user.store(&*view)?;
+        let storage = files::storage(&*view)?;
+        // If lists count as missing, the sender goes on to ask about each chunk in them.
         let opens_lists = may_lack_content(&storage, &read::conf_state(&*view)?.voters, &store);
         for chunk in chunks {
             let row = reusable(&*view, chunk, &store)?.filter(|row| user.has(row));
@@ -100,9 +108,11 @@ impl Packs {
                 known.push(chunk.digest.clone());
             }
         }
-        self.add(user, AddChunks { known, ..AddChunks::default() }).await.map(|()| missing)
+        self.add(user, AddChunks { known, ..AddChunks::default() }).await?;
+        Ok(missing)
     }
 
+    /// Whether a sweep may soon delete the chunk: nothing refers to it, and no upload has renewed it lately.
     fn is_expiring(&self, row: &ChunkRow) -> bool {
         let is_recent = row.since_ms + self.options().upload_ms / 4 > self.host.now().monotonic_ms;
         row.references == 0 && !(row.is_uploaded && is_recent)

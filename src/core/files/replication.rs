@@ -1,6 +1,10 @@
-//! How a pack reaches the voters. Sending it to each of them divides this node's link by their number. In a
-//! *pipeline*, each voter passes it on to the next, but one bad node or link stops all. So a node sends some
-//! packs directly, and uses a pipeline only while that keeps up with them.
+//! How a *pack*, an immutable object with chunks of files, reaches the voters. A node that has stored
+//! it is a *holder*. There are three routes:
+//!
+//! - *Direct*: this node sends the pack to each voter, which divides its bandwidth by their number.
+//! - *Pipeline*: each voter passes the pack on to the next. One bad node or connection stops all.
+//! - *Trial*: direct, but it waits longer for slow voters, and records how long they took. A pipeline is
+//!   used only while it keeps up with the last trial.
 
 use futures::StreamExt;
 use futures::future::{Either, select, try_join};
@@ -14,29 +18,32 @@ use crate::types::{Code, Failure, NodeId};
 
 /// For packs with fewer chunks, round trips matter more than the link.
 const PIPELINE_CHUNKS_MIN: usize = 4;
-/// How long a writer waits for the other nodes, once a majority has its pack after `ms`.
-fn linger_ms(ms: u64) -> u64 {
-    ms + 20
+
+/// How long a writer waits for the other nodes, once a majority has stored its pack in `majority_ms`.
+fn linger_ms(majority_ms: u64) -> u64 {
+    majority_ms + 20
 }
 
 impl Packs {
     /// Returns the nodes that have the pack, which are a majority of the voters.
     pub(super) async fn replicate(&self, pack: &Pack) -> Result<Vec<u64>, Failure> {
-        let (voters, began) = (read::conf_state(&*self.host.state()?)?.voters, self.host.now());
-        let others = |nodes: &[u64]| -> Vec<_> {
-            nodes.iter().map(|it| NodeId(*it)).filter(|it| *it != self.host.id()).collect()
-        };
-        if others(&voters).len() < 2 || pack.pieces.len() <= PIPELINE_CHUNKS_MIN {
+        let voters = read::conf_state(&*self.host.state()?)?.voters;
+        let began = self.host.now();
+        let other_voters = self.without_this_node(&voters);
+        // The first piece of a pack is its index, and each further piece is a chunk.
+        let is_small = pack.pieces.len() <= PIPELINE_CHUNKS_MIN;
+        if other_voters.len() < 2 || is_small {
             return self.send_to_each(&voters, pack, linger_ms).await;
         }
         let pipeline = &self.host.jobs().pipeline;
         let (_queued, bytes) = pipeline.queue(pack.size() as u64);
-        match pipeline.route(&others(&voters), bytes, began.monotonic_ms) {
+        match pipeline.route(&other_voters, bytes, began.monotonic_ms) {
             PackRoute::Direct => self.send_to_each(&voters, pack, linger_ms).await,
             PackRoute::Trial => {
-                let (holders, now) =
-                    (self.send_to_each(&voters, pack, patience_ms).await?, self.host.now());
-                pipeline.record(others(&holders), bytes, now.since(began).ms, now.monotonic_ms);
+                let holders = self.send_to_each(&voters, pack, patience_ms).await?;
+                let now = self.host.now();
+                let took_ms = now.since(began).ms;
+                pipeline.record(self.without_this_node(&holders), bytes, took_ms, now.monotonic_ms);
                 Ok(holders)
             }
             PackRoute::Pipeline { nodes, patience_ms } => {
@@ -52,22 +59,28 @@ impl Packs {
         }
     }
 
+    fn without_this_node(&self, nodes: &[u64]) -> Vec<NodeId> {
+        nodes.iter().copied().map(NodeId).filter(|node| *node != self.host.id()).collect()
+    }
+
+    /// Sends the pack into a pipeline of `nodes`. Meanwhile, this node stores it if it is a voter.
     async fn send_through(
         &self,
         nodes: Vec<NodeId>,
         voters: &[u64],
         pack: &Pack,
     ) -> Result<(), Failure> {
-        let own = async {
-            match voters.contains(&self.host.id().0) {
-                true => self.put(Place::Node(self.host.id()), pack).await,
-                false => Ok(()),
+        let store_here = async {
+            if voters.contains(&self.host.id().0) {
+                self.put(Place::Node(self.host.id()), pack).await?;
             }
+            Ok::<(), Failure>(())
         };
-        try_join(self.put(Place::Pipeline(nodes), pack), own).await.map(drop)
+        try_join(self.put(Place::Pipeline(nodes), pack), store_here).await.map(drop)
     }
 
-    /// Returns the holders, the fastest first. Those that are much slower than the majority fetch it later.
+    /// Returns the holders, the fastest first. `wait_ms` maps the time that a majority took to the time
+    /// that the other voters still get. A voter that is slower than that fetches the pack later.
     async fn send_to_each(
         &self,
         voters: &[u64],
@@ -79,8 +92,8 @@ impl Packs {
             self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
         };
         let mut puts: FuturesUnordered<_> = voters.iter().copied().map(put).collect();
-        let (mut holders, mut failure) =
-            (Vec::new(), Failure::new(Code::Unavailable, "there are no voters"));
+        let mut holders = Vec::new();
+        let mut failure = Failure::new(Code::Unavailable, "there are no voters");
         while !files::is_majority(voters, &holders) {
             match puts.next().await {
                 Some(Ok(node)) => holders.push(node),
@@ -94,9 +107,13 @@ impl Packs {
                 }
             }
         }
-        let mut others = puts.take_until(self.host.sleep(wait_ms(self.host.now().since(began).ms)));
-        while let Some(result) = others.next().await {
-            holders.extend(result);
+        let majority_ms = self.host.now().since(began).ms;
+        let mut late_puts = puts.take_until(self.host.sleep(wait_ms(majority_ms)));
+        while let Some(result) = late_puts.next().await {
+            // A failure does not matter any more, because a majority has the pack.
+            if let Ok(node) = result {
+                holders.push(node);
+            }
         }
         Ok(holders)
     }

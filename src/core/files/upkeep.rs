@@ -1,5 +1,12 @@
 //! Background work on packs. Every node fetches the packs that it lacks, repairs damaged ones, and deletes
 //! those that no state can name again. The leader deletes unreferenced chunks, and rewrites their packs.
+//!
+//! - A *pack* is an immutable object with *chunks* of files. Its *row* in the replicated state lists its
+//!   *holders*, the nodes that have it, or names the object `store` that has it instead.
+//! - The id of a pack contains a *deadline*. After that time, no entry can add a row for the pack.
+//! - A *suspect* is a pack that this node has failed to read or to find.
+//! - A *sweep* deletes the rows of unreferenced chunks. Their bytes stay in the pack as *dead* bytes, and
+//!   the pack is *sparse* until it is rewritten.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,7 +73,9 @@ impl Job for Upkeep {
         if let Err(failure) = &result {
             host.jobs().join.lock().handle_failure(failure.message.clone());
         }
-        self.update_join_progress().and(result).map(|()| JobStep::Idle { pause_ms: PAUSE_MS })
+        self.update_join_progress()?;
+        result?;
+        Ok(JobStep::Idle { pause_ms: PAUSE_MS })
     }
 
     /// A part that keeps failing must not delay the others.
@@ -93,7 +102,7 @@ impl Upkeep {
         Ok(host.jobs().join.lock().update(&*view, host.id(), host.local_time())?)
     }
 
-    /// A failure of one part does not stop the others.
+    /// A failure of one task does not stop the others. Returns the first failure.
     async fn do_what_is_due(&mut self) -> Result<(), Failure> {
         let now_ms = self.packs.host.now().monotonic_ms;
         let grace_ms = self.packs.options().grace_ms;
@@ -109,8 +118,9 @@ impl Upkeep {
             && is_due(&mut self.stores_due_ms, now_ms, STORE_LISTING_GRACES * grace_ms)
         {
             for url in files::stores(&*self.packs.host.state()?)?.used {
-                result =
-                    result.and(self.delete_unused(self.packs.store_place(&url)?).await.map(drop));
+                let place = self.packs.store_place(&url)?;
+                let deleted = self.delete_unused(place).await;
+                result = result.and(deleted.map(drop));
             }
         }
         result
@@ -128,32 +138,37 @@ impl Upkeep {
         let view = self.packs.host.state()?;
         let applied_ms = read::time(&*view)?.monotonic_ms;
         let now_ms = self.packs.host.now().monotonic_ms;
-        let mut is_idle = false;
+        let mut needs_newer_commit_time = false;
         for id in &found {
-            if files::pack(&*view, *id)?.is_some() || self.packs.host.live().doubt().is_some() {
+            let has_row = files::pack(&*view, *id)?.is_some();
+            // A state that may be wrong is no reason to delete anything.
+            if has_row || self.packs.host.live().doubt().is_some() {
                 continue;
             }
-            is_idle |= (applied_ms..now_ms).contains(&id.deadline_ms);
-            // Only the commit time proves it: by its own clock, this node may just be behind.
+            let is_expired_only_by_clock = (applied_ms..now_ms).contains(&id.deadline_ms);
+            if is_expired_only_by_clock {
+                needs_newer_commit_time = true;
+            }
+            // Only the commit time proves that no row will come. The clock does not, because this node may
+            // not have applied the entry with the row yet.
             if id.deadline_ms < applied_ms {
                 fault::point(Point::PackDoomed);
                 objects.delete(&id.to_string()).await?;
             }
         }
-        if is_idle {
-            // Only an entry advances the commit time beyond the deadline.
-            self.commit(FileCommand::Hold(HoldPacks {
-                node: self.packs.host.id().0,
-                ..HoldPacks::default()
-            }))
-            .await?;
+        if needs_newer_commit_time {
+            // Only an entry advances the commit time, so an idle cluster needs one that changes nothing.
+            let empty = HoldPacks { node: self.packs.host.id().0, ..HoldPacks::default() };
+            self.commit(FileCommand::Hold(empty)).await?;
         }
         Ok(found)
     }
 
+    /// Deletes the unused packs on this node's disk, and marks the missing ones as suspects.
     async fn inspect_disk(&mut self) -> Result<(), Failure> {
         self.lost.clear();
-        let (node, view) = (self.packs.host.id(), self.packs.host.state()?);
+        let node = self.packs.host.id();
+        let view = self.packs.host.state()?;
         let found = self.delete_unused(Place::Node(node)).await?;
         let gone =
             files::packs(&*view, |id, row| row.holders.contains(&node.0) && !found.contains(&id))?;
@@ -168,8 +183,8 @@ impl Upkeep {
         let suspects = packs.suspects().clone();
         let is_joining = read::nodes(&*view)?.iter().any(|own| own.id == node && own.lacks_packs);
         let storage = files::storage(&*view)?;
-        if suspects.is_empty() && !is_joining && storage.lacking(node) + storage.damaged_packs == 0
-        {
+        let has_all_packs = storage.lacking(node) == 0 && storage.damaged_packs == 0;
+        if suspects.is_empty() && !is_joining && has_all_packs {
             return Ok(());
         }
         let wanted = files::packs(&*view, |id, row| {
@@ -184,7 +199,9 @@ impl Upkeep {
             fetch_all(&packs, wanted, results).await;
             Ok(())
         };
-        try_join(fetching, self.report_fetched(fetched, suspects, is_joining)).await?.1
+        let reporting = self.report_fetched(fetched, suspects, is_joining);
+        let ((), result_of_fetches) = try_join(fetching, reporting).await?;
+        result_of_fetches
     }
 
     /// Commits which packs this node has now. The outer failure ends the fetches; the inner one is that of
@@ -199,6 +216,7 @@ impl Upkeep {
         let node = packs.host.id();
         let mut fetched = fetched.ready_chunks(REPORTED_MAX);
         let mut result = Ok(());
+        // Whether to report at the end that this new node has all packs, so that it may vote.
         let mut is_complete = is_joining;
         while let Some(results) = fetched.next().await {
             let mut hold = HoldPacks { node: node.0, ..HoldPacks::default() };
@@ -226,10 +244,14 @@ impl Upkeep {
                     hold.lost.push(id.to_bytes());
                 }
                 // A pack that exists nowhere must not keep a new node from voting.
-                is_complete &= failure.code == Code::Corrupt;
+                if failure.code != Code::Corrupt {
+                    is_complete = false;
+                }
                 result = Err(failure);
             }
-            if hold.held.len() + hold.lost.len() + hold.damaged.len() > 0 {
+            let has_news =
+                !hold.held.is_empty() || !hold.lost.is_empty() || !hold.damaged.is_empty();
+            if has_news {
                 fault::point(Point::PackFetched);
                 self.commit(FileCommand::Hold(hold)).await?;
             } else if let Err(failure @ Failure { code: Code::DiskFull, .. }) = result {
@@ -238,32 +260,31 @@ impl Upkeep {
         }
         packs.suspects().retain(|id| !suspects.contains(id));
         if is_complete {
-            self.commit(FileCommand::Hold(HoldPacks {
-                node: node.0,
-                is_complete,
-                ..HoldPacks::default()
-            }))
-            .await?;
+            let completion = HoldPacks { node: node.0, is_complete, ..HoldPacks::default() };
+            self.commit(FileCommand::Hold(completion)).await?;
         }
         Ok(result)
     }
 
     async fn sweep(&self) -> Result<(), Failure> {
-        let (host, options) = (&self.packs.host, self.packs.options());
+        let host = &self.packs.host;
+        let options = self.packs.options();
         let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
         while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty() {
             let began = host.now();
-            if let Reply::Purged { done: true, .. } = self.commit(FileCommand::Sweep(sweep)).await?
-            {
+            let reply = self.commit(FileCommand::Sweep(sweep)).await?;
+            if let Reply::Purged { done: true, .. } = reply {
                 break;
             }
+            // Pause as long as the entry took, which leaves half of the time to clients.
             host.sleep(host.now().since(began).ms).await;
         }
         Ok(())
     }
 
     async fn repack(&mut self) -> Result<(), Failure> {
-        let (view, began) = (self.packs.host.state()?, self.packs.host.now());
+        let view = self.packs.host.state()?;
+        let began = self.packs.host.now();
         let storage = files::storage(&*view)?;
         if storage.dead_bytes == 0 && storage.damaged_packs == 0 {
             return Ok(());
@@ -271,10 +292,12 @@ impl Upkeep {
         let upload_ms = self.packs.options().upload_ms;
         let mut sparse = files::packs(&*view, |_, row| needs_rewrite(row, began, upload_ms))?;
         drop(view);
-        sparse.sort_by(|one, other| one.1.store.cmp(&other.1.store));
+        // Only packs of the same store can be merged.
+        sparse.sort_by(|(_, one), (_, other)| one.store.cmp(&other.store));
         let mut result = Ok(());
         while !sparse.is_empty() {
             if self.packs.host.now().since(began).ms > REPACK_MS_MAX && result.is_ok() {
+                // Continue in the next step, after the other work.
                 self.sweep_due_ms = 0;
                 break;
             }
@@ -287,7 +310,8 @@ impl Upkeep {
     async fn rewrite_last(&self, sparse: &mut Vec<(PackId, PackRow)>) -> Result<(), Failure> {
         let view = self.packs.host.state()?;
         let store = sparse[sparse.len() - 1].1.store.clone();
-        let (mut chunks, mut replaces) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
+        let mut replaces = Vec::new();
         let mut bytes = 0;
         let mut result = Ok(());
         while let Some((id, row)) = sparse.pop_if(|(_, row)| {
@@ -305,7 +329,10 @@ impl Upkeep {
             } else {
                 self.packs.fetch_chunks(id, &row, is_live).await
             };
-            result = result.and(live.map(|live| chunks.extend(live)));
+            match live {
+                Ok(live) => chunks.extend(live),
+                Err(failure) => result = result.and(Err(failure)),
+            }
             replaces.push(id.to_bytes());
             bytes += row.live_bytes;
         }
@@ -324,7 +351,8 @@ impl Upkeep {
 fn needs_rewrite(row: &PackRow, now: CommitTime, upload_ms: u64) -> bool {
     let is_sparse = row.live_bytes < row.bytes;
     let is_old = row.sparse_ms + upload_ms <= now.monotonic_ms;
-    row.is_damaged || (is_sparse && (is_old || 4 * row.live_bytes <= 3 * row.bytes))
+    let is_quarter_dead = || 4 * row.live_bytes <= 3 * row.bytes;
+    row.is_damaged || (is_sparse && (is_old || is_quarter_dead()))
 }
 
 /// Whether to begin the fetch of a pack of `bytes` beside those under way.

@@ -103,7 +103,8 @@ impl Direct {
 async fn answer(host: Arc<dyn Host>, mut request: PageRequest) -> Result<(Bytes, u64), Failure> {
     let began_ms = host.elapsed_ms();
     prepare_pages(&host, &administrator(), &mut request).await?;
-    let (mut consistency, mut waited_ms) = (Consistency::Stale { min_index: 0 }, 0);
+    let mut consistency = Consistency::Stale { min_index: 0 };
+    let mut waited_ms = 0;
     loop {
         let pages = read_pages(&host.view(consistency).await?, &request)?;
         if waited_ms >= LINK_HEARTBEAT_MS || !links::is_idle(&request, &pages) {
@@ -113,7 +114,8 @@ async fn answer(host: Arc<dyn Host>, mut request: PageRequest) -> Result<(Bytes,
             return Ok((pack(&pages)?, waited_ms));
         }
         host.sleep(POLL_MS).await;
-        (consistency, waited_ms) = (Consistency::Linearizable, host.elapsed_ms() - began_ms);
+        consistency = Consistency::Linearizable;
+        waited_ms = host.elapsed_ms() - began_ms;
     }
 }
 

@@ -1,5 +1,11 @@
-//! The leader's job for a link that fetches: asks the source for pages, copies their files, and applies
-//! them. What has crossed outlives a broken connection, but not the job.
+//! The leader's job for a *link* that fetches a scope from another cluster, the *source*.
+//!
+//! - A *page* is a batch of changes. The source answers each request with some pages.
+//! - A *round* is one call of `Job::step`: it gets an answer, copies its files, and applies its pages.
+//! - The *link index* is the log index of the link's last change; messages call it `step`. The entries of
+//!   this job carry it, so that they are refused if the link has changed meanwhile.
+//! - An *exchange* is a request with all that has arrived for it. It outlives a broken connection, but
+//!   not the job.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,6 +30,7 @@ use crate::proto::v1;
 use crate::state::links;
 use crate::types::{Code, Command, Consistency, Failure, Index, Scope};
 
+/// The link is read from the state of this node, without asking other nodes.
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 
 pub struct Fetch {
@@ -32,10 +39,18 @@ pub struct Fetch {
     pacer: LinkPacer,
     connection: Connection,
     meter: Meter,
-    exchange: Option<Exchange>,
+    /// The exchange that the next round continues, if it has the same request and connection.
+    ///
+    /// | event | the exchange is |
+    /// |---|---|
+    /// | a round begins to receive | taken out; replaced if it does not fit |
+    /// | receiving is interrupted | kept, with what has arrived |
+    /// | an answer is complete | kept only if the next request is sent ahead |
+    /// | any other failure, or a command changes the link | dropped |
+    kept_exchange: Option<Exchange>,
 }
 
-/// A request, and what has crossed for it so far.
+/// A request, and the pages and chunks of files that have arrived for it so far.
 struct Exchange {
     request: PageRequest,
     remote: Arc<dyn Remote>,
@@ -68,26 +83,31 @@ impl Job for Fetch {
             Err(failure) => return Err(failure),
         };
         self.pacer.size(&mut request, link.rate);
-        let (began_ms, step) = (self.host.elapsed_ms(), request.step);
-        let crossed_bytes = self.meter.crossed_bytes();
-        // A promotion must not wait for the heartbeat.
-        let changed = link_changed(self.host.clone(), self.scope.clone(), step);
+        let began_ms = self.host.elapsed_ms();
+        let link_index = request.step;
+        let crossed_bytes_before = self.meter.crossed_bytes();
+        // The source may hold a request until its next heartbeat. A command such as a promotion must not
+        // wait for that, so a change of the link cancels the round.
+        let changed = link_changed(self.host.clone(), self.scope.clone(), link_index);
         let received = match select(pin!(self.receive(&link, request)), pin!(changed)).await {
             Either::Left((received, _)) => Some(received),
             Either::Right(_) => None,
         };
+        let Some(received) = received else {
+            self.kept_exchange = None;
+            return Ok(JobStep::Worked { pause_ms: 0 });
+        };
         match received {
-            None => {
-                self.exchange = None;
-                Ok(JobStep::Worked { pause_ms: 0 })
-            }
-            Some(Ok(arrived)) => self.apply(&link, step, arrived, began_ms).await,
-            Some(Err(failure)) => {
-                self.exchange.take_if(|_| !is_interruption(&failure));
-                // After a broken connection, the bytes count. After a refusal, they may be thrown away.
+            Ok(arrived) => self.apply(&link, link_index, arrived, began_ms).await,
+            Err(failure) => {
+                if !is_interruption(&failure) {
+                    self.kept_exchange = None;
+                }
+                // Bytes that arrived before a connection broke are progress, so the backoff must not grow.
+                // After a refusal they are not, because they may be thrown away.
                 let has_advanced = links::is_disconnection(failure.code)
-                    && self.meter.crossed_bytes() > crossed_bytes;
-                match self.fail(step, &failure).await {
+                    && self.meter.crossed_bytes() > crossed_bytes_before;
+                match self.fail(link_index, &failure).await {
                     Err(_) if has_advanced => Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN }),
                     result => result,
                 }
@@ -100,12 +120,12 @@ impl Job for Fetch {
     }
 }
 
-/// Returns when a command of a person has changed the link.
-async fn link_changed(host: Arc<dyn Host>, scope: Scope, step: Index) {
+/// Returns when an operator's command has changed the link, or the link cannot be read.
+async fn link_changed(host: Arc<dyn Host>, scope: Scope, link_index: Index) {
     loop {
         let started = host.jobs().started.next();
         match link_request(&host, &scope, HERE).await {
-            Ok((_, Some(request))) if request.step == step => started.await,
+            Ok((_, Some(request))) if request.step == link_index => started.await,
             _ => return,
         }
     }
@@ -119,45 +139,46 @@ impl Fetch {
             pacer: LinkPacer::default(),
             connection: Connection::default(),
             meter: Meter::default(),
-            exchange: None,
+            kept_exchange: None,
         }
     }
 
     /// Returns the answer to a request once its files are stored here, and sends the next request.
     async fn receive(&mut self, link: &v1::Link, request: PageRequest) -> Result<Arrived, Failure> {
         let remote = self.connection.remote(&self.host, &link.remote).await?;
-        let mut exchange = match self.exchange.take() {
-            Some(begun) if begun.is_for(&remote, &request) => begun,
+        let mut exchange = match self.kept_exchange.take() {
+            Some(kept) if kept.is_for(&remote, &request) => kept,
             _ => Exchange::new(remote, link, request.clone(), &self.meter)?,
         };
         let arrived = match self.complete(&mut exchange, link).await {
             Ok(arrived) => arrived,
             Err(failure) => {
-                self.exchange = Some(exchange);
+                self.kept_exchange = Some(exchange);
                 return Err(failure);
             }
         };
-        if link.rate == 0
-            && let Some(following) = links::following_request(request, &arrived.pages)
-        {
+        // Without a rate limit, the next answer can travel while this one is applied.
+        let is_unlimited = link.rate == 0;
+        if is_unlimited && let Some(following) = links::following_request(request, &arrived.pages) {
             exchange.request = following;
             exchange.stage = Stage::Asked(self.ask(&exchange, link));
-            self.exchange = Some(exchange);
+            self.kept_exchange = Some(exchange);
         }
         Ok(arrived)
     }
 
-    /// Continues an exchange at its stage.
+    /// Continues an exchange until its answer and its files are here. After a failure, `exchange.stage`
+    /// says where to continue.
     async fn complete(&self, exchange: &mut Exchange, link: &v1::Link) -> Result<Arrived, Failure> {
-        let step = exchange.request.step;
-        let report = |progress| self.report(step, progress);
+        let link_index = exchange.request.step;
+        let report = |progress| self.report(link_index, progress);
         let wait_for = |call| with_reports(&*self.host, &self.meter, call, report);
         let arrived = match std::mem::replace(&mut exchange.stage, Stage::Unasked) {
             Stage::Unasked => wait_for(self.ask(exchange, link)).await?,
             Stage::Asked(call) => wait_for(call).await?,
             Stage::Answered(arrived) => arrived,
         };
-        match self.copy_files(step, &arrived, &*exchange.chunks).await {
+        match self.copy_files(link_index, &arrived, &*exchange.chunks).await {
             Ok(()) => Ok(arrived),
             Err(failure) => {
                 exchange.stage = Stage::Answered(arrived);
@@ -174,10 +195,12 @@ impl Fetch {
             answers_ahead: if looks_ahead { self.pacer.answers_ahead() } else { 0 },
             begun: Vec::new(),
         };
-        let (host, stream, name) = (self.host.clone(), exchange.pages.clone(), link.remote.clone());
+        let host = self.host.clone();
+        let stream = exchange.pages.clone();
+        let remote_name = link.remote.clone();
         self.host.spawn(Priority::Normal, async move {
             let mut stream = stream.lock().await;
-            let packed = stream.read(call).await.map_err(of_remote(&name))?;
+            let packed = stream.read(call).await.map_err(of_remote(&remote_name))?;
             Arrived::unpack(packed, host.elapsed_ms()).inspect_err(|_| stream.close())
         })
     }
@@ -185,7 +208,7 @@ impl Fetch {
     /// This cluster needs the content of the files in an answer before it applies the pages.
     async fn copy_files(
         &self,
-        step: Index,
+        link_index: Index,
         arrived: &Arrived,
         source: &dyn ChunkSource,
     ) -> Result<(), Failure> {
@@ -198,40 +221,48 @@ impl Fetch {
         upload.meter = self.meter.clone();
         let report = |mut progress: Progress| {
             progress.awaited.waiting_page_bytes = arrived.wire_bytes;
-            self.report(step, progress)
+            self.report(link_index, progress)
         };
         with_reports(&*self.host, &self.meter, upload.copy(source, &roots), report).await
     }
 
-    async fn report(&self, step: Index, Progress { awaited, new_bytes }: Progress) {
-        let progress =
-            LinkProgress { scope: self.scope.to_string(), step, awaited: Some(awaited), new_bytes };
-        // If the link has changed, or this node no longer leads, the round ends anyway.
+    async fn report(&self, link_index: Index, Progress { awaited, new_bytes }: Progress) {
+        let progress = LinkProgress {
+            scope: self.scope.to_string(),
+            step: link_index,
+            awaited: Some(awaited),
+            new_bytes,
+        };
+        // A failure can be ignored: if the link has changed or this node no longer leads, the round ends.
         let _shown = self.host.commit(Command::LinkProgress(progress)).await;
     }
 
+    /// Commits the pages of an answer, and lets the pacer choose the pause before the next round.
     async fn apply(
         &mut self,
         link: &v1::Link,
-        mut step: Index,
+        mut link_index: Index,
         arrived: Arrived,
         began_ms: u64,
     ) -> Result<JobStep, Failure> {
         let wire_bytes = arrived.wire_bytes;
         // An answer that was sent ahead has waited in buffers, which says nothing about the connection.
         let transfer_ms = arrived.transfer_ms.min(self.host.elapsed_ms() - began_ms);
-        if let Err(failure) = apply_pages(&self.host, None, &self.scope, &mut step, arrived).await {
-            self.exchange = None;
-            return self.fail(step, &failure).await;
+        if let Err(failure) =
+            apply_pages(&self.host, None, &self.scope, &mut link_index, arrived).await
+        {
+            self.kept_exchange = None;
+            return self.fail(link_index, &failure).await;
         }
-        self.note_own_step(step);
+        self.note_own_entry(link_index);
         let round_ms = self.host.elapsed_ms() - began_ms;
         let pause_ms = self.pacer.answered(wire_bytes, transfer_ms, round_ms, link.rate);
         Ok(JobStep::Worked { pause_ms })
     }
 
-    /// Records a failure in the link if it is news.
-    async fn fail(&mut self, step: Index, failure: &Failure) -> Result<JobStep, Failure> {
+    /// Ends a failed round. Unless the pacer wants to repeat the request, this returns the failure, and
+    /// records it in the link if the link does not show its code already.
+    async fn fail(&mut self, link_index: Index, failure: &Failure) -> Result<JobStep, Failure> {
         let failure = match self.pacer.failed(failure) {
             Setback::Repeat { pause_ms } => return Ok(JobStep::Worked { pause_ms }),
             Setback::Failed(failure) => failure,
@@ -240,17 +271,19 @@ impl Fetch {
         let (link, _) = link_request(&self.host, &self.scope, HERE).await.unwrap_or_default();
         let is_news = link.failure.is_none_or(|known| known.code != failure.code.as_str());
         if is_news
-            && let Some(step) = record_failure(&self.host, &self.scope, step, failure.clone()).await
+            && let Some(new_index) =
+                record_failure(&self.host, &self.scope, link_index, failure.clone()).await
         {
-            self.note_own_step(step);
+            self.note_own_entry(new_index);
         }
         Err(of_job(failure))
     }
 
-    /// The exchange stays valid after an entry of this job. Any other change of the link ends it.
-    fn note_own_step(&mut self, step: Index) {
-        if let Some(exchange) = &mut self.exchange {
-            exchange.request.step = step;
+    /// An entry of this job has moved the link index. The kept exchange follows, so that it still fits
+    /// the next request. After any other change of the link it does not fit, and is replaced.
+    fn note_own_entry(&mut self, link_index: Index) {
+        if let Some(exchange) = &mut self.kept_exchange {
+            exchange.request.step = link_index;
         }
     }
 }

@@ -1,4 +1,11 @@
-//! Sends a scope to another cluster. The receiver has all the state of a push, and says what it needs.
+//! A *push* sends a scope to another cluster, the *receiver*. The receiver stores all the state of the
+//! push in its *link*, and says in a *request* what it needs next.
+//!
+//! - A *page* is a batch of changes. An *answer* is the pages for one request.
+//! - A *round* is one call of `Job::step`. It either asks for the request, or sends one answer: first the
+//!   content of its files, then its pages.
+//! - The *link index* is the receiver's log index of the link's last change; messages call it `step`.
+//!   The receiver accepts an answer only at the link index of its request.
 
 use std::sync::Arc;
 
@@ -39,7 +46,7 @@ pub trait PushSource: Send + Sync {
     /// Waits until these bytes are within that limit.
     async fn throttle(&self, _bytes: usize) {}
 
-    /// Says whose failure it is, if the reader could not know.
+    /// Marks a failure as that of the receiver, where a user could mistake it for the sender's.
     fn of_receiver(&self, failure: Failure) -> Failure {
         failure
     }
@@ -55,7 +62,7 @@ pub struct Push<S> {
     /// The receiver's link as it was last seen, with the failure that the push waits out.
     shown: Arc<Mutex<v1::Link>>,
     next: Next,
-    /// The receiver names its slot only once.
+    /// The slot of the first request. Later requests cannot make the sender use another one.
     slot: Option<String>,
 }
 
@@ -69,9 +76,9 @@ enum Next {
 
 /// An answer on its way to the receiver.
 struct Outgoing {
-    step: Index,
+    link_index: Index,
     pages: Bytes,
-    /// The files, which cross first.
+    /// The top chunks of the files in the pages. The receiver needs their content before the pages.
     roots: Vec<ChunkRef>,
     /// Whether the files have crossed, so that the receiver may have a part of the pages.
     has_begun: bool,
@@ -81,20 +88,23 @@ struct Outgoing {
 #[async_trait]
 impl<S: PushSource> Job for Push<S> {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        let (began_ms, crossed_bytes) = (self.elapsed_ms(), self.meter.crossed_bytes());
+        let began_ms = self.elapsed_ms();
+        let crossed_bytes_before = self.meter.crossed_bytes();
         let failure = match self.round().await {
             Ok((state, wire_bytes)) => return self.accept(state, wire_bytes, began_ms),
             Err(failure) => failure,
         };
-        let has_advanced =
-            links::is_disconnection(failure.code) && self.meter.crossed_bytes() > crossed_bytes;
+        // Bytes that were sent before a connection broke are progress, so the backoff must not grow.
+        let has_advanced = links::is_disconnection(failure.code)
+            && self.meter.crossed_bytes() > crossed_bytes_before;
         match self.pacer.failed(&failure) {
             Setback::Repeat { pause_ms } => Ok(JobStep::Worked { pause_ms }),
             Setback::Failed(failure) => {
                 self.shown.lock().failure = Some(failure_to_proto(&failure));
-                match has_advanced {
-                    true => Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN }),
-                    false => Err(of_job(failure)),
+                if has_advanced {
+                    Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN })
+                } else {
+                    Err(of_job(failure))
                 }
             }
         }
@@ -135,7 +145,8 @@ impl<S: PushSource> Push<S> {
 
     /// Runs a push that no node supervises. It gives up after more than `failures_max` failures in a row.
     pub async fn run_alone(mut self, failures_max: u32) -> Result<(), Failure> {
-        let (mut backoff, mut failures) = (BACKOFF, 0);
+        let mut backoff = BACKOFF;
+        let mut failures = 0;
         loop {
             let pause_ms = match self.step().await {
                 Ok(JobStep::Finished) => return Ok(()),
@@ -185,6 +196,7 @@ impl<S: PushSource> Push<S> {
         }
     }
 
+    /// Takes the next request from the receiver's state. A state without a request ends the push.
     fn accept(
         &mut self,
         state: v1::PushState,
@@ -212,10 +224,16 @@ impl<S: PushSource> Push<S> {
         let mut request = links::restrict_to_push(request, &self.options);
         request.slot = self.slot.get_or_insert(request.slot).clone();
         self.pacer.size(&mut request, self.options.rate);
-        let step = request.step;
+        let link_index = request.step;
         let pages = self.source.pages(request).await?;
         let roots = chunks_of_pages(&pages)?;
-        Ok(Outgoing { step, pages: pack(&pages)?, roots, has_begun: false })
+        Ok(Outgoing { link_index, pages: pack(&pages)?, roots, has_begun: false })
+    }
+
+    /// The lower of the link's limit and the sender's, in bytes per second. 0 means no limit.
+    fn rate(&self) -> u64 {
+        let limits = [self.options.rate, self.source.rate()];
+        limits.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
     }
 
     async fn send(
@@ -223,14 +241,13 @@ impl<S: PushSource> Push<S> {
         receiver: &dyn Remote,
         outgoing: &mut Outgoing,
     ) -> Result<v1::PushState, Failure> {
-        let (clock, step) = (self.source.clock(), outgoing.step);
-        let rates = [self.options.rate, self.source.rate()];
-        let rate = rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0);
-        let options = TransferOptions { rate, meter: self.meter.clone() };
+        let clock = self.source.clock();
+        let link_index = outgoing.link_index;
+        let options = TransferOptions { rate: self.rate(), meter: self.meter.clone() };
         if !outgoing.has_begun && !outgoing.roots.is_empty() {
             let upload = receiver.upload(&self.scope.namespace, options.clone());
             let copying = upload.copy(self.source.chunks(), &outgoing.roots);
-            let report = |progress| self.report(receiver, step, progress);
+            let report = |progress| self.report(receiver, link_index, progress);
             if let Err(failure) = with_reports(clock, &self.meter, copying, report).await {
                 return Err(self.drop_if_hopeless(receiver, failure).await);
             }
@@ -240,26 +257,27 @@ impl<S: PushSource> Push<S> {
             self.source.throttle(outgoing.pages.len()).await;
         }
         let pages = outgoing.pages.clone();
-        let writing = receiver.write_pages(&self.scope, step, pages, is_repeated, options);
+        let writing = receiver.write_pages(&self.scope, link_index, pages, is_repeated, options);
         let file_bytes = content_bytes(&outgoing.roots);
         let report = |mut progress: Progress| {
             progress.awaited.waiting_file_bytes = file_bytes;
-            self.report(receiver, step, progress)
+            self.report(receiver, link_index, progress)
         };
         let written = with_reports(clock, &self.meter, writing, report).await;
         written.map_err(|failure| self.source.of_receiver(failure))
     }
 
-    async fn report(&self, receiver: &dyn Remote, step: Index, progress: Progress) {
+    async fn report(&self, receiver: &dyn Remote, link_index: Index, progress: Progress) {
         let Progress { awaited, new_bytes } = progress;
-        let progress = v1::PushProgress { step, awaited: Some(awaited), new_bytes };
-        // The transfer meets the same failure.
+        let progress = v1::PushProgress { step: link_index, awaited: Some(awaited), new_bytes };
+        // A failure can be ignored, because the transfer itself meets it, too.
         if let Ok(state) = receiver.poll_push(&self.scope, Some(progress)).await {
             *self.shown.lock() = state.link.unwrap_or_default();
         }
     }
 
-    /// The target of a push that cannot succeed must not stay read-only.
+    /// Drops the receiver's link after a final failure, because the link keeps its scope read-only.
+    /// Returns the same failure.
     async fn drop_if_hopeless(&self, receiver: &dyn Remote, failure: Failure) -> Failure {
         if failure.retry == Retry::Never && failure.code != Code::ChunkMissing {
             // The first failure is the one to report.
@@ -287,8 +305,11 @@ impl Push<NodeSource> {
             v1::StartLinkRequest { remote: String::new(), ..request.link.unwrap_or_default() };
         Plan::of(Command::StartLink(options.clone()))?;
         // A source that does not exist must not make the target read-only.
-        let (scope, moment) = (options.source.clone(), options.moment.clone());
-        let probe = PageRequest { scope, moment, ..PageRequest::default() };
+        let probe = PageRequest {
+            scope: options.source.clone(),
+            moment: options.moment.clone(),
+            ..PageRequest::default()
+        };
         let index = read_pages(&host.view(Consistency::Linearizable).await?, &probe)?[0].index;
         let source = NodeSource {
             packs: Packs::new(host),

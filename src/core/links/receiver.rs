@@ -1,4 +1,9 @@
 //! Applies the pages of another cluster, and tells that cluster what to send next.
+//!
+//! - A *link* is the replicated row that describes the copying of one scope into this cluster.
+//! - A *page* is a batch of changes. One log entry applies one page.
+//! - The *step* of a link is the log index of its last change. An entry names the step that it expects,
+//!   and is refused if the link has changed since. So no page is applied twice.
 
 use std::sync::Arc;
 
@@ -25,15 +30,15 @@ pub async fn link_request(
     let state = host.view(consistency).await?;
     let (link, request) = links::next_request(&*state.view, scope, state.now)?;
     let options = host.options().links;
-    let page_bytes = match host.is_busy() {
-        true => options.page_bytes.min(BUSY_PAGE_BYTES),
-        false => options.page_bytes,
-    };
-    let (page_bytes, total_bytes) = (page_bytes as u32, options.answer_bytes as u32);
+    let page_bytes =
+        if host.is_busy() { options.page_bytes.min(BUSY_PAGE_BYTES) } else { options.page_bytes };
+    let page_bytes = page_bytes as u32;
+    let total_bytes = options.answer_bytes as u32;
     Ok((link, request.map(|request| PageRequest { page_bytes, total_bytes, ..request })))
 }
 
-/// Applies pages one after the other. Each moves `step`.
+/// Applies pages one after the other, and updates `step` after each. So the caller has the current step
+/// after a failure, too.
 pub(super) async fn apply_pages(
     host: &Arc<dyn Host>,
     client: Option<Principal>,
@@ -54,12 +59,14 @@ pub(super) async fn apply_pages(
             step: *step,
             page,
             age_ms: transfer_ms + began_ms.saturating_sub(arrived_ms),
+            // The first page accounts for the bytes of all.
             wire_bytes: std::mem::take(&mut wire_bytes),
         };
         let command = Command::ReceivePage(receive);
         host.jobs().load.lock().note_page();
-        (*step, _) =
+        let (index, _) =
             host.commit(Request { session: None, client: client.clone(), command }).await?;
+        *step = index;
         last_took_ms = (host.elapsed_ms() - began_ms).max(1);
     }
     Ok(())
@@ -85,8 +92,8 @@ pub async fn push_state(
 ) -> Result<v1::PushState, Failure> {
     let (link, request) = link_request(host, scope, consistency).await?;
     let request = request.unwrap_or_default();
-    let (step, request) = (request.step, request.encode_to_vec().into());
-    Ok(v1::PushState { link: Some(link), request, step, offset: 0 })
+    let encoded = request.encode_to_vec().into();
+    Ok(v1::PushState { link: Some(link), request: encoded, step: request.step, offset: 0 })
 }
 
 pub async fn note_push_progress(
@@ -96,7 +103,8 @@ pub async fn note_push_progress(
     progress: v1::PushProgress,
 ) -> Result<(), Failure> {
     let v1::PushProgress { step, awaited, new_bytes } = progress;
-    let (scope, awaited) = (scope.to_string(), Some(awaited.unwrap_or_default()));
+    let scope = scope.to_string();
+    let awaited = Some(awaited.unwrap_or_default());
     let command = Command::LinkProgress(LinkProgress { scope, step, awaited, new_bytes });
     host.propose(Request { session: None, client: Some(client), command }).await.map(drop)
 }
