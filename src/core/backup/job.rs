@@ -1,5 +1,12 @@
 //! Decides when the leader writes, proves and prunes the backups of a destination, and reports the results
 //! in the log.
+//!
+//! - A *destination* is the URL of an object store. Its settings and progress are a replicated *row*.
+//! - A *point* is a log index that the backup contains. The *head* is the last point, if it can be
+//!   restored.
+//! - A *round* adds a point, and publishes a *manifest*, which lists all points.
+//! - A *proof*, or inspection, checks that the store has all objects that restores need. It also finds
+//!   the objects that nothing refers to. *Pruning* deletes them.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -47,13 +54,14 @@ struct Destination {
 
 /// The time in which this node alone writes to the destination. An entry begins it, and ends the previous one.
 struct Session {
-    /// Of that entry.
+    /// The log index of the entry that began the session.
     index: Index,
     /// None: the store was not read yet.
     writer: Option<Writer>,
     progress: BackupProgress,
     thinned_ms: u64,
     inspected_ms: u64,
+    /// Objects that a proof has chosen for deletion, and that are still in the store.
     undeleted: Vec<String>,
 }
 
@@ -78,7 +86,7 @@ enum Due {
     Nothing,
     /// Nothing will continue the session, and its snapshot would keep disk space.
     EndSession,
-    /// A round, unless the last point lacks nothing.
+    /// A round, unless the head already contains all changes.
     RoundIfChanged,
     Round(Request),
 }
@@ -93,6 +101,7 @@ struct Known {
 fn due(row: &BackupRow, known: Known, now_ms: u64) -> Due {
     let backup = row.status.clone().unwrap_or_default();
     let progress = backup.progress.unwrap_or_default();
+    // `served` is the log index of the last request that has been answered.
     let is_unfinished = known.is_storing_snapshot || progress.failure.is_some();
     if row.prune_requested > progress.served {
         Due::Round(Request::Prune)
@@ -142,6 +151,7 @@ impl Job for BackupJob {
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         }
         let row = self.destination.row()?;
+        // `follow_rate` never returns. It only runs beside the work.
         let following = Box::pin(self.destination.clone().follow_rate());
         let worked = match select(following, Box::pin(self.work(&row))).await {
             Either::Left((never, _)) => match never {},
@@ -184,7 +194,8 @@ impl BackupJob {
     }
 
     async fn work(&mut self, row: &BackupRow) -> Result<JobStep, BackupError> {
-        let (destination, backup) = (&self.destination, row.status.clone().unwrap_or_default());
+        let destination = &self.destination;
+        let backup = row.status.clone().unwrap_or_default();
         let last_node = read::cluster(&*destination.host.state()?)?.1.last_node;
         let writer = self.session.as_ref().and_then(|session| session.writer.as_ref());
         let known = Known {
@@ -196,9 +207,12 @@ impl BackupJob {
             if let Some(session) = &mut self.session {
                 session.delete_some().await?;
             }
-            self.session.take_if(|_| due == Due::EndSession);
+            if due == Due::EndSession {
+                self.session = None;
+            }
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         }
+        // The row names the valid session. If that is not the one of this job, a new one must begin.
         self.session.take_if(|session| session.index != row.job);
         let session = match &mut self.session {
             Some(session) => session,
@@ -260,8 +274,11 @@ impl Session {
 
     async fn report(&mut self, destination: &Destination) -> Result<(), BackupError> {
         self.progress.written_bytes += destination.traffic.written_bytes.swap(0, Ordering::Relaxed);
-        let (url, progress) = (destination.url.clone(), Some(self.progress.clone()));
-        let report = BackupReport { url, job: self.index, progress };
+        let report = BackupReport {
+            url: destination.url.clone(),
+            job: self.index,
+            progress: Some(self.progress.clone()),
+        };
         destination.commit(BackupCommand::Report(report)).await.map(drop)
     }
 
@@ -295,19 +312,30 @@ impl Session {
         Ok(step)
     }
 
-    /// Whether the last published point lacks nothing, and no proof is due.
+    /// Whether the last published point contains all changes, and no proof is due.
     fn is_current(&self, host: &Arc<dyn Host>, writer: &Writer) -> bool {
-        let unsaved = || {
-            let saved = writer.timeline.head()?.index;
-            let applied = read::applied(&*host.state().ok()?).ok()?;
-            if saved != self.progress.index || applied > saved + IDLE_ENTRIES_MAX {
-                return None;
-            }
-            let entries = logged_entries(host, saved, applied).ok()??;
-            (saved + entries.len() as u64 == applied).then_some(entries)
-        };
-        !self.is_inspection_due(host.now())
-            && unsaved().is_some_and(|entries| entries.iter().all(is_routine))
+        if self.is_inspection_due(host.now()) {
+            return false;
+        }
+        self.entries_after_head(host, writer).is_some_and(|entries| entries.iter().all(is_routine))
+    }
+
+    /// The applied entries that the backup lacks. None if the head is not published, or if the entries are
+    /// too many or cannot all be read. In each of these cases, a round is needed.
+    fn entries_after_head(
+        &self,
+        host: &Arc<dyn Host>,
+        writer: &Writer,
+    ) -> Option<Vec<LoggedEntry>> {
+        let saved = writer.timeline.head()?.index;
+        let applied = read::applied(&*host.state().ok()?).ok()?;
+        let is_published = saved == self.progress.index;
+        if !is_published || applied > saved + IDLE_ENTRIES_MAX {
+            return None;
+        }
+        let entries = logged_entries(host, saved, applied).ok().flatten()?;
+        let has_read_all = saved + entries.len() as u64 == applied;
+        has_read_all.then_some(entries)
     }
 
     fn is_inspection_due(&self, now: CommitTime) -> bool {
@@ -341,10 +369,11 @@ impl Session {
             Request::Prune => backup.keep_ms,
             Request::None | Request::Backup => backup.keep_ms.max(PERIODS_MS[0]),
         };
-        // If a snapshot fails, the log still continues the previous one.
-        let snapshot = writer.advance_snapshot(snapshot_age_ms_max).await;
+        // If a new snapshot fails, the log still continues the previous one. So the failure is returned
+        // only after the report, unless there is no snapshot to continue.
+        let snapshot_result = writer.advance_snapshot(snapshot_age_ms_max).await;
         if writer.timeline.since_snapshot().is_empty() {
-            snapshot.clone()?;
+            snapshot_result.clone()?;
         }
         writer.advance().await?;
         let is_complete = writer.timeline.head().is_some() && !writer.is_storing_snapshot();
@@ -369,9 +398,9 @@ impl Session {
             self.note_current(now);
         }
         self.report(destination).await?;
-        snapshot?;
-        if is_complete && (serves_request || writer.has_new_snapshot || self.is_inspection_due(now))
-        {
+        snapshot_result?;
+        let wants_proof = serves_request || writer.has_new_snapshot || self.is_inspection_due(now);
+        if is_complete && wants_proof {
             self.prove(writer, request, now).await?;
             self.progress.served = backup.requested;
             self.report(destination).await?;

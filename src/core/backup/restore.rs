@@ -1,4 +1,10 @@
 //! Rebuilds the state of a restore point: its snapshot, and then the log entries after that.
+//!
+//! - A *point* is a log index, with what the backup has added since the previous point. A *manifest*
+//!   lists the points of a backup, and the *timeline* is those points with their contents.
+//! - A *segment* is an object with consecutive log entries.
+//! - A *pack* is an object with *chunks* of users' files. A *list* is a chunk that names other chunks, and
+//!   is stored in the state instead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -90,20 +96,22 @@ impl Restore {
             apply(&mut state, db, entries)?;
             fault::point(Point::RestoreReplayed);
         }
-        match backups::fingerprint(&*db.view())? == self.point.fingerprint {
-            true => Ok(()),
-            false => Err(damaged("its log does not lead to the state that the cluster had")),
+        if backups::fingerprint(&*db.view())? != self.point.fingerprint {
+            return Err(damaged("its log does not lead to the state that the cluster had"));
         }
+        Ok(())
     }
 
     /// The packs of the restored state with their objects, and the number that the cluster had lost.
     pub fn packs(&self, view: &dyn View) -> Result<(Vec<RestoredPack>, u64), Failure> {
-        let (mut stored, mut packs, mut lost) = (self.timeline.packs(), Vec::new(), 0);
+        let mut stored = self.timeline.packs();
+        let mut packs = Vec::new();
+        let mut lost = 0;
         for (id, row) in files::packs(view, |_, _| true)? {
             match stored.remove(&id.to_bytes()) {
                 Some(object) => packs.push((id, row, object)),
                 None if row.is_damaged => lost += 1,
-                None => return Err(damaged(format!("it lacks the pack {id}"))),
+                None => return Err(lacks_pack(id)),
             }
         }
         Ok((packs, lost))
@@ -127,7 +135,8 @@ fn apply(
     db: &impl StateStorage,
     entries: Vec<LoggedEntry>,
 ) -> Result<(), StateError> {
-    let (mut batch, applied) = (Batch::default(), state.applied());
+    let mut batch = Batch::default();
+    let applied = state.applied();
     for entry in entries.into_iter().filter(|entry| entry.index > applied) {
         state.apply(&db.latest(), &mut batch, &entry.committed(state))?;
         if batch.bytes() > 4 * MIB {
@@ -186,20 +195,36 @@ impl ChunkSource for RestoredChunks {
             return Ok(vec![files::list(&*self.view, &wanted[0])?]);
         }
         let (id, _, run) = files::locate(&*self.view, wanted)?;
-        let (mut cached, lacks) =
-            (self.cached.lock().await, || damaged(format!("it lacks the pack {id}")));
-        let at = cached.iter().position(|(cached, _)| *cached == id);
-        let pack = match at.and_then(|at| cached.remove(at)) {
+        let pack = self.pack(id).await?;
+        let mut chunks = Vec::new();
+        for (offset, wanted) in run.iter() {
+            let bytes = pack.get(*offset as usize..(offset + wanted.size) as usize);
+            let chunk = bytes.and_then(|bytes| wanted.verify(Bytes::copy_from_slice(bytes)));
+            chunks.push(chunk.ok_or_else(|| lacks_pack(id))?);
+        }
+        Ok(chunks)
+    }
+}
+
+impl RestoredChunks {
+    /// The bytes of a pack, from the cache or from the store. The cache stays locked during the read, so
+    /// that concurrent callers do not read the same pack twice.
+    async fn pack(&self, id: PackId) -> Result<Bytes, Failure> {
+        let mut cached = self.cached.lock().await;
+        let position = cached.iter().position(|(cached_id, _)| *cached_id == id);
+        let pack = match position.and_then(|position| cached.remove(position)) {
             Some((_, pack)) => pack,
-            None => self.store.read(self.packs.get(&id.to_bytes()).ok_or_else(lacks)?).await?,
+            None => {
+                let object = self.packs.get(&id.to_bytes()).ok_or_else(|| lacks_pack(id))?;
+                self.store.read(object).await?
+            }
         };
         cached.push_front((id, pack.clone()));
         cached.truncate(CACHED_PACKS);
-        let chunks = run.iter().map(|(offset, chunk)| {
-            chunk.verify(Bytes::copy_from_slice(
-                pack.get(*offset as usize..(offset + chunk.size) as usize)?,
-            ))
-        });
-        chunks.collect::<Option<_>>().ok_or_else(lacks)
+        Ok(pack)
     }
+}
+
+fn lacks_pack(id: PackId) -> Failure {
+    damaged(format!("it lacks the pack {id}"))
 }

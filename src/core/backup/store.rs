@@ -1,4 +1,15 @@
-//! The objects of one destination: numbered manifests, and the immutable data that they name.
+//! Reads the objects of one backup destination, and publishes its manifests.
+//!
+//! - A *data object* is immutable. Its name is `data/<job>-<serial>`, after the job that wrote it. An
+//!   `ObjectRef` holds these two numbers, and the digest of the content.
+//! - A *manifest* lists the restore *points*, and refers to their data objects. Its name is
+//!   `manifests/<number>`, and the highest number is the valid one. It is stored as:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1 | `FORMAT` |
+//! | any | the message `BackupManifest` |
+//! | 32 | the checksum: the digest of all bytes before it |
 
 use std::sync::Arc;
 
@@ -17,7 +28,7 @@ pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";
 /// Changes with the format of any object, log entry or row.
 const FORMAT: u8 = 2;
-/// A wrong answer counts as damage only if it is repeated.
+/// A store may give a wrong answer once. An object counts as missing or damaged after this many reads.
 const ATTEMPTS: usize = 3;
 /// Concurrent requests for small objects.
 pub(super) const SMALL_REQUESTS: usize = 16;
@@ -45,6 +56,13 @@ pub(super) fn damaged(problem: impl std::fmt::Display) -> Failure {
         .hint("if it was being pruned, try again; otherwise use another restore point, and write new backups to another URL")
 }
 
+/// The bytes of a stored manifest before its checksum. None if the checksum is missing or wrong.
+fn without_checksum(stored: &[u8]) -> Option<&[u8]> {
+    let (body, checksum) = stored.split_last_chunk()?;
+    let is_intact = Digest::of(body).0 == *checksum;
+    is_intact.then_some(body)
+}
+
 impl ObjectRef {
     pub(super) fn id(&self) -> (u64, u64) {
         (self.job, self.serial)
@@ -52,6 +70,7 @@ impl ObjectRef {
 }
 
 impl ObjectSnapshotStore {
+    /// Reads a data object, and verifies its digest.
     pub async fn read(&self, object: &ObjectRef) -> Result<Bytes, Failure> {
         let name = data_name(object.id());
         let mut failure = damaged(format!("{name} is missing"));
@@ -92,26 +111,26 @@ impl ObjectSnapshotStore {
     async fn manifest(&self, number: u64) -> Result<Option<BackupManifest>, Failure> {
         let name = manifest_name(number);
         let Some(bytes) = self.0.get(&name, None).await? else { return Ok(None) };
-        match bytes.split_last_chunk().filter(|(body, sum)| Digest::of(body).0 == **sum) {
-            Some(([FORMAT, body @ ..], _)) => {
-                Ok(Some(BackupManifest::decode(body).map_err(damaged)?))
-            }
-            Some(_) => Err(Failure::new(
-                Code::InvalidArgument,
-                "another release of ratoon has written this backup",
-            )
-            .hint("restore it with that release, then export and import the collections")),
-            None => Err(damaged(format!("{name} has wrong content"))),
-        }
+        let Some(body) = without_checksum(&bytes) else {
+            return Err(damaged(format!("{name} has wrong content")));
+        };
+        let Some(encoded) = body.strip_prefix(&[FORMAT]) else {
+            let message = "another release of ratoon has written this backup";
+            return Err(Failure::new(Code::InvalidArgument, message)
+                .hint("restore it with that release, then export and import the collections"));
+        };
+        Ok(Some(BackupManifest::decode(encoded).map_err(damaged)?))
     }
 
     pub(super) async fn manifest_numbers(&self) -> Result<Vec<u64>, Failure> {
         Ok(self.0.list(MANIFESTS).await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// The newest manifest, whose number is at least `known`. The listing only tells where to begin.
+    /// The newest manifest, whose number is at least `known`. A listing may be incomplete, so this reads
+    /// on from the highest listed number until a manifest is missing.
     pub async fn newest(&self, known: u64) -> Result<Option<BackupManifest>, Failure> {
-        let mut number = self.manifest_numbers().await?.into_iter().fold(known.max(1), u64::max);
+        let highest_listed = self.manifest_numbers().await?.into_iter().max().unwrap_or(0);
+        let mut number = highest_listed.max(known).max(1);
         let mut newest = None;
         while let Some(manifest) = self.manifest(number).await? {
             newest = Some(manifest);
@@ -126,16 +145,20 @@ impl ObjectSnapshotStore {
         manifest: &BackupManifest,
     ) -> Result<BackupManifest, Failure> {
         let body = [vec![FORMAT], manifest.encode_to_vec()].concat();
-        let (sum, name) = (digest_of(&body), manifest_name(manifest.number));
-        match self.0.put(&name, vec![body.into(), sum], PutMode::Create).await {
+        let checksum = digest_of(&body);
+        let name = manifest_name(manifest.number);
+        match self.0.put(&name, vec![body.into(), checksum], PutMode::Create).await {
             Ok(()) => Ok(manifest.clone()),
             Err(failure) => {
+                // Another leader may have taken the number, or this write may have succeeded without an
+                // answer. Only the stored manifest can show which.
                 let stored = self.manifest(manifest.number).await?;
                 stored.ok_or(Failure::new(Code::StoreFailed, failure.message))
             }
         }
     }
 
+    /// Reads the contents of the points that a manifest lists.
     pub(super) async fn load(&self, summaries: Vec<BackupPoint>) -> Result<Timeline, Failure> {
         let points = stream::iter(summaries).map(|summary| async move {
             let contents = self.decode(summary.contents.clone().unwrap_or_default()).await?;

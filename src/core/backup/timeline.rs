@@ -1,4 +1,11 @@
-//! The points of a destination with their contents: which of them can be restored, and which are kept.
+//! The points of a backup destination: which of them can be restored, and which are kept.
+//!
+//! - A *point* is a log index, with what the backup has added since the previous point: log segments,
+//!   changes to the set of *packs* (objects with the content of files), and perhaps a snapshot.
+//! - The *base* of a point is the last snapshot from which an unbroken log leads to it.
+//! - A *restore point* has a base, and all its packs are stored.
+//! - *Thinning* merges unwanted points into their successors.
+//! - A *position* is an index into the list of points, not a log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +63,7 @@ fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64)
 }
 
 impl Point {
-    /// The contents must be stored again afterwards.
+    /// Returns the contents for a change, and marks them as not stored.
     pub fn edit(&mut self) -> &mut PointContents {
         self.summary.contents = None;
         &mut self.contents
@@ -68,7 +75,8 @@ impl Point {
         if previous.contents.added_packs.is_empty() && previous.contents.removed_packs.is_empty() {
             return;
         }
-        let (earlier, own) = (previous.edit(), self.edit());
+        let earlier = previous.edit();
+        let own = self.edit();
         let mut removed: BTreeSet<Bytes> = own.removed_packs.drain(..).collect();
         // A pack that was added there and removed here is in neither list.
         let surviving = earlier.added_packs.drain(..).filter(|pack| !removed.remove(&pack.id));
@@ -78,7 +86,9 @@ impl Point {
 
     /// Takes over the log from the previous point, unless it has a gap or is not needed.
     fn inherit_log(&mut self, previous: Point) {
-        self.summary.has_log &= previous.summary.has_log && !self.summary.has_snapshot;
+        let is_unbroken = self.summary.has_log && previous.summary.has_log;
+        let is_needed = !self.summary.has_snapshot;
+        self.summary.has_log = is_unbroken && is_needed;
         let log = [previous.contents.log, std::mem::take(&mut self.contents.log)].concat();
         self.edit().log = if self.summary.has_log { log } else { Vec::new() };
     }
@@ -158,7 +168,10 @@ fn wanted_positions(
     unfinished: &[Index],
 ) -> BTreeSet<usize> {
     let restorable = restore_points(points);
-    let mut wanted: BTreeSet<_> = points.len().checked_sub(1).into_iter().collect();
+    let mut wanted = BTreeSet::new();
+    if let Some(last_position) = points.len().checked_sub(1) {
+        wanted.insert(last_position);
+    }
     for (number, (position, point)) in restorable.iter().enumerate() {
         let next = restorable.get(number + 1);
         if next.is_none_or(|(_, next)| is_wanted(point, next, now_ms, keep_ms)) {

@@ -1,5 +1,13 @@
-//! One leader's work on a destination. It changes its copy of the timeline in small steps, each of which
-//! leaves the timeline valid. So a round may fail anywhere, and the next one continues.
+//! One leader's work on a backup destination, during one *session*.
+//!
+//! - A *point* is a log index, with the log segments, packs of files and perhaps the snapshot that were
+//!   added since the previous point. The *timeline* is the list of points. A *manifest* publishes it.
+//! - A snapshot consists of *parts*, which are files. A part is checksummed in *chunks*, and stored in
+//!   *pieces*: objects of several chunks.
+//! - A *round* is one limited span of this work. `job.rs` decides when it runs.
+//!
+//! The writer changes its copy of the timeline in small steps, each of which leaves the timeline valid.
+//! So a round may fail anywhere, and the next one continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -120,7 +128,8 @@ impl OpenPart {
     }
 
     fn read_chunk(&self, chunk: usize) -> Result<Bytes, Failure> {
-        let (part, offset) = (&self.part, chunk as u64 * self.chunk_bytes);
+        let part = &self.part;
+        let offset = chunk as u64 * self.chunk_bytes;
         let mut bytes = vec![0; self.chunk_bytes.min(part.bytes - offset) as usize];
         let problem = match self.reader.read_at(offset, &mut bytes) {
             Ok(()) if crc32c::crc32c(&bytes) == part.chunk_crc32c[chunk] => return Ok(bytes.into()),
@@ -168,10 +177,12 @@ impl PendingSnapshot {
         }
         let parts = &self.parts;
         let upload = |(position, key): (usize, PieceKey)| async move {
-            let object = uploader.put(parts[position].read_piece(key.1)?).await?;
+            let (_, piece) = key;
+            let object = uploader.put(parts[position].read_piece(piece)?).await?;
             Ok((key, object))
         };
         let results: Vec<Result<_, Failure>> = uploader.for_one_round(missing, upload).await;
+        // Keep the pieces that were stored, even if others have failed.
         self.stored.extend(results.iter().flatten().cloned());
         results.into_iter().try_for_each(|result| result.map(drop))
     }
@@ -207,7 +218,8 @@ impl Writer {
             Some(manifest) => manifest,
             None if known == 0 => BackupManifest { cluster, ..BackupManifest::default() },
             None => {
-                let (node, url) = (host.id(), &backup.url);
+                let node = host.id();
+                let url = &backup.url;
                 let message = format!("node {node} does not find the earlier backups at {url}");
                 let hint = "all nodes must see the same directory; if they were deleted, run \
                             `ratoon backup forget`";
@@ -239,14 +251,17 @@ impl Writer {
             self.host.is_busy() && restore_points(&self.timeline.summaries()).is_empty();
         if self.pending.is_none() && self.needs_snapshot(keep_ms) {
             let snapshot = PendingSnapshot::build(&self.host, &self.timeline).await?;
-            let (index, monotonic_ms) = (snapshot.index, self.host.now().monotonic_ms);
+            let index = snapshot.index;
+            let monotonic_ms = self.host.now().monotonic_ms;
             self.add_point(BackupPoint { index, monotonic_ms, ..BackupPoint::default() }).await?;
             self.pending = Some(snapshot);
         }
         let Some(snapshot) = &mut self.pending else { return Ok(()) };
         if let Err(failure) = snapshot.store_some(&self.uploader).await {
             // A damaged snapshot can never be completed, so the next round builds another.
-            self.pending.take_if(|_| failure.code == Code::Corrupt);
+            if failure.code == Code::Corrupt {
+                self.pending = None;
+            }
             return Err(failure);
         }
         if let Some(parts) = snapshot.stored_parts() {
@@ -268,8 +283,8 @@ impl Writer {
         let snapshot_bytes: u64 = base.contents.snapshot.iter().map(|part| part.bytes).sum();
         // Deleted records leave the store only together with their snapshot and its log.
         let is_expired = base.summary.monotonic_ms + keep_ms < self.host.now().monotonic_ms;
-        self.timeline.head().is_some()
-            && (is_expired || log_bytes > LOG_BYTES_MIN.max(snapshot_bytes / 2))
+        let is_log_too_long = log_bytes > LOG_BYTES_MIN.max(snapshot_bytes / 2);
+        self.timeline.head().is_some() && (is_expired || is_log_too_long)
     }
 
     /// Adds a point for the present state, with its log, and stores some packs.
@@ -322,22 +337,29 @@ impl Writer {
         Ok(Some(segments))
     }
 
-    /// `view` is the state of the last point.
+    /// Compares the packs in `view`, the state of the last point, with the stored ones. Returns those to
+    /// upload, and notes in the point those that the state no longer has.
     fn plan_packs(&mut self, view: &dyn View) -> Result<Backlog, Failure> {
         let changed_index = files::storage(view)?.changed_index;
         let mut missing = Vec::new();
-        if self.packs_index.take() != Some(changed_index) {
-            let mut stored = self.timeline.packs();
-            missing = files::packs(view, |_, _| true)?;
-            // A damaged pack must not prevent the backup of everything else.
-            missing.retain(|(id, row)| stored.remove(&id.to_bytes()).is_none() && !row.is_damaged);
+        let complete_at = self.packs_index.take();
+        if complete_at != Some(changed_index) {
+            let mut unneeded = self.timeline.packs();
+            for (id, row) in files::packs(view, |_, _| true)? {
+                let is_stored = unneeded.remove(&id.to_bytes()).is_some();
+                // A damaged pack is skipped, so that it does not prevent the backup of everything else.
+                if !is_stored && !row.is_damaged {
+                    missing.push((id, row));
+                }
+            }
             let last = self.timeline.points.last_mut().expect("the caller has added a point");
-            last.edit().removed_packs = stored.into_keys().collect();
+            last.edit().removed_packs = unneeded.into_keys().collect();
         }
         Ok(Backlog { index: read::applied(view)?, changed_index, missing })
     }
 
-    /// After a failure, or if a pack was deleted meanwhile, the next point takes over.
+    /// Uploads packs of the backlog for one round. After a failure, or if a pack was deleted meanwhile,
+    /// its point cannot be completed. The backlog is then dropped, and the next point plans a new one.
     async fn store_packs(&mut self, view: &dyn View) -> Result<(), Failure> {
         let mut backlog = match self.backlog.take() {
             Some(backlog) => backlog,
@@ -351,8 +373,11 @@ impl Writer {
             point.summary.index == backlog.index && !point.summary.fingerprint.is_empty()
         });
         let point = point.expect("the point of a backlog is kept");
-        point.edit().added_packs.extend(results.iter().flatten().flatten().cloned());
-        if results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&None) {
+        let uploaded = results.iter().filter_map(|result| result.as_ref().ok()?.clone());
+        point.edit().added_packs.extend(uploaded);
+        let outcomes = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let was_a_pack_deleted = outcomes.contains(&None);
+        if was_a_pack_deleted {
             return Ok(());
         }
         if backlog.missing.is_empty() {
@@ -412,7 +437,8 @@ impl Writer {
                 return Err(BackupError::Superseded);
             }
             self.manifest.number += 1;
-            // Otherwise it is that of an earlier round, which has arrived late.
+            // If they differ, the stored manifest is a late write of an earlier round of this session. The
+            // loop then tries the next number.
             if stored == manifest {
                 fault::point(fault::Point::BackupManifestStored);
                 return Ok(());
@@ -436,7 +462,7 @@ impl Writer {
         }
         let manifests = store.manifest_numbers().await?.into_iter();
         let manifests = manifests.filter(|number| *number < self.manifest.number);
-        // The objects of a later session are not ours to judge.
+        // Objects of a later session may be needed by manifests that this session does not know.
         let data = listed.difference(&needed).filter(|(job, _)| *job <= self.manifest.job);
         let unreferenced = manifests.map(manifest_name).chain(data.copied().map(data_name));
         Ok(Inspection::Complete { unreferenced: unreferenced.collect() })
