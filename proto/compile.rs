@@ -1,6 +1,7 @@
 // Included by the build scripts.
 
 /// Parses all files in a directory below `proto/` with protox, which does not need protoc.
+#[allow(clippy::disallowed_methods, reason = "a build script reads the source")]
 fn descriptors(
     directory: &str,
 ) -> Result<protox::prost_reflect::prost_types::FileDescriptorSet, Box<dyn std::error::Error>> {

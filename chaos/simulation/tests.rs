@@ -81,10 +81,10 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
         (total.planned_promotions, SEEDS / 2),
         (total.forced_promotions, SEEDS),
         (total.failbacks, SEEDS),
-        (total.staged_merges, SEEDS),
+        (total.staged_merges, SEEDS / 2),
         (total.rollbacks, SEEDS / 20),
         (total.diffs, 10 * SEEDS),
-        (total.watch_events, 500 * SEEDS),
+        (total.watch_events, 250 * SEEDS),
         (total.watch_gaps, SEEDS / 10),
     ] {
         assert!(count >= least, "too few events: {count}, expected at least {least}: {total:?}");

@@ -53,7 +53,9 @@ pub struct BackupTraffic {
 
 /// Wakes any number of tasks.
 #[derive(Default)]
-pub struct Signal(Mutex<Option<(oneshot::Sender<()>, Shared<oneshot::Receiver<()>>)>>);
+pub struct Signal(Mutex<Option<(oneshot::Sender<()>, Raised)>>);
+
+type Raised = Shared<oneshot::Receiver<()>>;
 
 impl Signal {
     /// Completes when the signal is raised after this call. Call it before you look for the work.

@@ -121,6 +121,7 @@ impl Default for Round {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "it is only returned, never stored")]
 enum Inspection {
     Due(Step),
     /// The limit of layers per call was reached.

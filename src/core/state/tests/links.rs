@@ -26,7 +26,7 @@ fn fetch(target: &str, overwrite: u64) -> Command {
     let (scope, source) = (scope(target).to_string(), scope("c").to_string());
     let options =
         v1::StartLinkRequest { scope, source, remote: "r".into(), overwrite, ..Default::default() };
-    options.try_into().unwrap()
+    options.into()
 }
 
 fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
