@@ -115,7 +115,7 @@ pub fn main(runner: Runner) -> ! {
             error.exit
         }
     };
-    // If stdout is closed, nobody reads the rest; the exit code remains.
+    // If stdout is closed, the rest has no reader; the exit code remains.
     let _ignored = std::io::stdout().flush();
     end(code)
 }

@@ -6,7 +6,7 @@
 //! | receive a fetch or a mirror, on the leader | `fetch.rs` |
 //! | send a push, from any node or from a backup | `push.rs` |
 //! | answer a cluster that fetches | `source.rs` |
-//! | apply pages, whoever has brought them | `receiver.rs` |
+//! | apply fetched or pushed pages | `receiver.rs` |
 //! | reach a remote | `connection.rs`, and `direct.rs` within one process |
 
 mod connection;
