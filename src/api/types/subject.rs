@@ -1,4 +1,4 @@
-//! Whom a certificate names.
+//! The subject of a certificate.
 
 use std::fmt;
 

@@ -132,6 +132,7 @@ pub(super) fn select(
 /// None: the client describes none. A malformed date counts as absent.
 fn is_version_of(file: &File, etags: Option<&str>, date: Option<&str>) -> Option<bool> {
     if let Some(etags) = etags {
+        // A malformed ETag matches no version.
         let parse = |etag: &str| ETagCondition::parse_http_header(etag.trim().as_bytes()).ok();
         return Some(etags.split(',').filter_map(parse).any(|etag| has_etag(file, &etag)));
     }

@@ -245,6 +245,7 @@ impl Tester {
         match codec::decode_request(request).map(|request| request.command) {
             Ok(Command::SetPin(pin)) => {
                 let (receiver, index) = (NodeId(pin.receiver), pin.index);
+                // A pin without a snapshot has an empty id.
                 let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
                 let snapshot = id.map(|id| (Digest(id), NodeId(pin.source)));
                 self.pins.retain(|pin| pin.receiver != receiver);
