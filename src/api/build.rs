@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 33] = [
+const JSON: [(&str, &[(&str, &str)]); 34] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -59,6 +59,7 @@ const JSON: [(&str, &[(&str, &str)]); 33] = [
     ("Scrub", &[]),
     ("ScrubStatus", &[]),
     ("Slot", &[("name", r#"rename = "slot""#)]),
+    ("SlotMirror", &[]),
     ("Snapshot", &[]),
     ("Tag", &[("name", r#"rename = "tag""#)]),
     ("Token", &[("id", r#"rename = "token""#)]),

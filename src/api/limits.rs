@@ -98,6 +98,8 @@ pub const TIME_STEP_MS_MIN: u64 = 3_000;
 /// The newest events of collections that are kept for change feeds.
 pub const EVENTS_MAX: u64 = 100_000;
 pub const SLOTS_MAX: usize = 2_000;
+/// A link moves its slot at its source, and so reports its progress, at this interval.
+pub const SLOT_INTERVAL_MS: u64 = 20_000;
 pub const SLOTS_OF_CLIENT_MAX: usize = SLOTS_MAX / 4;
 /// About 25 million changes of short keys.
 pub const SLOT_BYTES_DEFAULT: u64 = GIB as u64;

@@ -167,13 +167,25 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let client = context.default_client()?;
             let found = client.list_dropped(namespace.as_ref()).await?;
             let documents: Vec<Value> = found.iter().map(describe::dropped_document).collect();
-            output.result(json!({"dropped": documents}), &describe::dropped_table(&found))
+            context
+                .list_result(
+                    found.is_empty(),
+                    json!({"dropped": documents}),
+                    &describe::dropped_table(&found),
+                )
+                .await
         }
         Verb::List(ListArguments { namespace, dropped: false }) => {
             let client = context.default_client()?;
             let found = client.list_collections(namespace.as_ref()).await?;
             let documents: Vec<Value> = found.iter().map(describe::document).collect();
-            output.result(json!({"collections": documents}), &describe::table(&found))
+            context
+                .list_result(
+                    found.is_empty(),
+                    json!({"collections": documents}),
+                    &describe::table(&found),
+                )
+                .await
         }
         Verb::Describe(arguments) => describe_one(context, arguments).await,
         Verb::Rename(RenameArguments { from, to }) => {

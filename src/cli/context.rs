@@ -121,6 +121,32 @@ impl Context {
         }
     }
 
+    /// Prints a list that the rights of the client limit. If it is empty, a note says whether that may be
+    /// the reason.
+    pub async fn list_result(
+        &self,
+        is_empty: bool,
+        document: serde_json::Value,
+        table: &str,
+    ) -> Result<(), CliError> {
+        self.output.result(document, table)?;
+        if !is_empty {
+            return Ok(());
+        }
+        // Only an administrator sees other clients.
+        if let [own] = &self.default_client()?.list_clients().await?[..]
+            && !own.grants.iter().any(|grant| grant == "admin")
+        {
+            let grants =
+                if own.grants.is_empty() { "none".to_owned() } else { own.grants.join(" ") };
+            self.output.note(&format!(
+                "the list has only what the client {} may see; its grants: {grants}",
+                own.name
+            ));
+        }
+        Ok(())
+    }
+
     /// Everything that waits for another machine reports it here.
     pub fn waiting(&self) -> Waiting {
         Waiting::new(self.output, self.began)

@@ -85,7 +85,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         Verb::List => {
             let leases = context.default_client()?.list_leases().await?;
-            output.result(json!({"leases": leases}), &table(&leases))
+            context.list_result(leases.is_empty(), json!({"leases": leases}), &table(&leases)).await
         }
     }
 }

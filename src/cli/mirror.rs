@@ -1,5 +1,6 @@
 //! `mirror`: read-only copies that follow another cluster, and can take over from it.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -51,7 +52,7 @@ pub enum Verb {
         #[arg(long)]
         no_wait: bool,
     },
-    /// List mirrors, fenced sources and fetched copies, with their state and lag.
+    /// List the mirrors, fenced sources and fetched copies here, and the mirrors that follow this cluster.
     #[command(alias = "status")]
     List,
     /// Make a mirror writable, and its source read-only.
@@ -170,26 +171,65 @@ async fn create(
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let links = context.default_client()?.list_links().await?;
+    let client = context.default_client()?;
+    let (links, slots) = futures::try_join!(client.list_links(), client.list_slots())?;
+    let followers = followers(slots);
+    let tables = match (links.is_empty(), followers.is_empty()) {
+        (_, true) => links_table(&links),
+        (true, false) => followers_table(&followers),
+        (false, false) => format!("{}\n\n{}", links_table(&links), followers_table(&followers)),
+    };
+    let document = json!({"links": links, "followers": followers});
+    context.list_result(links.is_empty() && followers.is_empty(), document, &tables).await
+}
+
+/// The slots of mirrors in other clusters, the one that is furthest behind first.
+pub fn followers(mut slots: Vec<v1::Slot>) -> Vec<v1::Slot> {
+    slots.retain(|slot| slot.mirror.is_some());
+    slots.sort_by_key(|slot| {
+        Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))
+    });
+    slots
+}
+
+fn followers_table(followers: &[v1::Slot]) -> String {
+    let ago = |ms| format!("{} ago", text::seconds(ms));
+    let rows = followers.iter().map(|slot| {
+        let mirror = slot.mirror.unwrap_or_default();
+        let lag = mirror.lag_ms.map_or("no content yet".to_owned(), lag_text);
+        vec![
+            slot.client.clone(),
+            slot.scope.clone(),
+            lag,
+            ago(mirror.progress_age_ms),
+            ago(mirror.report_age_ms),
+        ]
+    });
+    let header = ["MIRROR OF CLIENT", "FOLLOWS", "LAG", "LAST PROGRESS", "LAST REPORT"];
+    text::table(&header, &[2, 3, 4], rows.collect())
+}
+
+fn lag_text(lag_ms: u64) -> String {
+    if lag_ms < 10_000 { format!("{lag_ms}ms") } else { text::seconds(lag_ms) }
+}
+
+fn links_table(links: &[v1::Link]) -> String {
     let rows = links.iter().map(|link| {
         let source = match (link.state(), link.remote.as_str()) {
             (LinkState::Fenced, _) => "-".to_owned(),
             (_, "") => format!("pushed {}", link.source),
             (_, remote) => format!("{remote}:{}", link.source),
         };
-        let lag = match link.lag_ms {
-            Some(ms @ ..10_000) => format!("{ms}ms"),
-            lag => lag.map_or("-".to_owned(), text::seconds),
-        };
+        let lag = link.lag_ms.map_or("-".to_owned(), lag_text);
         let (index, epoch) = (link.source_index.to_string(), link.epoch.to_string());
         vec![link.scope.clone(), source, link.state().name(), lag, index, epoch]
     });
     let header = ["SCOPE", "SOURCE", "STATE", "LAG", "SOURCE INDEX", "EPOCH"];
     let mut shown = text::table(&header, &[3, 4, 5], rows.collect());
-    for link in &links {
+    for link in links {
         notes(link).for_each(|note| shown += &format!("\n{}: {note}", link.scope));
     }
-    context.output.result(json!({"links": links}), &shown)
+    shown
 }
 
 fn notes(link: &v1::Link) -> impl Iterator<Item = String> {

@@ -54,7 +54,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 vec![namespace.name.clone(), text::time(namespace.created_unix_ms)]
             });
             let table = text::table(&["NAMESPACE", "CREATED"], &[], rows.collect());
-            output.result(json!({"namespaces": namespaces}), &table)
+            context
+                .list_result(namespaces.is_empty(), json!({"namespaces": namespaces}), &table)
+                .await
         }
     }
 }

@@ -257,7 +257,7 @@ pub async fn run_slot(context: &Context, verb: SlotVerb) -> Result<(), CliError>
                 &[3],
                 rows.collect(),
             );
-            output.result(json!({"slots": slots}), &table)
+            context.list_result(slots.is_empty(), json!({"slots": slots}), &table).await
         }
         SlotVerb::Drop { slot } => {
             let (client, slot) = (context.client(&slot)?, slot.collection);

@@ -48,7 +48,7 @@ rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 2;
-    Counters = "counters row", 10;
+    Counters = "counters row", 11;
     Namespace = "namespace row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
@@ -71,7 +71,7 @@ rows! {
     RangeEnd = "range row", 1;
     Cut = "cut row", 1;
     CollectionEvent = "event row", 1;
-    Slot = "slot row", 1;
+    Slot = "slot row", 2;
     Encoded = "message row", 1;
 }
 

@@ -75,6 +75,17 @@ pub struct Slot {
     pub client: String,
     pub set_at: CommitTime,
     pub lag_ms_max: u64,
+    /// None: its reader is not a mirror.
+    pub mirror: Option<MirrorReport>,
+}
+
+/// What a mirror has reported to its source. The times are those of the source's monotonic clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct MirrorReport {
+    /// The mirror has the content of this time; 0: none yet.
+    pub published_ms: u64,
+    /// The time of the first report with that content.
+    pub progressed_ms: u64,
 }
 
 /// Writes are refused from a monotonic time on, unless the mirror of a slot reports progress.

@@ -236,8 +236,9 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         client: "c".into(),
         set_at: CommitTime::new(5),
         lag_ms_max: 6,
+        mirror: Some(MirrorReport { published_ms: 7, progressed_ms: 8 }),
     };
-    golden(&slot, "01016e01020304016305050506", &mut Vec::new());
+    golden(&slot, "02016e01020304016305050506010708", &mut Vec::new());
 }
 
 #[test]

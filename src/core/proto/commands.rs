@@ -38,10 +38,10 @@ impl Command {
     }
 
     pub fn set_slot(slot: SetSlot) -> Command {
-        let SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms } = slot;
+        let SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror } = slot;
         let (scope, name) = (scope.to_string(), name.to_string());
         let slot = Some(v1::SetSlotRequest { scope, name, index, bytes_max });
-        Command::SetSlot(internal::SetSlot { slot, lag_ms_max, published_ms })
+        Command::SetSlot(internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror })
     }
 
     pub fn drop_slot(namespace: Name, name: Name) -> Command {

@@ -3,10 +3,11 @@
 //! A slot is never needed for correctness: a feed detects a gap by itself. So a slot that would keep too
 //! much, or that is no longer set, is ignored and marked as lost.
 
-use crate::codec::stored::{CommitTime, LagGuard, Layer, Slot};
+use crate::codec::stored::{CommitTime, LagGuard, Layer, MirrorReport, Slot};
 use crate::kv::View;
 use crate::limits::{
-    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOTS_MAX, SLOTS_OF_CLIENT_MAX,
+    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_MAX,
+    SLOTS_OF_CLIENT_MAX,
 };
 use crate::proto::v1;
 use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, Right, SetSlot};
@@ -14,7 +15,7 @@ use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, R
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{catalog, cuts, rows};
+use super::{catalog, cuts, links, rows};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -67,17 +68,47 @@ fn is_idle(slot: &Slot, now: CommitTime) -> bool {
 
 pub fn list_slots(
     view: &dyn View,
-    may_read: impl Fn(&Name) -> bool,
+    now: CommitTime,
+    may_see: impl Fn(&Name) -> bool,
 ) -> Result<Vec<v1::Slot>, StateError> {
-    let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_read(&name.namespace));
-    let slots = slots.map(|(name, slot)| {
-        let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
-        let name = name.name.to_string();
-        let lost = index < slot.lost_to;
-        let unix_ms = slot.set_at.unix_ms;
-        v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max }
-    });
-    Ok(slots.collect())
+    let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_see(&name.namespace));
+    slots.map(|(name, slot)| describe(view, &name.name, slot, now)).collect()
+}
+
+fn describe(
+    view: &dyn View,
+    name: &Name,
+    slot: Slot,
+    now: CommitTime,
+) -> Result<v1::Slot, StateError> {
+    // After a promotion, the slot stays although its mirror no longer follows.
+    let mirror = match (slot.mirror, slot.scope.parse()) {
+        (Some(report), Ok(scope)) if links::accepts_writes(view, &scope)? => {
+            Some(report.describe(slot.set_at.monotonic_ms, now.monotonic_ms))
+        }
+        _ => None,
+    };
+    let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
+    let (name, lost, unix_ms) = (name.to_string(), index < slot.lost_to, slot.set_at.unix_ms);
+    Ok(v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
+}
+
+impl MirrorReport {
+    fn after(last: Option<MirrorReport>, published_ms: u64, now_ms: u64) -> MirrorReport {
+        let unchanged = last.filter(|last| last.published_ms == published_ms);
+        unchanged.unwrap_or(MirrorReport { published_ms, progressed_ms: now_ms })
+    }
+
+    fn describe(self, reported_ms: u64, now_ms: u64) -> v1::SlotMirror {
+        let report_age_ms = now_ms.saturating_sub(reported_ms);
+        // Until the next report is overdue, the mirror presumably keeps its distance.
+        let compared_ms = if report_age_ms <= 2 * SLOT_INTERVAL_MS { reported_ms } else { now_ms };
+        v1::SlotMirror {
+            lag_ms: (self.published_ms > 0).then(|| compared_ms.saturating_sub(self.published_ms)),
+            progress_age_ms: now_ms.saturating_sub(self.progressed_ms),
+            report_age_ms,
+        }
+    }
 }
 
 impl Execution<'_> {
@@ -106,6 +137,9 @@ impl Execution<'_> {
         slot.scope = set.scope.to_string();
         slot.index = slot.index.max(set.index);
         (slot.set_at, slot.lag_ms_max) = (self.time(), set.lag_ms_max);
+        let now_ms = self.time().monotonic_ms;
+        slot.mirror =
+            set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_ms, now_ms));
         if set.bytes_max > 0 {
             slot.bytes_max = set.bytes_max;
         }
@@ -152,6 +186,7 @@ impl Execution<'_> {
             client: String::new(),
             set_at: now,
             lag_ms_max: 0,
+            mirror: None,
         })
     }
 
@@ -217,5 +252,28 @@ impl Execution<'_> {
         let message = format!("a mirror of {name} is further behind than its maximum lag");
         Err(Failure::new(Code::MirrorBehind, message)
             .hint(format!("to write without that mirror: ratoon slot drop {namespace}/{slot}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_of_a_mirror_is_the_reported_one_until_its_next_report_is_overdue() {
+        let report = MirrorReport::after(None, 99_000, 100_000);
+        assert_eq!(report.describe(100_000, 130_000).lag_ms, Some(1_000));
+        assert_eq!(report.describe(100_000, 400_000).lag_ms, Some(301_000));
+    }
+
+    #[test]
+    fn a_report_without_newer_content_is_no_progress() {
+        let first = MirrorReport::after(None, 0, 100_000);
+        let stuck = MirrorReport::after(Some(first), 0, 400_000).describe(400_000, 401_000);
+        assert_eq!(
+            stuck,
+            v1::SlotMirror { lag_ms: None, progress_age_ms: 301_000, report_age_ms: 1_000 }
+        );
+        assert_eq!(MirrorReport::after(Some(first), 5, 400_000).progressed_ms, 400_000);
     }
 }

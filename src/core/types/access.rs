@@ -86,6 +86,12 @@ impl RegisteredClient {
             || self.grants.namespaces.get(namespace).is_some_and(|held| *held >= right)
     }
 
+    /// Whether the client may see the mirrors, slots and sizes of a namespace. They reveal names of
+    /// collections, but no keys or values.
+    pub fn may_monitor(&self, namespace: &Name) -> bool {
+        self.grants.operate || self.has(namespace, Right::Read)
+    }
+
     /// Fails if the client is not an administrator.
     pub fn require_admin(&self) -> Result<(), Failure> {
         match self.grants.admin {

@@ -13,10 +13,19 @@ pub struct SetSlot {
     pub lag_ms_max: u64,
     /// The monotonic time whose content the slot's mirror has published; 0: none yet.
     pub published_ms: u64,
+    pub is_mirror: bool,
 }
 
 impl SetSlot {
     pub fn new(scope: Scope, name: Name, index: Index) -> SetSlot {
-        SetSlot { scope, name, index, bytes_max: 0, lag_ms_max: 0, published_ms: 0 }
+        SetSlot {
+            scope,
+            name,
+            index,
+            bytes_max: 0,
+            lag_ms_max: 0,
+            published_ms: 0,
+            is_mirror: false,
+        }
     }
 }

@@ -334,7 +334,7 @@ impl Handle {
                 .load(std::sync::atomic::Ordering::Relaxed),
             links: links.into_iter().flatten().map(|(_, link)| link).collect(),
             slots: state
-                .and_then(|it| read::list_slots(&*it.view, |_| true).ok())
+                .and_then(|it| read::list_slots(&*it.view, it.now, |_| true).ok())
                 .unwrap_or_default(),
             status: status::local(&self.shared),
             leader_known,

@@ -77,7 +77,9 @@ impl Watcher {
         }
         let Some(cursor) = &mut self.cursor else {
             if !self.is_latest
-                || read::list_slots(&*view, |_| true)?.iter().any(|it| it.name == "watch")
+                || read::list_slots(&*view, read::time(&*view)?, |_| true)?
+                    .iter()
+                    .any(|it| it.name == "watch")
             {
                 self.cursor = read::start_watch(&*view, &self.scope, &Moment::Now, true).ok();
                 (self.content, self.index, self.vouched, self.last_event) = Default::default();

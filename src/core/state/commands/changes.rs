@@ -8,10 +8,10 @@ use crate::state::audit::Audit;
 use crate::types::{CollectionName, Name, OnConflict, Right, SetSlot};
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
-    let internal::SetSlot { slot, lag_ms_max, published_ms } = message;
+    let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
     let v1::SetSlotRequest { scope, name, index, bytes_max } = slot.unwrap_or_default();
     let (scope, name) = (scope.parse()?, Name::parse("slot", &name)?);
-    let slot = SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms };
+    let slot = SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror };
     let is_costly = lag_ms_max > 0 || bytes_max > SLOT_BYTES_DEFAULT;
     let right = if is_costly { Right::Own } else { Right::Read };
     Ok(Rules::needs(right, &slot.scope.namespace)

@@ -62,6 +62,11 @@ fn find_link(view: &dyn View, scope: &Scope) -> Result<Option<Link>, StateError>
     rows::message(view, &Key::Link(scope.clone()))
 }
 
+/// False for a fenced source and for a mirror.
+pub(super) fn accepts_writes(view: &dyn View, scope: &Scope) -> Result<bool, StateError> {
+    Ok(find_link(view, scope)?.is_none_or(|link| !link.is_read_only()))
+}
+
 fn require_link(view: &dyn View, scope: &Scope) -> Result<Link, RequestError> {
     find_link(view, scope)?.ok_or_else(|| {
         let message = format!("{scope} is not a mirror or a copy of another cluster");

@@ -27,7 +27,7 @@ use prost::Message;
 
 use crate::codec::stored::{Applied, Cluster, FreezeReason, Slot};
 use crate::kv::View;
-use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{
     Clock, Epoch, FeedCursor, Fence, Link, Page, PageRequest, Row, SentRange, SourceCollection,
@@ -48,8 +48,6 @@ use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{ReadView, resolve};
 use crate::state::{catalog, rows};
 
-/// A slot is moved at most this often, ms.
-const SLOT_INTERVAL_MS: u64 = 60_000;
 /// How much one sum covers.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
 /// Comparing records is faster than writing them by about this factor.
@@ -127,7 +125,7 @@ fn slot_commands(
     name: Name,
     now_ms: u64,
 ) -> Result<Vec<Preparation>, RequestError> {
-    let PageRequest { lag_ms_max, published_ms, .. } = *request;
+    let PageRequest { lag_ms_max, published_ms, is_mirror, .. } = *request;
     // A slot with a lag limit stops the writes when it is too old, so it must move well before that.
     let interval_ms =
         if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
@@ -135,10 +133,12 @@ fn slot_commands(
     if let Some(slot) = rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
         let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
         let is_recent = || now_ms < slot.set_at.monotonic_ms + interval_ms;
+        let has_first_content =
+            published_ms > 0 && slot.mirror.is_some_and(|report| report.published_ms == 0);
         if is_for_other_collection {
             let command = Command::drop_slot(scope.namespace.clone(), name.clone());
             commands.push(Preparation { command, is_required: false });
-        } else if slot.lag_ms_max == lag_ms_max && is_recent() {
+        } else if slot.lag_ms_max == lag_ms_max && is_recent() && !has_first_content {
             return Ok(Vec::new());
         }
     }
@@ -148,7 +148,7 @@ fn slot_commands(
         (0, Some(cursor)) => cursor.index.saturating_sub(1),
         (published, _) => published,
     };
-    let slot = SetSlot { lag_ms_max, published_ms, ..SetSlot::new(scope, name, index) };
+    let slot = SetSlot { lag_ms_max, published_ms, is_mirror, ..SetSlot::new(scope, name, index) };
     commands.push(Preparation { command: Command::set_slot(slot), is_required: lag_ms_max > 0 });
     Ok(commands)
 }

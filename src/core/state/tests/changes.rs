@@ -52,7 +52,7 @@ fn a_slot_that_is_too_large_or_abandoned_is_lost_visibly() {
         replica.edit("c", "a=1 b=1");
         replica.run_steps_after(idle_ms);
         assert_eq!(replica.count(Family::Changes), 0);
-        assert!(read::list_slots(&replica.view(), |_| true).unwrap()[0].lost);
+        assert!(read::list_slots(&replica.view(), Default::default(), |_| true).unwrap()[0].lost);
         assert_refused(watched(&replica, from, true), Code::BelowGcHorizon);
     }
 }

@@ -95,8 +95,9 @@ impl Changes for ChangesService {
         let consistency = request.get_ref().consistency;
         self.reads
             .answer(request, consistency, |_, state, client| {
-                let slots =
-                    read::list_slots(&*state.view, |namespace| client.has(namespace, Right::Read))?;
+                let slots = read::list_slots(&*state.view, state.now, |namespace| {
+                    client.may_monitor(namespace)
+                })?;
                 Ok(ListSlotsResponse { slots, index: state.index })
             })
             .await

@@ -169,7 +169,7 @@ impl Links for LinksService {
             .answer(request, consistency, |request, state, client| {
                 let links = if request.scope.is_empty() {
                     let all = links::list_links(&*state.view, state.now)?.into_iter();
-                    all.filter(|(scope, _)| client.has(&scope.namespace, Right::Read))
+                    all.filter(|(scope, _)| client.may_monitor(&scope.namespace))
                         .map(|it| it.1)
                         .collect()
                 } else {
