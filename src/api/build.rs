@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 34] = [
+const JSON: [(&str, &[(&str, &str)]); 35] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -54,6 +54,7 @@ const JSON: [(&str, &[(&str, &str)]); 34] = [
         ],
     ),
     ("Pin", &[]),
+    ("Quota", &[]),
     ("Received", &[]),
     ("Repair", &[]),
     ("Scrub", &[]),

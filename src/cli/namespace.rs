@@ -1,4 +1,4 @@
-//! `namespace create|list|drop`.
+//! `namespace create|list|quota|drop`.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -7,6 +7,14 @@ use super::context::Context;
 use super::failure::CliError;
 use super::{parse, text};
 use ratoon_api::types::{Code, Name};
+use ratoon_api::v1;
+
+const QUOTA_EXAMPLES: &str = "\
+Writes beyond the quota fail with quota_exceeded. Deletions and clones always work.
+
+Examples:
+  ratoon namespace quota lab 20GiB
+  ratoon namespace quota lab none";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -21,6 +29,16 @@ pub enum Verb {
     },
     /// List all namespaces.
     List,
+    /// Limit what a namespace may store, with its history and its files.
+    #[command(after_help = QUOTA_EXAMPLES)]
+    Quota {
+        /// Its name. The namespace need not exist yet.
+        #[arg(value_parser = parse::namespace)]
+        name: Name,
+        /// A size such as 20GiB, or `none`.
+        #[arg(value_parser = quota_limit)]
+        limit: u64,
+    },
     /// Drop an empty namespace.
     Drop {
         /// Its name.
@@ -48,15 +66,59 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"namespace": name.as_str(), "index": index});
             output.result(document, &format!("dropped namespace {name}"))
         }
+        Verb::Quota { name, limit } => {
+            let index = context.default_client()?.set_quota(&name, limit).await?;
+            let text = match limit {
+                0 => format!("the namespace {name} has no quota"),
+                limit => format!("the namespace {name} may store {}", text::size(limit)),
+            };
+            output.result(
+                json!({"namespace": name.as_str(), "bytes_max": limit, "index": index}),
+                &text,
+            )
+        }
         Verb::List => {
             let namespaces = context.default_client()?.list_namespaces().await?;
             let rows = namespaces.iter().map(|namespace| {
-                vec![namespace.name.clone(), text::time(namespace.created_unix_ms)]
+                vec![
+                    namespace.name.clone(),
+                    text::time(namespace.created_unix_ms),
+                    quota_text(namespace.quota),
+                ]
             });
-            let table = text::table(&["NAMESPACE", "CREATED"], &[], rows.collect());
+            let table = text::table(&["NAMESPACE", "CREATED", "QUOTA"], &[], rows.collect());
             context
                 .list_result(namespaces.is_empty(), json!({"namespaces": namespaces}), &table)
                 .await
         }
+    }
+}
+
+/// `1.50 GiB of 20.00 GiB`, or nothing.
+pub fn quota_text(quota: Option<v1::Quota>) -> String {
+    quota.map_or_else(String::new, |quota| {
+        format!("{} of {}", text::size(quota.used_bytes), text::size(quota.bytes_max))
+    })
+}
+
+/// 0: none.
+fn quota_limit(text: &str) -> Result<u64, String> {
+    match text {
+        "none" => Ok(0),
+        size => match parse::byte_count(size)? {
+            0 => Err("a quota is at least 1 byte; `none` removes it".to_owned()),
+            bytes => Ok(bytes),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_of_zero_is_refused_instead_of_removing_the_limit() {
+        assert_eq!((quota_limit("1KiB"), quota_limit("none")), (Ok(1024), Ok(0)));
+        assert!(quota_limit("0").is_err());
     }
 }

@@ -3,7 +3,7 @@
 
 use comfy_table::{CellAlignment, Table};
 use ratoon_api::limits::IMPORT_LISTED_MAX;
-use ratoon_api::types::{ShownDuration, ShownTime};
+use ratoon_api::types::{ShownDuration, ShownSize, ShownTime};
 
 pub use ratoon_api::types::{escape, printable};
 
@@ -15,7 +15,7 @@ pub fn value(record: &ratoon_api::types::Record, show: fn(&[u8]) -> String) -> S
 
 /// `12.3 MiB`.
 pub fn size(bytes: u64) -> String {
-    indicatif::BinaryBytes(bytes).to_string()
+    ShownSize(bytes).to_string()
 }
 
 /// `12.3 MiB/s`.

@@ -33,6 +33,14 @@ impl Client {
         Ok(self.call(Kind::Read, request, method!(collections.list_namespaces)).await?.namespaces)
     }
 
+    /// Limits the bytes that a namespace may store; 0 removes the limit. Writes beyond it fail with
+    /// `quota_exceeded`. Only for administrators. Returns the log index of the change.
+    pub async fn set_quota(&self, namespace: &Name, bytes_max: u64) -> Result<Index, Failure> {
+        let request =
+            v1::SetQuotaRequest { namespace: namespace.to_string(), bytes_max, session: None };
+        Ok(self.write_in_session(request, method!(collections.set_quota)).await?.index)
+    }
+
     /// Clones all collections of a namespace, as they were at one index, into a new namespace.
     pub async fn clone_namespace(
         &self,

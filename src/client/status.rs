@@ -116,7 +116,9 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         }
         Code::Unauthenticated | Code::CertificateOutdated => tonic::Code::Unauthenticated,
         Code::MembershipBusy | Code::CollectionBusy | Code::MirrorBehind => tonic::Code::Aborted,
-        Code::DiskFull | Code::LimitReached | Code::Overloaded => tonic::Code::ResourceExhausted,
+        Code::DiskFull | Code::QuotaExceeded | Code::LimitReached | Code::Overloaded => {
+            tonic::Code::ResourceExhausted
+        }
         Code::Corrupt => tonic::Code::DataLoss,
         Code::Unavailable
         | Code::StoreFailed
@@ -137,7 +139,7 @@ pub fn http_status(code: Code) -> u16 {
         (Code::ValueTooLarge | Code::BatchTooLarge, _) => 413,
         (Code::Overloaded, _) => 429,
         (Code::OutcomeUnknown, _) => 504,
-        (Code::DiskFull, _) => 507,
+        (Code::DiskFull | Code::QuotaExceeded, _) => 507,
         (Code::LocalFault, _) | (_, tonic::Code::Internal | tonic::Code::DataLoss) => 500,
         (_, tonic::Code::InvalidArgument) => 400,
         (_, tonic::Code::Unauthenticated) => 401,

@@ -134,6 +134,8 @@ codes! {
     TransferNotFound = "transfer_not_found", Never;
     /// A node has too little free disk space.
     DiskFull = "disk_full", Later;
+    /// The namespace would store more than its quota permits.
+    QuotaExceeded = "quota_exceeded", Never;
     /// The node has a local problem, for example with a file, a permission or a port.
     LocalFault = "local_fault", Never;
     /// Stored bytes do not match their checksum.
@@ -245,6 +247,9 @@ impl Code {
             }
             Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
             Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
+            Code::QuotaExceeded => {
+                "`ratoon du` shows what is stored; deleted data counts until it leaves the history; `ratoon namespace quota` changes the quota"
+            }
             Code::DiskFull => "free some disk on the node, then try again",
             Code::LocalFault => {
                 "solve the problem with the file, port or permission, then try again"

@@ -37,7 +37,7 @@ pub use read::{
     ScanShow,
 };
 pub use scope::Scope;
-pub use shown::{ShownDuration, ShownTime};
+pub use shown::{ShownDuration, ShownSize, ShownTime};
 pub use status::REPAIR_COMPLETED;
 pub use store_url::validate_store_url;
 pub use subject::Subject;

@@ -1,4 +1,4 @@
-//! Times and durations as people read and type them. Commands accept everything that is shown here.
+//! Times, durations and sizes as people read them. Commands accept the times and durations that are shown.
 
 use std::fmt;
 
@@ -24,6 +24,25 @@ impl fmt::Display for ShownTime {
         match unix_ms % 1000 {
             0 => f.write_str("Z"),
             ms => write!(f, ".{ms:03}Z"),
+        }
+    }
+}
+
+/// A number of bytes, shown as `512 B` or `12.30 MiB`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ShownSize(pub u64);
+
+impl fmt::Display for ShownSize {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+        match self.0.checked_ilog(1024).unwrap_or(0) {
+            0 => write!(f, "{} B", self.0),
+            power => write!(
+                f,
+                "{:.2} {}",
+                self.0 as f64 / 1024_u64.pow(power) as f64,
+                UNITS[power as usize]
+            ),
         }
     }
 }

@@ -50,9 +50,10 @@ rows! {
     Cluster = "cluster row", 2;
     Counters = "counters row", 11;
     Namespace = "namespace row", 1;
+    Quota = "quota row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
-    Layer = "layer row", 5;
+    Layer = "layer row", 6;
     Retention = "retention row", 2;
     Tag = "tag row", 2;
     Lease = "lease row", 2;
@@ -144,12 +145,25 @@ pub struct Counters {
     pub events: u64,
     pub events_trimmed_to: u64,
     pub lag_guards: Vec<LagGuard>,
+    pub quotas: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Namespace {
     pub created_index: u64,
     pub created_unix_ms: u64,
+}
+
+/// The limit of a namespace, whose name is the key. The times are those of the monotonic clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Quota {
+    pub bytes_max: u64,
+    /// An upper bound of what the namespace stores: the last count, plus all that was written since.
+    pub used_bytes: u64,
+    pub counted_ms: u64,
+    /// Uploaded content that no record names yet, and the time of the last upload.
+    pub uploaded_bytes: u64,
+    pub uploaded_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, BorrowDecode)]
@@ -334,6 +348,8 @@ pub struct LayerStored {
     /// Versions of records.
     pub versions: u64,
     pub bytes: u64,
+    /// The content that these versions name if they are files, whether it is shared or not.
+    pub file_bytes: u64,
     pub ranges: u64,
     /// Index of the first write, or of the last copy of a materialized clone. A clone as of an
     /// earlier index skips the layer. 0: the layer is empty.

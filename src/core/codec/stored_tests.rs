@@ -64,10 +64,14 @@ fn the_encoding_of_cluster_rows_is_stable() {
             events: 1,
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
+            quotas: 3,
         },
-        "0a01020506070801016109010200",
+        "0b0102050607080101610901020003",
         &mut Vec::new(),
     );
+    let quota =
+        Quota { bytes_max: 1, used_bytes: 2, counted_ms: 3, uploaded_bytes: 4, uploaded_ms: 5 };
+    golden(&quota, "010102030405", &mut Vec::new());
     golden(
         &Node {
             raft: "a:1".into(),
@@ -177,6 +181,7 @@ fn the_encoding_of_layer_rows_is_stable() {
             stored: LayerStored {
                 versions: 2,
                 bytes: 20,
+                file_bytes: 21,
                 ranges: 3,
                 first_write: 13,
                 superseded: 1,

@@ -1,7 +1,7 @@
 //! Applies one committed entry: its time, its command, and the rows that every entry changes.
 //!
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
-//! index, the time, and the refusal in the client's session.
+//! index, the time, the refusal in the client's session, and a new count of a quota.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::commands::{Effect, Plan, PlannedRequest, plan_request};
 use super::commits::time_row;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::quotas::Ledger;
 use super::rows;
 use super::transaction::Transaction;
 use super::{Outcome, State};
@@ -33,6 +34,7 @@ pub struct Execution<'a> {
     pub client: Option<Arc<RegisteredClient>>,
     /// Bytes of old values that the entry has read and parsed.
     pub work_bytes: Cell<usize>,
+    pub ledger: Ledger,
 }
 
 /// Applies the entry that follows the last applied one.
@@ -63,6 +65,7 @@ pub fn apply(
         digest_due,
         client: None,
         work_bytes: Cell::new(0),
+        ledger: Ledger::default(),
     };
     let (index, reply) = match &committed.payload {
         Payload::Empty => (committed.index, Ok(Reply::Done)),
@@ -160,7 +163,10 @@ impl Execution<'_> {
     /// Executes a command, regardless of its session.
     pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
         let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
-        match self.perform(plan.effect) {
+        let performed = self.perform(plan.effect);
+        let charged = performed
+            .and_then(|reply| self.charge_growth(plan.rules.may_overdraw_quota).map(|()| reply));
+        match charged {
             Ok(reply) => {
                 self.audit(plan.rules.audit, &reply)?;
                 Ok(Ok(reply))
@@ -169,6 +175,7 @@ impl Execution<'_> {
             Err(refusal) => {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
+                self.keep_new_counts();
                 Ok(Err(refusal.into()))
             }
         }

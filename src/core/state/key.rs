@@ -46,6 +46,7 @@ pub const SLOT: u8 = 0x1a;
 pub const MERGE: u8 = 0x1b;
 pub const REMOTE: u8 = 0x1c;
 pub const LINK: u8 = 0x1d;
+pub const QUOTA: u8 = 0x1e;
 pub const NODE: u8 = 0x20;
 pub const REMOVED_NODE: u8 = 0x21;
 pub const PIN: u8 = 0x22;
@@ -132,6 +133,8 @@ pub enum Key {
     Merge(LayerId),
     Remote(Name),
     Link(Scope),
+    /// By namespace.
+    Quota(Name),
     Node(NodeId),
     RemovedNode(NodeId),
     /// A pin, by its receiver.
@@ -274,6 +277,7 @@ impl Key {
             }
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
+            Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
             Key::Remote(name) => tagged(REMOTE, &[name.as_str().as_bytes()]),
             Key::Link(Scope { namespace, name }) => {
                 let name = name.as_ref().map_or("", Name::as_str);
@@ -468,6 +472,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         }
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
+        QUOTA => name("namespace", rest).map(Key::Quota),
         REMOTE => name("remote", rest).map(Key::Remote),
         LINK => Some(Key::Link(match rest.strip_suffix(&[0]) {
             Some(namespace) => (&name("namespace", namespace)?).into(),

@@ -40,6 +40,7 @@ mod key;
 mod keyring;
 pub mod links;
 mod membership;
+mod quotas;
 pub mod read;
 mod rows;
 pub mod scrub;

@@ -234,6 +234,10 @@ pub fn slots() -> Table<CollectionName, stored::Slot> {
     Table::new(Family::Meta, vec![key::SLOT], fields!(Key::Slot(name) => name))
 }
 
+pub fn quotas() -> Table<Name, stored::Quota> {
+    Table::new(Family::Meta, vec![key::QUOTA], fields!(Key::Quota(name) => name))
+}
+
 pub fn remotes() -> Table<Name, stored::Encoded> {
     Table::new(Family::Meta, vec![key::REMOTE], fields!(Key::Remote(name) => name))
 }

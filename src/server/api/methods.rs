@@ -93,6 +93,7 @@ const COLLECTIONS: &[Row] = &[
     ("CreateNamespace", Client, Administration),
     ("DropNamespace", Client, Administration),
     ("ListNamespaces", Client, Nothing),
+    ("SetQuota", Administrator, Administration),
     ("CreateCollection", Client, Administration),
     ("DropCollection", Client, Administration),
     ("ListCollections", Client, Nothing),

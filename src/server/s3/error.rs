@@ -61,6 +61,7 @@ fn s3_code(failure: &Failure) -> S3ErrorCode {
             S3ErrorCode::AccessDenied
         }
         Code::BelowGcHorizon => S3ErrorCode::NoSuchVersion,
+        Code::QuotaExceeded => S3ErrorCode::AccessDenied,
         Code::Overloaded => S3ErrorCode::SlowDown,
         Code::Corrupt | Code::Internal | Code::LocalFault | Code::ChunkMissing => {
             S3ErrorCode::InternalError

@@ -19,11 +19,13 @@ use crate::codec::stored::{
 };
 use crate::kv::{Family, View};
 use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Reply};
+use ratoon_api::files::content_bytes;
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
+use crate::state::quotas::Growth;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
@@ -39,6 +41,10 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let layer = self.collection(name)?.layer;
         let count = u64::from(self.want_copies(layer, wanted)?);
+        if wanted && count > 0 {
+            let Layer { counts, copies, .. } = self.layer(layer)?;
+            self.require_quota(&name.namespace, counts.bytes.saturating_sub(copies.bytes))?;
+        }
         Ok(Reply::Collections { count, index: self.index() })
     }
 
@@ -99,6 +105,10 @@ impl Execution<'_> {
         drop(originals);
         layer.stored.versions += copies.len() as u64;
         layer.stored.bytes += bytes;
+        let file_bytes =
+            copies.iter().map(|(_, _, chunks)| content_bytes(chunks)).fold(0, u64::saturating_add);
+        layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
+        self.note_growth(layer.collection_id, Growth { bytes, file_bytes, is_refusable: true });
         let progress = &mut layer.copies;
         progress.records += copies.len() as u64;
         progress.bytes += bytes;

@@ -133,6 +133,11 @@ impl Execution<'_> {
             }
             return Ok(Reply::Collections { count, index: self.index() });
         }
+        let first_values =
+            values.iter().filter_map(|(key, value)| Some(key.len() + value.as_ref()?.bytes.len()));
+        if let bytes @ 1.. = first_values.sum::<usize>() {
+            self.require_quota(&target.namespace, bytes as u64)?;
+        }
         // The difference needs several entries. Garbage collection must keep both sides until the last.
         self.cut(id, &mut layer, FreezeReason::Merge, self.time());
         self.put_layer(id, &layer)?;

@@ -319,7 +319,11 @@ impl Execution<'_> {
         descriptor: &Descriptor,
     ) -> Result<(), StateError> {
         let (index, before) = (self.index(), catalog::placement(&self.transaction, collection_id)?);
+        let last = catalog::descriptor_at(&self.transaction, collection_id, index)?;
         self.transaction.put(&Key::Descriptor { collection_id, index }, descriptor);
+        if last.is_none_or(|last| last.namespace != descriptor.namespace) {
+            self.note_arrival(collection_id)?;
+        }
         self.put_event(collection_id, before)
     }
 

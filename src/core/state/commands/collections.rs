@@ -5,7 +5,7 @@ use crate::proto::{
     DecodeError, collection_from, invalid, moment_from, namespace_from, settings_from, v1,
 };
 use crate::state::audit::Audit;
-use crate::types::{CloneCollection, Dependants, Right, SettingsChange};
+use crate::types::{CloneCollection, Dependants, Right, SettingsChange, ShownSize};
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
     let name = namespace_from(&request.name)?;
@@ -31,6 +31,14 @@ pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, Decod
         .stores_data()
         .audit(Audit::data("clone namespace", format!("{source} to {target}")))
         .call(move |execution| execution.clone_namespace(&source, &target, &moment)))
+}
+
+pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
+    let (name, bytes_max) = (namespace_from(&request.namespace)?, request.bytes_max);
+    let limit = if bytes_max == 0 { "none".to_owned() } else { ShownSize(bytes_max).to_string() };
+    Ok(Rules::admin()
+        .audit(Audit::access("set quota", format!("{name} to {limit}")))
+        .call(move |execution| execution.set_quota(&name, bytes_max)))
 }
 
 pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, DecodeError> {

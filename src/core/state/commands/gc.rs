@@ -17,7 +17,10 @@ pub fn trim_times(step: TrimTimes) -> Result<Plan, DecodeError> {
 }
 
 pub fn copy_below(step: CopyBelow) -> Result<Plan, DecodeError> {
-    Ok(Rules::admin().stores_data().call(move |execution| execution.copy_below(&step)))
+    Ok(Rules::admin()
+        .stores_data()
+        .overdraws_quota()
+        .call(move |execution| execution.copy_below(&step)))
 }
 
 pub fn end_copy(step: EndCopy) -> Result<Plan, DecodeError> {
@@ -28,5 +31,6 @@ pub fn end_copy(step: EndCopy) -> Result<Plan, DecodeError> {
 pub fn advance_layer(step: AdvanceLayer) -> Result<Plan, DecodeError> {
     Ok(Rules::admin()
         .stores_data_if(!step.is_disk_full)
+        .overdraws_quota()
         .call(move |execution| execution.advance_layer(&step)))
 }

@@ -58,6 +58,7 @@ commands! {
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
     DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;
     CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
+    SetQuota(v1::SetQuotaRequest) => collections::set_quota;
     CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
     RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;

@@ -18,6 +18,8 @@ pub(in crate::state) struct Rules {
     stores_data: bool,
     /// Refused while its client has taken too much of the applier's time; see `work.rs`.
     pub is_metered: bool,
+    /// A step of background work that has begun. Its refusal would block that work for ever.
+    pub may_overdraw_quota: bool,
     pub audit: Option<Audit>,
 }
 
@@ -84,7 +86,13 @@ impl fmt::Debug for Plan {
 /// Every constructor states who may send the command, so that a new command cannot omit it.
 impl Rules {
     pub fn any_client() -> Rules {
-        Rules { needs: Vec::new(), stores_data: false, is_metered: false, audit: None }
+        Rules {
+            needs: Vec::new(),
+            stores_data: false,
+            is_metered: false,
+            may_overdraw_quota: false,
+            audit: None,
+        }
     }
 
     pub fn admin() -> Rules {
@@ -119,6 +127,10 @@ impl Rules {
 
     pub fn stores_data_if(self, stores_data: bool) -> Rules {
         Rules { stores_data, ..self }
+    }
+
+    pub fn overdraws_quota(self) -> Rules {
+        Rules { may_overdraw_quota: true, ..self }
     }
 
     pub fn metered(self) -> Rules {

@@ -13,7 +13,7 @@
 
 use crate::pack::{PackId, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
-use crate::types::{Code, Digest, Failure, Node, NodeId};
+use crate::types::{Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_api::files::ChunkRef;
 
 use super::{is_majority, is_reusable, miscounted, pack, pack_of, storage, too_late};
@@ -56,6 +56,9 @@ impl Execution<'_> {
         });
         let pack_id = id.to_bytes();
         let is_upload = add.replaces.is_empty();
+        if is_upload {
+            self.charge_upload(&Name::parse("namespace", &add.namespace)?, row.bytes)?;
+        }
         for (offset, ChunkRef { digest, size, .. }) in index {
             let known = self.take_chunk(&digest)?;
             let joins_pack = match &known {

@@ -10,6 +10,8 @@ pub(super) mod rules;
 
 use std::collections::BTreeMap;
 
+use ratoon_api::files::content_bytes;
+
 use crate::codec::stored::{Commit, CommitTime, Copies, Frozen, Layer, Pass, RunningTime};
 use crate::kv::{Family, View};
 use crate::limits::{GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
@@ -169,6 +171,8 @@ impl Execution<'_> {
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;
                     subtract(&mut stored.bytes, version.bytes)?;
+                    stored.file_bytes =
+                        stored.file_bytes.saturating_sub(content_bytes(&version.chunks));
                     if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
                         counts.inexact |= version.expires.is_some();
                     }

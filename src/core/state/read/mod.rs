@@ -42,6 +42,7 @@ pub use super::access_tokens::access_tokens;
 pub use super::catalog::require_namespace;
 pub use super::collections::describe_merge;
 pub use super::commits::known_time_of;
+pub use super::quotas::{list_quotas, quota_of};
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use describe::{
@@ -142,11 +143,13 @@ pub fn pins(view: &dyn View) -> Result<Vec<Pin>, StateError> {
 }
 
 /// All namespaces, sorted by name.
+/// Without their quotas, because counting one reads all its collections.
 pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError> {
     let info = |(name, row): (Name, stored::Namespace)| v1::Namespace {
         name: name.to_string(),
         created_index: row.created_index,
         created_unix_ms: row.created_unix_ms,
+        quota: None,
     };
     rows::namespaces().rows(view).map(|row| row.map(info)).collect()
 }

@@ -25,6 +25,7 @@ mod materialize;
 mod membership;
 mod merges;
 mod planner;
+mod quotas;
 mod records;
 mod scans;
 mod sessions;

@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ratoon_api::files::content_bytes;
 
 use crate::codec::stored::{
     self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings,
@@ -24,6 +25,7 @@ use crate::types::{
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, version_row, versions_of};
+use super::quotas::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
@@ -282,7 +284,13 @@ impl Execution<'_> {
             stored.next_expiry = earliest(stored.next_expiry, expires);
             stored.has_expiry |= expires.is_some();
         }
-        self.count_references(&super::files::references(&record)?, 1)?;
+        let chunks = super::files::references(&record)?;
+        let file_bytes = content_bytes(&chunks);
+        stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
+        self.count_references(&chunks, 1)?;
+        let growth =
+            Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
+        self.note_growth(row.collection_id, growth);
         let version = version_row(&versions_of(layer, key), index);
         self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
         // No watch reads the changes of a collection from before it had a name.

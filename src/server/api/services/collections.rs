@@ -77,6 +77,7 @@ fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
 #[tonic::async_trait]
 impl Collections for CollectionsService {
     commands! {
+        set_quota: SetQuotaRequest => SetQuotaResponse;
         create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
         drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
@@ -109,6 +110,10 @@ impl Collections for CollectionsService {
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut namespaces = read::list_namespaces(state.view.as_ref())?;
             namespaces.retain(|namespace| may_read(client, &namespace.name));
+            for namespace in &mut namespaces {
+                namespace.quota =
+                    read::quota_of(&*state.view, &Name::parse("namespace", &namespace.name)?)?;
+            }
             Ok(namespaces)
         };
         let (namespaces, index) =

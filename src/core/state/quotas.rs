@@ -1,0 +1,226 @@
+//! Limits what a namespace stores: the keys, values and file sizes of all versions in the layers of its
+//! collections, including dropped ones. A clone costs only what is written to it.
+//!
+//! A command notes what it adds in a `Ledger`, and `charge_growth` then accepts or refuses it as a whole.
+//! Deletions are never refused, and garbage collection does not know of quotas: the stored sum only grows,
+//! and is counted anew when it reaches the limit.
+
+use std::collections::BTreeMap;
+
+use crate::codec::stored::{Layer, LayerStored, Quota};
+use crate::kv::View;
+use crate::limits::NAMESPACES_MAX;
+use crate::proto::v1;
+use crate::types::{Code, CollectionId, Failure, Name, Reply, ShownSize};
+
+use super::apply::Execution;
+use super::collections::limit_reached;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::{catalog, rows};
+
+/// A count reads a row of every collection in the namespace, so refused writes must not repeat it at will.
+const COUNT_INTERVAL_MS: u64 = 1_000;
+/// Content that no record has named stops counting this long after the last upload.
+const UPLOADS_COUNT_MS: u64 = 3_600_000;
+
+/// What the running command has added.
+#[derive(Default)]
+pub struct Ledger {
+    growth: BTreeMap<CollectionId, Growth>,
+    /// They are stored even if the command is refused.
+    new_counts: Vec<(Name, Quota)>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Growth {
+    /// Keys and values.
+    pub bytes: u64,
+    pub file_bytes: u64,
+    /// False for tombstones.
+    pub is_refusable: bool,
+}
+
+impl Growth {
+    fn add(&mut self, more: Growth) {
+        self.bytes = self.bytes.saturating_add(more.bytes);
+        self.file_bytes = self.file_bytes.saturating_add(more.file_bytes);
+        self.is_refusable |= more.is_refusable;
+    }
+
+    fn total(&self) -> u64 {
+        self.bytes.saturating_add(self.file_bytes)
+    }
+}
+
+impl LayerStored {
+    /// What counts against a quota.
+    fn charged_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.file_bytes)
+    }
+}
+
+pub fn quota_of(view: &dyn View, namespace: &Name) -> Result<Option<v1::Quota>, StateError> {
+    let quota = rows::find::<Quota>(view, &Key::Quota(namespace.clone()))?;
+    quota.map(|quota| describe(view, namespace, quota)).transpose()
+}
+
+/// The quotas of which at least this many percent are used.
+pub fn list_quotas(view: &dyn View, percent: u64) -> Result<Vec<(Name, v1::Quota)>, StateError> {
+    let reaches = |used_bytes: u64, bytes_max: u64| {
+        u128::from(used_bytes) * 100 >= u128::from(bytes_max) * u128::from(percent)
+    };
+    let mut listed = Vec::new();
+    for row in rows::quotas().rows(view) {
+        let (namespace, quota) = row?;
+        if reaches(quota.used_bytes, quota.bytes_max) {
+            let counted = describe(view, &namespace, quota)?;
+            listed.extend(
+                reaches(counted.used_bytes, counted.bytes_max).then_some((namespace, counted)),
+            );
+        }
+    }
+    Ok(listed)
+}
+
+fn describe(view: &dyn View, namespace: &Name, quota: Quota) -> Result<v1::Quota, StateError> {
+    Ok(v1::Quota { bytes_max: quota.bytes_max, used_bytes: count_namespace(view, namespace)? })
+}
+
+fn count_namespace(view: &dyn View, namespace: &Name) -> Result<u64, StateError> {
+    let live = rows::collections(Some(namespace)).rows(view).map(|row| Ok(row?.1.collection_id));
+    let dropped = rows::dropped(Some(namespace)).rows(view).map(|row| Ok(row?.0.1));
+    live.chain(dropped).try_fold(0, |sum: u64, id: Result<CollectionId, StateError>| {
+        Ok(sum.saturating_add(count_collection(view, id?)?))
+    })
+}
+
+fn count_collection(view: &dyn View, id: CollectionId) -> Result<u64, StateError> {
+    catalog::layers_of(view, id)?.into_iter().try_fold(0, |sum: u64, layer| {
+        let layer = rows::find::<Layer>(view, &Key::Layer(layer))?;
+        Ok(sum.saturating_add(layer.map_or(0, |layer| layer.stored.charged_bytes())))
+    })
+}
+
+impl Execution<'_> {
+    pub fn set_quota(&mut self, namespace: &Name, bytes_max: u64) -> Result<Reply, RequestError> {
+        let key = Key::Quota(namespace.clone());
+        let others = self.state.counters.quotas - u64::from(self.find::<Quota>(&key)?.is_some());
+        if bytes_max == 0 {
+            self.transaction.delete(&key);
+            self.state.counters.quotas = others;
+            return Ok(Reply::Done);
+        }
+        if others >= NAMESPACES_MAX as u64 {
+            return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
+        }
+        let (used_bytes, counted_ms) =
+            (count_namespace(&self.transaction, namespace)?, self.time().monotonic_ms);
+        self.transaction
+            .put(&key, &Quota { bytes_max, used_bytes, counted_ms, ..Quota::default() });
+        self.state.counters.quotas = others + 1;
+        Ok(Reply::Done)
+    }
+
+    /// Call it for all that is added to a layer of the collection.
+    pub fn note_growth(&mut self, id: CollectionId, growth: Growth) {
+        if self.state.counters.quotas > 0 {
+            self.ledger.growth.entry(id).or_default().add(growth);
+        }
+    }
+
+    /// A collection has entered a namespace with all that it stores.
+    pub fn note_arrival(&mut self, id: CollectionId) -> Result<(), StateError> {
+        if self.state.counters.quotas > 0 {
+            let bytes = count_collection(&self.transaction, id)?;
+            self.note_growth(id, Growth { bytes, file_bytes: 0, is_refusable: bytes > 0 });
+        }
+        Ok(())
+    }
+
+    /// Adds the growth of a command to the quotas. Fails if one is exceeded, unless the command may overdraw it.
+    pub fn charge_growth(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
+        let mut by_namespace = BTreeMap::<Name, Growth>::new();
+        for (id, growth) in std::mem::take(&mut self.ledger.growth) {
+            // A collection that a link still receives has no name. It is charged when it gets one.
+            if let Some(descriptor) = catalog::descriptor_at(&self.transaction, id, u64::MAX)? {
+                by_namespace
+                    .entry(catalog::name_in(&descriptor)?.namespace)
+                    .or_default()
+                    .add(growth);
+            }
+        }
+        for (namespace, growth) in by_namespace {
+            let Some(mut quota) = self.quota(&namespace)? else { continue };
+            if growth.is_refusable && !may_overdraw {
+                self.fit(&namespace, &mut quota, growth.total(), growth.total())?;
+            }
+            quota.used_bytes = quota.used_bytes.saturating_add(growth.total());
+            quota.uploaded_bytes = quota.uploaded_bytes.saturating_sub(growth.file_bytes);
+            self.transaction.put(&Key::Quota(namespace), &quota);
+        }
+        Ok(())
+    }
+
+    /// Call it after a refused command was rolled back.
+    pub fn keep_new_counts(&mut self) {
+        for (namespace, quota) in std::mem::take(&mut self.ledger.new_counts) {
+            self.transaction.put(&Key::Quota(namespace), &quota);
+        }
+    }
+
+    /// Fails unless this much fits. For commands that start background work, whose steps are never refused.
+    pub fn require_quota(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
+        let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
+        self.fit(namespace, &mut quota, bytes, 0)
+    }
+
+    /// The content of a file arrives before its record, and must not fill the disk until then.
+    pub fn charge_upload(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
+        let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
+        let now_ms = self.time().monotonic_ms;
+        let earlier_bytes =
+            if now_ms < quota.uploaded_ms + UPLOADS_COUNT_MS { quota.uploaded_bytes } else { 0 };
+        let uploaded_bytes = earlier_bytes.saturating_add(bytes);
+        self.fit(namespace, &mut quota, uploaded_bytes, 0)?;
+        self.transaction.put(
+            &Key::Quota(namespace.clone()),
+            &Quota { uploaded_bytes, uploaded_ms: now_ms, ..quota },
+        );
+        Ok(())
+    }
+
+    fn quota(&self, namespace: &Name) -> Result<Option<Quota>, StateError> {
+        if self.state.counters.quotas == 0 {
+            return Ok(None);
+        }
+        self.find(&Key::Quota(namespace.clone()))
+    }
+
+    /// Fails unless `wanted_bytes` fit. `written_bytes` of them are already in the layers, but not in the quota.
+    fn fit(
+        &mut self,
+        namespace: &Name,
+        quota: &mut Quota,
+        wanted_bytes: u64,
+        written_bytes: u64,
+    ) -> Result<(), RequestError> {
+        let fits = |quota: &Quota| quota.used_bytes.saturating_add(wanted_bytes) <= quota.bytes_max;
+        let now_ms = self.time().monotonic_ms;
+        if !fits(quota) && quota.counted_ms + COUNT_INTERVAL_MS <= now_ms {
+            quota.used_bytes =
+                count_namespace(&self.transaction, namespace)?.saturating_sub(written_bytes);
+            quota.counted_ms = now_ms;
+            self.ledger.new_counts.push((namespace.clone(), *quota));
+        }
+        if fits(quota) {
+            return Ok(());
+        }
+        let [used, limit, wanted] =
+            [quota.used_bytes, quota.bytes_max, wanted_bytes].map(ShownSize);
+        let message = format!(
+            "the namespace {namespace} uses {used} of its quota of {limit}, and cannot take {wanted} more"
+        );
+        Err(Failure::new(Code::QuotaExceeded, message).into())
+    }
+}

@@ -1,0 +1,98 @@
+//! Quotas of namespaces.
+
+use crate::proto::v1;
+use crate::state::read;
+use crate::state::testing::*;
+
+fn set_quota(namespace: &str, bytes_max: u64) -> v1::SetQuotaRequest {
+    v1::SetQuotaRequest { namespace: namespace.to_owned(), bytes_max, session: None }
+}
+
+fn used(replica: &Replica, namespace: &str) -> u64 {
+    read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap().used_bytes
+}
+
+/// A key and a value of 10 bytes together.
+fn put_ten(collection: &str, key: &str) -> Command {
+    put_to(collection, key, "123456789")
+}
+
+/// The collection `c` has no history, and has used up the quota of its namespace.
+fn full() -> Replica {
+    let mut replica = Replica::with_history(0);
+    replica.run(set_quota("default", 20)).unwrap();
+    replica.run(put_ten("c", "a")).unwrap();
+    replica.run(put_ten("c", "b")).unwrap();
+    replica
+}
+
+#[test]
+fn a_batch_beyond_the_quota_is_refused_as_a_whole() {
+    let mut replica = Replica::with_collection();
+    replica.run(set_quota("default", 15)).unwrap();
+    assert_refused(
+        replica.write(vec![put("a", "123456789"), put("b", "123456789")]),
+        Code::QuotaExceeded,
+    );
+    replica.assert_shows("c", "");
+    assert_eq!(used(&replica, "default"), 0);
+}
+
+#[test]
+fn a_full_namespace_accepts_deletions_and_clones_and_writes_again_after_collection() {
+    let mut replica = full();
+    assert_refused(replica.run(put_to("c", "x", "")), Code::QuotaExceeded);
+    replica.run(delete_from("c", "a")).unwrap();
+    assert_refused(replica.run(put_ten("c", "a")), Code::QuotaExceeded);
+    replica.run_steps_after(60_000);
+    assert_eq!(used(&replica, "default"), 10);
+    replica.run(put_ten("c", "a")).unwrap();
+    replica.run(clone_now("c", "d")).unwrap();
+    assert_eq!(used(&replica, "default"), 20, "a clone costs nothing");
+}
+
+#[test]
+fn neither_a_drop_nor_a_truncation_frees_what_can_be_restored() {
+    for command in [drop_with("c", Dependants::Refuse), truncate("c")] {
+        let mut replica = full();
+        replica.run(set_history("c", 3_600_000)).unwrap();
+        replica.run(command).unwrap();
+        replica.run_steps_after(5_000);
+        assert_eq!(used(&replica, "default"), 20);
+    }
+}
+
+#[test]
+fn no_command_carries_data_past_a_quota() {
+    let lab = || Some(v1::CollectionName { namespace: "lab".into(), name: "c".into() });
+    let source = || Some((&collection("c")).into());
+    let mut replica = full();
+    replica.run(v1::CreateNamespaceRequest { name: "lab".into(), session: None }).unwrap();
+    replica.run(set_quota("lab", 15)).unwrap();
+    let rename = v1::RenameCollectionRequest { from: source(), to: lab(), ..Default::default() };
+    assert_refused(replica.run(rename), Code::QuotaExceeded);
+    replica
+        .run(v1::CloneCollectionRequest { source: source(), target: lab(), ..Default::default() })
+        .unwrap();
+    let materialize = v1::MaterializeCollectionRequest { collection: lab(), ..Default::default() };
+    assert_refused(replica.run(materialize), Code::QuotaExceeded);
+    let writes =
+        ["x", "y"].map(|key| Write { collection: "lab/c".parse().unwrap(), ..put(key, "1") });
+    replica.write(writes.to_vec()).unwrap();
+    for step_rows in [0, 1] {
+        let merge = v1::MergeRequest { clone: lab(), step_rows, ..Default::default() };
+        assert_refused(replica.run(merge), Code::QuotaExceeded);
+    }
+    assert_eq!((used(&replica, "default"), used(&replica, "lab")), (20, 4));
+}
+
+#[test]
+fn a_quota_counts_what_was_stored_before_it_and_can_be_removed() {
+    let mut replica = full();
+    replica.run(set_quota("default", 0)).unwrap();
+    replica.run(put_ten("c", "x")).unwrap();
+    replica.run(set_quota("default", 35)).unwrap();
+    assert_refused(replica.run(put_ten("c", "y")), Code::QuotaExceeded);
+    let listed = |percent| read::list_quotas(&replica.view(), percent).unwrap().len();
+    assert_eq!((listed(80), listed(90)), (1, 0));
+}
