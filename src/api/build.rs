@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 35] = [
+const JSON: [(&str, &[(&str, &str)]); 40] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -19,6 +19,7 @@ const JSON: [(&str, &[(&str, &str)]); 35] = [
         &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],
     ),
     ("CollectionSettings", &[]),
+    ("CollectionUsage", &[("used", "flatten")]),
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
     ("FileStorage", &[]),
@@ -28,6 +29,7 @@ const JSON: [(&str, &[(&str, &str)]); 35] = [
     ("Lease", &[("id", r#"rename = "lease""#)]),
     ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
     ("Namespace", &[("name", r#"rename = "namespace""#)]),
+    ("NamespaceUsage", &[("used", "flatten")]),
     ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),
     (
         "NodeDigest",
@@ -45,6 +47,7 @@ const JSON: [(&str, &[(&str, &str)]); 35] = [
             ("pack_bytes", "skip"),
         ],
     ),
+    ("NodeUsage", &[]),
     ("Origin", &[("name", r#"rename = "collection""#)]),
     (
         "PeerChannel",
@@ -65,6 +68,8 @@ const JSON: [(&str, &[(&str, &str)]); 35] = [
     ("Tag", &[("name", r#"rename = "tag""#)]),
     ("Token", &[("id", r#"rename = "token""#)]),
     ("Transfer", &[("eta_ms", r#"serialize_with = "crate::proto::json::unless_zero""#)]),
+    ("Usage", &[]),
+    ("UsedBytes", &[]),
 ];
 
 #[expect(clippy::disallowed_methods, reason = "a build script writes the generated code")]

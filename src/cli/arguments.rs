@@ -7,7 +7,7 @@ use super::global_flags::GlobalFlags;
 use super::node_commands::{DevArguments, InitArguments, JoinArguments, StartArguments};
 use super::{
     access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, delete,
-    diff, export, fetch, file, get, history, import, increment, lease, mirror, namespace, node,
+    diff, du, export, fetch, file, get, history, import, increment, lease, mirror, namespace, node,
     patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer, watch,
 };
 
@@ -68,6 +68,8 @@ pub enum Verb {
     Join(JoinArguments),
     /// Show nodes, roles, indexes and transfers.
     Status(status::Arguments),
+    /// Show what uses the disk: namespaces, collections, files and history.
+    Du(du::Arguments),
     /// Run fault injection tests with `ratoon-chaos`, which must be in the same directory.
     Chaos(chaos::Arguments),
     /// Write a record.
@@ -170,7 +172,7 @@ impl Verb {
             Verb::Get(_) | Verb::Scan(_) | Verb::History(_) | Verb::Export(_) | Verb::Audit(_) => {
                 true
             }
-            Verb::Watch(_) | Verb::Diff(_) => true,
+            Verb::Watch(_) | Verb::Diff(_) | Verb::Du(_) => true,
             Verb::File(verb) => verb.reads(),
             Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
@@ -204,6 +206,7 @@ impl Verb {
             | Verb::Clock(_) => true,
             Verb::Dev(_)
             | Verb::Status(_)
+            | Verb::Du(_)
             | Verb::Chaos(_)
             | Verb::Get(_)
             | Verb::Scan(_)

@@ -46,7 +46,7 @@ fn with_counts(mut document: Value, inexact: bool) -> Value {
 }
 
 fn cell(inexact: bool, figure: String) -> String {
-    if inexact { "-".to_owned() } else { figure }
+    if inexact { format!("~{figure}") } else { figure }
 }
 
 pub fn table(collections: &[v1::Collection]) -> String {
@@ -60,7 +60,11 @@ pub fn table(collections: &[v1::Collection]) -> String {
         ]
     });
     let header = ["COLLECTION", "RECORDS", "SIZE", "CREATED", "CLONE OF"];
-    text::table(&header, &[1, 2], rows.collect())
+    let mut table = text::table(&header, &[1, 2], rows.collect());
+    if collections.iter().any(|collection| collection.inexact) {
+        table += "\n~ may include expired records and deleted ranges; `ratoon scan NAME --count` counts them";
+    }
+    table
 }
 
 pub fn dropped_table(dropped: &[v1::DroppedCollection]) -> String {
@@ -217,7 +221,11 @@ mod tests {
         let document = details_document(&found, Some(&space));
         assert_eq!(document["origin"]["collection"], "lab/c");
         assert_eq!(document["space"]["own"]["bytes"], 7);
-        assert!(table(&[collection]).ends_with("lab/c"));
+        let listed = table(&[collection]);
+        assert!(
+            listed.contains("  ~1  ") && listed.contains("lab/c\n~ may include expired"),
+            "{listed}"
+        );
         let gone = v1::Origin { collection_id: 5, ..Default::default() };
         assert_eq!(source_name(&gone), "dropped (id 5)");
     }

@@ -244,6 +244,8 @@ impl Collections for FakeNode {
         clone_namespace: CloneNamespaceRequest => CloneNamespaceResponse;
         materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;
         measure_space: MeasureSpaceRequest => MeasureSpaceResponse;
+        measure_usage: MeasureUsageRequest => Usage;
+        set_quota: SetQuotaRequest => SetQuotaResponse;
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;

@@ -24,7 +24,8 @@ mod delete;
 pub mod describe;
 mod diff;
 mod digest;
-pub mod end;
+pub mod du;
+mod end;
 mod export;
 pub mod failure;
 #[cfg(test)]
@@ -242,7 +243,7 @@ fn usage_report(error: &clap::Error) -> CliError {
 fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
-            "--stale only works with get, scan, history, export, watch, diff, reads of files, `collection \
+            "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
              describe`, and the lists of namespaces, collections, tags, leases, slots and mirrors",
             "run the command without it",
         ));
@@ -269,6 +270,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).await,
         Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).await,
         Verb::Status(arguments) => status::run(context, arguments).await,
+        Verb::Du(arguments) => du::run(context, arguments).await,
         Verb::Chaos(arguments) => chaos::run(&arguments),
         Verb::Put(arguments) => put::run(context, arguments).await,
         Verb::Get(arguments) => get::run(context, arguments).await,

@@ -41,6 +41,15 @@ impl Client {
         Ok(self.write_in_session(request, method!(collections.set_quota)).await?.index)
     }
 
+    /// What uses the disk of the node that answers, in one namespace or in all that the client may see. Sizes
+    /// are bytes after compression and deduplication.
+    pub async fn usage(&self, namespace: Option<&Name>) -> Result<v1::Usage, Failure> {
+        let namespace = namespace.map(Name::to_string).unwrap_or_default();
+        let request =
+            v1::MeasureUsageRequest { namespace, consistency: Some(self.consistency.into()) };
+        self.call(Kind::Read, request, method!(collections.measure_usage)).await
+    }
+
     /// Clones all collections of a namespace, as they were at one index, into a new namespace.
     pub async fn clone_namespace(
         &self,

@@ -77,6 +77,18 @@ pub trait View: Send + Sync {
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.cursor(Family::Records)
     }
+
+    /// The space that the rows from `start` to before `end` take. A store with files estimates it from their
+    /// indexes, without what is not flushed; so replicas differ in it.
+    fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
+        let (mut cursor, mut bytes) = (self.cursor(family), 0);
+        cursor.seek(start);
+        while let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end) {
+            bytes += (key.len() + value.len()) as u64;
+            cursor.next();
+        }
+        cursor.status().map(|()| bytes)
+    }
 }
 
 /// Iterates over keys in byte order.

@@ -212,6 +212,8 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             };
             RenewLease(Nothing): RenewLeaseRequest { lease, ttl_ms, session: None };
             CloseLease(Nothing): CloseLeaseRequest { lease, session: None };
+            MeasureUsage(Nothing): MeasureUsageRequest::default();
+            SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
             ListLeases(Nothing): ListLeasesRequest::default();
         }
         "Records": {

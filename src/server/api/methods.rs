@@ -107,6 +107,7 @@ const COLLECTIONS: &[Row] = &[
     ("CloneNamespace", Client, Administration),
     ("MaterializeCollection", Client, Administration),
     ("MeasureSpace", Client, Nothing),
+    ("MeasureUsage", Client, Nothing),
     ("CreateTag", Client, Administration),
     ("DropTag", Client, Administration),
     ("ListTags", Client, Nothing),

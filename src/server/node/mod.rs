@@ -35,6 +35,7 @@ mod start;
 mod status;
 mod storage;
 mod upkeep;
+mod usage;
 mod worker;
 
 pub use enroll::Joining;

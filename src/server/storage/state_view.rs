@@ -47,6 +47,13 @@ impl View for SnapshotView {
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.iterate(Family::Records, lookup_options(self.purpose))
     }
+
+    fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
+        let inner = self.snapshot.owner();
+        inner.check()?;
+        let range = rocksdb::Range::new(start, end);
+        Ok(inner.database().get_approximate_sizes_cf(inner.family(family), &[range]).iter().sum())
+    }
 }
 
 impl SnapshotView {

@@ -78,6 +78,7 @@ fn records_and_collections() -> Vec<Row> {
         (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
         (Command::create_tag(tag), "a=own, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
+        (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
         (Command::open_lease(lease), "a=read"),
         (v1::RenewLeaseRequest { lease: 1, ttl_ms: 1, session: None }.into(), ""),
         (Command::close_lease(1), ""),

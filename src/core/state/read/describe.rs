@@ -3,20 +3,25 @@
 
 use bytes::Bytes;
 
-use crate::codec::stored::{Counts, Layer, Origin, OwnedRow, Settings};
+use crate::codec::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings};
 use crate::kv::View;
-use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX};
+use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, SettingsChange,
 };
 
+use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
+use super::read_view::ReadView;
 use super::time;
 use crate::state::catalog::{self, current_name};
 use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows::{self, Table};
+
+/// About a tenth of a second.
+const RECOUNT_BUDGET: ScanBudget = ScanBudget { rows: 250_000, bytes: SCAN_PAGE_READ_BYTES_MAX };
 
 /// One page of the collections of one namespace or of all, sorted by full name. Neither the page nor its
 /// cursor names a collection in a namespace for which `may_read` is false.
@@ -63,6 +68,46 @@ fn after<K, V: OwnedRow>(
 pub fn describe(view: &dyn View, name: &CollectionName) -> Result<v1::Collection, RequestError> {
     let id = catalog::collection(view, name)?.collection_id;
     Ok(collection(view, name, id)?)
+}
+
+/// Counts the records of the collections whose stored counts are not reliable, as far as a fixed budget
+/// reaches. The others are marked as inexact.
+pub fn recount<'a>(
+    view: &dyn View,
+    collections: impl IntoIterator<Item = &'a mut v1::Collection>,
+) -> Result<(), StateError> {
+    let mut budget = RECOUNT_BUDGET;
+    let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
+    for collection in collections {
+        let id = catalog::newest_descriptor(view, collection.collection_id)?.layer;
+        let own = catalog::layer(view, id)?;
+        let mut stored = vec![own.stored];
+        for below in &own.below {
+            stored.push(catalog::layer(view, below.layer)?.stored);
+        }
+        collection.inexact |= stored.iter().any(|stored| stored.has_expiry);
+        if !collection.inexact
+            || stored.iter().map(|stored| stored.versions).sum::<u64>() > budget.rows as u64
+        {
+            continue;
+        }
+        let read_view =
+            ReadView::of_layer(id, &own, own.frozen.map_or(index, |frozen| frozen.cut.index), time);
+        let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
+        let (mut count, mut bytes) = (0, 0);
+        let is_complete = loop {
+            match records.next()? {
+                Next::Record(record) => (count, bytes) = (count + 1, bytes + record.bytes()),
+                Next::Paused(_) => break false,
+                Next::End => break true,
+            }
+        };
+        budget = budget.minus(records.spent);
+        if is_complete {
+            (collection.records, collection.bytes, collection.inexact) = (count, bytes, false);
+        }
+    }
+    Ok(())
 }
 
 /// One collection with its lineage and what retains its history.

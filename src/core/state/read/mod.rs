@@ -14,6 +14,7 @@ pub(super) mod range_deletions;
 pub(super) mod read_view;
 mod scan;
 mod space;
+mod usage;
 
 use std::cell::Cell;
 
@@ -47,6 +48,7 @@ pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use describe::{
     collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
+    recount,
 };
 pub use diff::{DiffOptions, diff, merge_target};
 pub use feed::{start_watch, watch};
@@ -54,6 +56,7 @@ pub use history::history;
 pub use merge_iterator::ScanBudget;
 pub use scan::scan;
 pub use space::space;
+pub use usage::{UsageOptions, usage};
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
     Ok(rows::required::<Applied>(view, &Key::Applied)?.index)

@@ -166,3 +166,21 @@ fn long_lists_of_collections_have_pages() {
     let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"), |_| true);
     assert_refused(refused, Code::CursorInvalid);
 }
+
+#[test]
+fn a_recount_leaves_out_deleted_ranges_and_expired_records() {
+    let mut replica = Replica::with_collection();
+    replica.write(vec![put("a", "1"), put("b", "2"), put("c", "3")]).unwrap();
+    let counted = |replica: &Replica| {
+        let mut found = read::describe(&replica.view(), &collection("c")).unwrap();
+        read::recount(&replica.view(), [&mut found]).unwrap();
+        (found.records, found.inexact)
+    };
+    replica.run(expiring("c", "d", 5)).unwrap();
+    assert_eq!(counted(&replica), (4, false));
+    replica.clock_ms += 10;
+    replica.put("a", "0");
+    assert_eq!(counted(&replica), (3, false));
+    replica.run(delete_range("c", "a", "c")).unwrap();
+    assert_eq!(counted(&replica), (1, false));
+}

@@ -53,8 +53,7 @@ pub(super) struct Collection {
     collection: String,
     created_index: u64,
     created_unix_ms: u64,
-    /// The number of records, including expired ones that are not collected yet. Null if only a scan can
-    /// tell it.
+    /// The number of records. Null if only a scan can tell it.
     records: Option<u64>,
     /// How long earlier versions are kept, in milliseconds.
     history_ms: Option<u64>,

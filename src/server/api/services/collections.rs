@@ -213,6 +213,7 @@ impl Collections for CollectionsService {
                 &cursor,
                 |namespace| client.has(namespace, Right::Read),
             )?;
+            read::recount(state.view.as_ref(), &mut page.collections)?;
             page.collections.iter_mut().for_each(|collection| conceal(client, collection));
             Ok(page)
         };
@@ -229,6 +230,7 @@ impl Collections for CollectionsService {
         let name = readable(&client, request.collection).map_err(refuse)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut found = read::details(state.view.as_ref(), &name)?;
+            read::recount(state.view.as_ref(), &mut found.collection)?;
             found.collection.iter_mut().for_each(|collection| conceal(client, collection));
             found.lineage.iter_mut().for_each(|origin| conceal_origin(client, origin));
             found.clones.retain(|clone| may_see(client, Some(clone)));
@@ -257,6 +259,34 @@ impl Collections for CollectionsService {
         };
         let (space, _) = self.read(client, request.consistency, reading).await?;
         Ok(Response::new(space))
+    }
+
+    async fn measure_usage(
+        &self,
+        request: Request<MeasureUsageRequest>,
+    ) -> Result<Response<Usage>, Status> {
+        let (client, request, handle) =
+            (client_of(&request)?, request.into_inner(), self.handle.clone());
+        let namespace = match client.require_operate() {
+            Ok(()) if !request.namespace.is_empty() => {
+                Name::parse("namespace", &request.namespace).map(Some)
+            }
+            _ => within(&client, &request.namespace),
+        };
+        let namespace = namespace.map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            namespace
+                .iter()
+                .try_for_each(|name| read::require_namespace(&*state.view, name).map(drop))?;
+            handle.flush_for_usage()?;
+            let mut usage = read::usage(
+                &*state.view,
+                &read::UsageOptions { client, namespace: namespace.as_ref() },
+            )?;
+            handle.complete_usage(&mut usage);
+            Ok(usage)
+        };
+        Ok(Response::new(self.read(client, request.consistency, reading).await?.0))
     }
 
     async fn create_tag(
