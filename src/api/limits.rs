@@ -162,6 +162,8 @@ pub const TOKEN_TTL_MS_DEFAULT: u64 = 3600 * 1000;
 pub const ACCESS_TOKENS_OF_CLIENT_MAX: usize = 100;
 pub const ACCESS_TOKENS_MAX: usize = 2 * CLIENTS_MAX;
 pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
+/// A disk is slow if writes to the raft log usually take this long.
+pub const SLOW_SYNC_MS: u64 = 100;
 /// Expected difference between the clocks of two nodes.
 pub const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// After a restart of all nodes, the clock of the cluster may go ahead by less than this without a

@@ -175,8 +175,15 @@ fn envelopes() {
     };
     let example = |body, embedded| {
         let (sent_unix_ms, spare_disk_bytes, mark) = (7, 9, None);
-        encode_envelope(&wire::Envelope { body, embedded, sent_unix_ms, spare_disk_bytes, mark })
-            .to_vec()
+        encode_envelope(&wire::Envelope {
+            body,
+            embedded,
+            sent_unix_ms,
+            spare_disk_bytes,
+            mark,
+            sync_ms: None,
+        })
+        .to_vec()
     };
     let raft = Body::Raft(Bytes::from_static(b"raft"));
     let examples = vec![
@@ -344,6 +351,10 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         ("delete-range", Command::delete_range(range)),
         ("create-tag", create_tag(&name, moment.clone())),
         ("drop-tag", Command::drop_tag(name.clone(), tag())),
+        (
+            "set-quota",
+            v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 5, session: None }.into(),
+        ),
         ("open-lease", open_lease(name, moment)),
         ("renew-lease", v1::RenewLeaseRequest { lease: 4, ttl_ms: 5, session: None }.into()),
         ("close-lease", Command::close_lease(4)),

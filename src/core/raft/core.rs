@@ -310,6 +310,9 @@ impl Core {
             slog::error!(cx.logger, "the disk does not respond: another node should lead");
             cx.step_down();
         }
+        self.writes.speed.update(cx.now.monotonic_ms);
+        self.hand_over_if_slow();
+        let cx = &mut self.cx;
         self.membership.tick(cx);
         if cx.leads() {
             self.progress.tick(cx, &self.membership, &self.compaction);
@@ -549,6 +552,16 @@ impl Core {
     /// This node's data may grow by this many bytes before its disk reaches the reserve.
     pub fn spare_disk_bytes(&self) -> u64 {
         self.disk.spare_bytes
+    }
+
+    /// How long writes to the log have recently taken. None: there were too few.
+    pub fn sync_ms(&self) -> Option<u64> {
+        self.writes.sync_ms(&self.cx)
+    }
+
+    /// The members that this leader does not hear from; empty on other nodes.
+    pub fn silent_members(&self) -> Vec<NodeId> {
+        self.membership.silent_members(&self.cx)
     }
 
     /// The last time, by the monotonic clock, at which this node's state contained everything that

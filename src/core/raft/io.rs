@@ -195,6 +195,8 @@ pub struct PeerReport {
     pub sent_unix_ms: u64,
     /// See `Input::DiskSpace`.
     pub spare_disk_bytes: u64,
+    /// How long writes to its log have recently taken; None: unknown.
+    pub sync_ms: Option<u64>,
     /// It has a state, and knows of no damage.
     pub is_intact: bool,
 }
@@ -258,6 +260,7 @@ pub enum Output {
         offers: Option<SnapshotId>,
         /// See `PeerReport`.
         spare_disk_bytes: u64,
+        sync_ms: Option<u64>,
     },
     /// Send the leader `Input::PullProgress`. May be lost.
     SendProgress { to: NodeId, id: SnapshotId, index: Index, source: NodeId, wants_new_offer: bool },

@@ -41,6 +41,21 @@ impl Core {
             && !self.writes.is_hanging(&self.cx)
     }
 
+    /// See `disk_speed.rs`.
+    pub(super) fn hand_over_if_slow(&mut self) {
+        let (cx, speed) = (&mut self.cx, &mut self.writes.speed);
+        if !cx.leads() || cx.raw.raft.lead_transferee.is_some() {
+            return;
+        }
+        let sync_ms_max = speed.successor_sync_ms_max(cx.now.monotonic_ms);
+        let Some(to) = sync_ms_max.and_then(|ms| self.membership.fastest_successor(cx, ms)) else {
+            return;
+        };
+        slog::warn!(cx.logger, "the disk is slow: handing the leadership over"; "to" => to.0, "sync_ms" => speed.sync_ms());
+        speed.note_handover(cx.now.monotonic_ms);
+        cx.raw.transfer_leader(to.0);
+    }
+
     /// Reports changes of role, term, leader and membership, and acts on them.
     pub(super) fn update_status(&mut self) {
         let (raft, node) = (&self.cx.raw.raft, self.cx.config.node);

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Entry, Message};
 
 use super::context::Context;
+use super::disk_speed::DiskSpeed;
 use super::wire::encode_entry;
 use super::{HardState, LogWrite, Output};
 use crate::types::Index;
@@ -30,6 +31,9 @@ pub(super) struct LogWrites {
     messages: VecDeque<(u64, Message)>,
     /// Committed entries to apply once a write is durable.
     entries: VecDeque<(u64, Output)>,
+    pub speed: DiskSpeed,
+    /// When the last write became durable.
+    durable_ms: u64,
 }
 
 struct Write {
@@ -39,6 +43,7 @@ struct Write {
     /// Index of the last entry in this write, without entries that a later write replaces; 0: none.
     last: Index,
     requested_ms: u64,
+    bytes: usize,
 }
 
 impl LogWrites {
@@ -53,6 +58,8 @@ impl LogWrites {
             writes: VecDeque::new(),
             messages: VecDeque::new(),
             entries: VecDeque::new(),
+            speed: DiskSpeed::default(),
+            durable_ms: 0,
         }
     }
 
@@ -98,7 +105,8 @@ impl LogWrites {
         self.newest += 1;
         let (number, requested_ms) = (self.newest, cx.now.monotonic_ms);
         let last = entries.last().map_or(0, |entry| entry.index);
-        self.writes.push_back(Write { number, ready, last, requested_ms });
+        let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        self.writes.push_back(Write { number, ready, last, requested_ms, bytes });
         self.written_commit = self.hard_state.commit;
         let entries = entries.iter().map(encode_entry).collect();
         let write = LogWrite { entries, hard_state: Some(self.hard_state) };
@@ -123,6 +131,7 @@ impl LogWrites {
     pub fn note_durable(&mut self, cx: &mut Context, number: u64) -> Vec<Message> {
         assert!(number <= self.newest, "write {number} was never requested");
         self.durable = self.durable.max(number);
+        self.measure(cx.now.monotonic_ms, number);
         let mut ready = 0;
         while self.writes.front().is_some_and(|write| write.number <= number) {
             let write = self.writes.pop_front().expect("the queue has a first element");
@@ -132,6 +141,27 @@ impl LogWrites {
         cx.raw.on_persist_ready(ready);
         cx.outputs.extend(take_ready(&mut self.entries, number));
         take_ready(&mut self.messages, number)
+    }
+
+    /// The writes up to `number` were one group, which began when the one before it had ended.
+    fn measure(&mut self, now_ms: u64, number: u64) {
+        let Some(first) = self.writes.front().filter(|first| first.number <= number) else {
+            return;
+        };
+        let began_ms = first.requested_ms.max(std::mem::replace(&mut self.durable_ms, now_ms));
+        let bytes = self
+            .writes
+            .iter()
+            .take_while(|write| write.number <= number)
+            .map(|write| write.bytes)
+            .sum();
+        self.speed.note_write(now_ms, now_ms.saturating_sub(began_ms), bytes);
+    }
+
+    /// How long writes have recently taken, or how long a hanging one has.
+    pub fn sync_ms(&self, cx: &Context) -> Option<u64> {
+        let hanging = self.writes.front().filter(|write| cx.is_hanging_since(write.requested_ms));
+        hanging.map(|write| cx.now.monotonic_ms - write.requested_ms).or(self.speed.sync_ms())
     }
 
     /// Delays a message until all writes are durable. Returns it at once if they already are.

@@ -42,6 +42,7 @@ struct Contact {
     /// When that was measured.
     clock_tick: u64,
     spare_disk_bytes: u64,
+    sync_ms: Option<u64>,
     is_intact: bool,
 }
 
@@ -86,14 +87,21 @@ impl Membership {
         if !self.conf_state.contains(from) {
             return;
         }
-        let PeerReport { sent_unix_ms, spare_disk_bytes, is_intact } = report;
+        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, is_intact } = report;
         let clock_offset_ms = sent_unix_ms.wrapping_sub(cx.now.monotonic_ms).cast_signed();
         let tick = self.ticks;
-        let measured =
-            Contact { tick, clock_offset_ms, clock_tick: tick, spare_disk_bytes, is_intact };
+        let measured = Contact {
+            tick,
+            clock_offset_ms,
+            clock_tick: tick,
+            spare_disk_bytes,
+            sync_ms,
+            is_intact,
+        };
         let contact = self.contacts.entry(from).or_insert(measured);
         (contact.tick, contact.spare_disk_bytes, contact.is_intact) =
             (tick, spare_disk_bytes, is_intact);
+        contact.sync_ms = sync_ms;
         // A delay lets the member's clock seem slow, so the fastest message is the best measurement.
         if clock_offset_ms >= contact.clock_offset_ms
             || contact.clock_tick + (cx.config.election_ticks as u64) < tick
@@ -161,6 +169,25 @@ impl Membership {
 
     fn has_disk_space(&self, node: NodeId) -> bool {
         self.contacts.get(&node).is_some_and(|contact| contact.spare_disk_bytes > 0)
+    }
+
+    /// The voter with the fastest disk, among those that could lead at once and are at least this fast.
+    pub fn fastest_successor(&self, cx: &Context, sync_ms_max: u64) -> Option<NodeId> {
+        let fit = self.contacts.iter().filter(|(node, contact)| {
+            self.is_voter(**node) && self.is_caught_up(cx, **node) && contact.is_intact
+        });
+        let (sync_ms, node) =
+            fit.filter_map(|(node, contact)| Some((contact.sync_ms?, *node))).min()?;
+        (sync_ms <= sync_ms_max).then_some(node)
+    }
+
+    /// The other members from which no message has recently arrived. Only a leader hears from all.
+    pub fn silent_members(&self, cx: &Context) -> Vec<NodeId> {
+        let members =
+            self.conf_state.voters.iter().chain(&self.conf_state.learners).map(|id| NodeId(*id));
+        members
+            .filter(|node| cx.leads() && *node != cx.config.node && !self.is_reachable(cx, *node))
+            .collect()
     }
 
     /// Whether this node can reach a majority of the voters without counting itself.

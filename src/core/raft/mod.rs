@@ -14,6 +14,7 @@ mod config;
 mod context;
 mod core;
 mod disk_space;
+mod disk_speed;
 mod flow_control;
 mod install;
 mod io;

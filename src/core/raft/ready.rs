@@ -75,8 +75,8 @@ impl Core {
             }
             let urgent = !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
             let bytes = encode_message(&message);
-            let spare_disk_bytes = self.disk.spare_bytes;
-            let output = Output::Send { to, urgent, bytes, offers, spare_disk_bytes };
+            let (spare_disk_bytes, sync_ms) = (self.disk.spare_bytes, self.sync_ms());
+            let output = Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms };
             self.cx.outputs.push_back(output);
         }
     }

@@ -79,12 +79,17 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             sent_unix_ms: now.unix_ms,
             spare_disk_bytes: 0,
             mark: None,
+            sync_ms: None,
         };
         match output {
-            Output::Send { to, urgent, bytes, offers, spare_disk_bytes } => {
+            Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms } => {
                 let mark = self.snapshots.live.health.mark();
-                let frame =
-                    Envelope { spare_disk_bytes, mark, ..frame(envelope::Body::Raft(bytes)) };
+                let frame = Envelope {
+                    spare_disk_bytes,
+                    sync_ms,
+                    mark,
+                    ..frame(envelope::Body::Raft(bytes))
+                };
                 runtime.send(to, urgent, frame, offers)
             }
             Output::SendProgress { to, id, index, source, wants_new_offer } => {

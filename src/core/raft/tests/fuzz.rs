@@ -166,7 +166,12 @@ fn conversations_with_a_node() {
         let mut nodes = [Tester::leader(), Tester::follower(2), Tester::follower(3)];
         for (to, bytes) in messages.into_iter().take(32) {
             let from = decode_message(&bytes).map_or(1, |message| message.from);
-            let report = PeerReport { sent_unix_ms: from, spare_disk_bytes: from, is_intact: true };
+            let report = PeerReport {
+                sent_unix_ms: from,
+                spare_disk_bytes: from,
+                sync_ms: Some(from),
+                is_intact: true,
+            };
             let input = Input::Message { from: NodeId(from), bytes, report, embedded: None };
             match nodes[to as usize - 1].try_input(input) {
                 Ok(()) => verdict = Verdict::Accepted,

@@ -293,8 +293,12 @@ impl Tester {
     fn message_input(&self, message: &Message) -> Input {
         let (from, bytes) = (NodeId(message.from), encode_message(message));
         let sent_unix_ms = self.now.unix_ms.saturating_add_signed(self.ahead_ms);
-        let report =
-            PeerReport { sent_unix_ms, spare_disk_bytes: self.peer_disk_bytes, is_intact: true };
+        let report = PeerReport {
+            sent_unix_ms,
+            spare_disk_bytes: self.peer_disk_bytes,
+            sync_ms: None,
+            is_intact: true,
+        };
         Input::Message { from, bytes, report, embedded: None }
     }
 
