@@ -1,0 +1,207 @@
+//! The table of all health conditions. The status, its check, the metrics, the log and the console show
+//! conditions only through this table, so a new row appears in all of them.
+
+pub use crate::v1::health_condition::Severity;
+
+macro_rules! conditions {
+    ($(#[doc = $meaning:literal] $variant:ident = $name:literal, $severity:ident, after $seconds:literal s, $advice:literal;)*) => {
+        /// The kind of a health condition. The names are stable.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum ConditionCode {
+            $(#[doc = $meaning] $variant,)*
+        }
+
+        impl ConditionCode {
+            /// All codes, in the order in which causes come before their effects.
+            pub const ALL: &[ConditionCode] = &[$(ConditionCode::$variant),*];
+
+            /// The name, like `node_unreachable`.
+            pub fn as_str(self) -> &'static str {
+                match self { $(ConditionCode::$variant => $name,)* }
+            }
+
+            /// How urgent it is.
+            pub fn severity(self) -> Severity {
+                match self { $(ConditionCode::$variant => Severity::$severity,)* }
+            }
+
+            /// It is reported once it has been true for this time, in milliseconds.
+            pub fn grace_ms(self) -> u64 {
+                match self { $(ConditionCode::$variant => $seconds * 1_000,)* }
+            }
+
+            /// One sentence that says when it is true.
+            pub fn meaning(self) -> &'static str {
+                match self { $(ConditionCode::$variant => $meaning.trim_ascii(),)* }
+            }
+
+            /// What an operator should do.
+            pub fn advice(self) -> &'static str {
+                match self { $(ConditionCode::$variant => $advice,)* }
+            }
+        }
+    };
+}
+
+conditions! {
+    /// A node does not answer.
+    NodeUnreachable = "node_unreachable", Warning, after 5 s,
+        "start it, or repair its network; if it is lost: `ratoon node remove`, and add a new node";
+    /// A node knows no leader, so it refuses writes and linearizable reads.
+    NoLeader = "no_leader", Critical, after 5 s,
+        "a majority of the voters must run and reach each other; `ratoon status` shows the channels";
+    /// The loss of one more voter would stop the cluster.
+    MajorityAtRisk = "majority_at_risk", Warning, after 5 s,
+        "bring back or replace the missing voters, and stop no other one until then";
+    /// The cluster has fewer than three voters, so it would not survive the loss of one.
+    TooFewVoters = "too_few_voters", Notice, after 0 s,
+        "add nodes with `ratoon token create`, unless a backup or another cluster can replace this one";
+    /// Only one of the two channels to a node works.
+    ChannelBlocked = "channel_blocked", Warning, after 0 s,
+        "the node runs; check that UDP datagrams of 1,200 bytes pass in both directions";
+    /// The raft channel to a node loses 3 % of its packets or more.
+    ChannelLossy = "channel_lossy", Notice, after 20 s,
+        "the cluster works, but writes take longer; check the network between these nodes";
+    /// The disk of a node has only its reserve left.
+    DiskFull = "disk_full", Critical, after 0 s,
+        "delete data, or enlarge the disk; `ratoon du` shows what uses it";
+    /// The data of a node may grow by less than a fifth, or by less than four times its reserve.
+    DiskFilling = "disk_filling", Warning, after 0 s,
+        "enlarge the disk before it is full; `ratoon du` shows what uses it";
+    /// Writes to the raft log of a node usually take 100 ms or more.
+    DiskSlow = "disk_slow", Warning, after 10 s,
+        "check the disk, and what else uses it; a leader hands over to a faster voter by itself";
+    /// A node uses more memory than its setting permits.
+    MemoryHigh = "memory_high", Warning, after 30 s,
+        "raise memory.bytes_max, or lower the caches in the section [storage]";
+    /// The leader has entries that no majority confirms.
+    CommitsStalled = "commits_stalled", Critical, after 10 s,
+        "check the disks of the followers, and the network to them";
+    /// Writes usually wait 250 ms or more for a majority.
+    CommitsSlow = "commits_slow", Notice, after 15 s,
+        "look for slow disks and long round trips in `ratoon status`; the log has the slow requests";
+    /// A node has refused requests of a client, because too many were in progress.
+    ClientOverloading = "client_overloading", Warning, after 0 s,
+        "let the client send less at once, or disable it: `ratoon client disable`";
+    /// A node was last up to date more than 10 s ago.
+    DataOld = "data_old", Warning, after 0 s,
+        "it is cut off, too slow for the load, or receives a snapshot; its stale reads are this old";
+    /// A node that needs a snapshot receives none.
+    TransferStalled = "transfer_stalled", Warning, after 30 s,
+        "`ratoon transfer list` shows more; the transfer continues by itself once the cause is gone";
+    /// The clock of a machine differs from that of the cluster by more than 10 s.
+    ClockWrong = "clock_wrong", Warning, after 10 s,
+        "repair the time synchronisation of that machine";
+    /// The clock went ahead by up to a week, usually because all nodes were off.
+    ClockUnconfirmed = "clock_unconfirmed", Notice, after 0 s,
+        "if the clock is right: `ratoon clock confirm`, or wait a day; if not: correct it";
+    /// The clock went ahead by more than a week.
+    ClockJumped = "clock_jumped", Warning, after 0 s,
+        "if the clock is right: `ratoon clock confirm`; if not: correct it within a day, before data expires";
+    /// A certificate for HTTP or S3 is in the last fifth of its life, and ends within 14 days.
+    CertificateExpiring = "certificate_expiring", Warning, after 0 s,
+        "renew it; the node loads the new files without a restart";
+    /// A certificate for HTTP or S3 has expired.
+    CertificateExpired = "certificate_expired", Critical, after 0 s,
+        "renew it; the node loads the new files without a restart";
+    /// Nodes have different data, and no majority agrees.
+    ReplicasDisputed = "replicas_disputed", Critical, after 0 s,
+        "decide which node is right: see docs/operating/scrub.md";
+    /// The raft log of a node cannot be read.
+    LogDamaged = "log_damaged", Critical, after 0 s,
+        "replace the node before it restarts";
+    /// A node has found damage in its data, and repairs it.
+    StateDamaged = "state_damaged", Warning, after 0 s,
+        "it repairs itself from the other nodes; check its disk";
+    /// A damaged node cannot repair itself.
+    RepairFailing = "repair_failing", Critical, after 0 s,
+        "it tries again by itself; see docs/operating/scrub.md";
+    /// Content of files has no intact copy.
+    PacksDamaged = "packs_damaged", Critical, after 0 s,
+        "upload or restore their files again";
+    /// A node lacks content of files, and receives none.
+    PacksMissing = "packs_missing", Warning, after 30 s,
+        "check its disk space and its bulk channels; `ratoon status --jobs` shows the last failure";
+    /// No full scrub has ended for twice its interval, plus a day.
+    ScrubOverdue = "scrub_overdue", Warning, after 30 s,
+        "raise scrub.bytes_per_second_max, or run `ratoon scrub`";
+    /// The last backup has failed, or its store has lost an object.
+    BackupFailing = "backup_failing", Warning, after 0 s,
+        "check the store and its credentials; `ratoon backup list` shows more";
+    /// A destination has no backup yet, or its last one is too old or unproved.
+    BackupLate = "backup_late", Warning, after 0 s,
+        "`ratoon backup list` shows the progress; check the rate limit and the store";
+    /// A mirror or a fetch does not reach its source.
+    MirrorDisconnected = "mirror_disconnected", Warning, after 30 s,
+        "check the network and `ratoon remote list`; it continues by itself";
+    /// The source or this cluster refuses the work of a mirror or a fetch.
+    MirrorFailing = "mirror_failing", Warning, after 0 s,
+        "`ratoon mirror list` shows what to do; it continues by itself once the cause is gone";
+    /// The source of a mirror has another history than the one that it received.
+    MirrorDiverged = "mirror_diverged", Critical, after 0 s,
+        "decide which side is right: see docs/operating/mirrors.md";
+    /// A mirror has no content of its source yet.
+    MirrorEmpty = "mirror_empty", Warning, after 0 s,
+        "wait for the first copy; `ratoon mirror list` shows its progress";
+    /// A mirror is more than a minute behind its source.
+    MirrorLagging = "mirror_lagging", Warning, after 0 s,
+        "the link is too slow for the changes, or a large file is on its way; `ratoon mirror list` shows which";
+    /// A mirror was promoted by force, and its former source may still accept writes.
+    SourceUnfenced = "source_unfenced", Critical, after 0 s,
+        "stop the writers of the former source, or run `ratoon mirror fence` there";
+    /// A scope refuses writes, because its mirror was promoted.
+    SourceFenced = "source_fenced", Notice, after 0 s,
+        "`ratoon mirror create` makes it follow the new source";
+    /// A mirror in another cluster is more than a minute behind this one, or beyond its maximum lag.
+    FollowerBehind = "follower_behind", Warning, after 0 s,
+        "run `ratoon status` in that cluster; if it is gone for good: `ratoon slot drop`";
+    /// A slot no longer has the changes that its reader needs.
+    SlotLost = "slot_lost", Warning, after 0 s,
+        "its reader must read everything again; if it is gone: `ratoon slot drop`";
+    /// A namespace uses 95 % of its quota or more.
+    QuotaReached = "quota_reached", Warning, after 0 s,
+        "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace quota`";
+    /// A background job keeps failing.
+    JobFailing = "job_failing", Warning, after 30 s,
+        "it is repeated by itself; `ratoon status --jobs` shows all jobs";
+}
+
+impl ConditionCode {
+    /// Finds a code by its name.
+    pub fn parse(name: &str) -> Option<ConditionCode> {
+        ConditionCode::ALL.iter().copied().find(|code| code.as_str() == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_has_the_row_of_every_code() {
+        let page = include_str!("../../../docs/operating/health.md");
+        let row = |code: &ConditionCode| {
+            let (name, severity, seconds) =
+                (code.as_str(), code.severity().name(), code.grace_ms() / 1_000);
+            format!(
+                "| `{name}` | {severity} | {seconds} s | {} | {} |\n",
+                code.meaning(),
+                code.advice()
+            )
+        };
+        let table: String = ConditionCode::ALL.iter().map(row).collect();
+        assert!(
+            page.contains(&format!("|---|\n{table}\n")),
+            "docs/operating/health.md needs these rows:\n{table}"
+        );
+    }
+
+    #[test]
+    fn names_are_unique() {
+        assert!(
+            ConditionCode::ALL
+                .iter()
+                .all(|code| ConditionCode::parse(code.as_str()) == Some(*code))
+        );
+    }
+}

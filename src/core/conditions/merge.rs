@@ -1,0 +1,108 @@
+//! Combines the conditions of all nodes into the list that a client sees.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{Finding, node_name};
+use crate::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
+use crate::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
+use crate::types::ConditionCode;
+
+/// By then, the others have connected to a node that has started.
+const STARTING_MS: u64 = HANDSHAKE_MS_MAX + CHANNEL_DOWN_MS;
+
+/// Each condition once, with its highest age; the most severe first.
+pub fn of_cluster(status: &StatusResponse) -> Vec<HealthCondition> {
+    let reported = status.nodes.iter().flat_map(|node| &node.conditions);
+    let reported =
+        reported.filter(|condition| !is_about_starting_node(condition, &status.nodes)).cloned();
+    let mut all: Vec<HealthCondition> = seen_by_caller(status).chain(reported).collect();
+    all.sort_by_key(|condition| condition.age_ms);
+    let position = |condition: &HealthCondition| {
+        (
+            Reverse(condition.severity),
+            ConditionCode::parse(&condition.code),
+            condition.subject.clone(),
+        )
+    };
+    let oldest: BTreeMap<_, _> =
+        all.into_iter().map(|condition| (position(&condition), condition)).collect();
+    oldest.into_values().collect()
+}
+
+/// These need no grace: the request of the client has met them.
+fn seen_by_caller(status: &StatusResponse) -> impl Iterator<Item = HealthCondition> {
+    let leaderless =
+        status.nodes.iter().filter(|node| status.leader == 0 && node.reachable && node.leader == 0);
+    let leaderless =
+        leaderless.map(|node| (ConditionCode::NoLeader, node.id, "knows no leader".to_owned()));
+    let silent = status.nodes.iter().filter(|node| !node.reachable).map(|node| {
+        let rest = match node.matched_index {
+            0 => "is unreachable".to_owned(),
+            index => format!("is unreachable; it has the log up to index {index}"),
+        };
+        (ConditionCode::NodeUnreachable, node.id, rest)
+    });
+    leaderless.chain(silent).map(|(code, id, rest)| {
+        Finding::new(code, node_name(id), format!("node {id} {rest}")).condition(0)
+    })
+}
+
+fn is_about_starting_node(condition: &HealthCondition, nodes: &[NodeStatus]) -> bool {
+    let mut starting = nodes.iter().filter(|node| node.reachable && node.uptime_ms <= STARTING_MS);
+    condition.code == ConditionCode::NodeUnreachable.as_str()
+        && starting.any(|node| node_name(node.id) == condition.subject)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u64, conditions: &[(ConditionCode, &str, u64)]) -> NodeStatus {
+        let condition = |(code, subject, age_ms): &(ConditionCode, &str, u64)| {
+            Finding::new(*code, subject, String::new()).condition(*age_ms)
+        };
+        NodeStatus {
+            id,
+            reachable: true,
+            leader: 1,
+            uptime_ms: 60_000,
+            conditions: conditions.iter().map(condition).collect(),
+            ..Default::default()
+        }
+    }
+
+    fn merged(nodes: Vec<NodeStatus>) -> Vec<String> {
+        let all = of_cluster(&StatusResponse { leader: 1, nodes, ..Default::default() });
+        all.iter()
+            .map(|found| format!("{} {} {}", found.code, found.subject, found.age_ms))
+            .collect()
+    }
+
+    #[test]
+    fn what_several_nodes_report_appears_once_and_the_worst_comes_first() {
+        let first =
+            node(1, &[(ConditionCode::SlotLost, "a/s", 5), (ConditionCode::SlotLost, "a/t", 1)]);
+        let second =
+            node(2, &[(ConditionCode::SlotLost, "a/s", 9), (ConditionCode::DiskFull, "node 2", 1)]);
+        assert_eq!(
+            merged(vec![first, second]),
+            ["disk_full node 2 1", "slot_lost a/s 9", "slot_lost a/t 1"]
+        );
+    }
+
+    #[test]
+    fn a_node_is_unreachable_as_soon_as_it_does_not_answer_and_until_it_does() {
+        assert_eq!(
+            merged(vec![node(1, &[]), NodeStatus { id: 2, ..Default::default() }]),
+            ["node_unreachable node 2 0"]
+        );
+        let missing = || node(1, &[(ConditionCode::NodeUnreachable, "node 2", 7)]);
+        assert!(merged(vec![missing(), NodeStatus { uptime_ms: 500, ..node(2, &[]) }]).is_empty());
+        assert_eq!(
+            merged(vec![missing(), node(2, &[])]),
+            ["node_unreachable node 2 7"],
+            "a partial partition"
+        );
+    }
+}

@@ -1,0 +1,141 @@
+//! The one model of health. Rules turn the status and the state of a node into *findings*. A finding that
+//! lasts becomes a *condition*, which the status, its check, the metrics, the log and the console show.
+//!
+//! | to | see |
+//! |---|---|
+//! | add a kind of condition | `ConditionCode`, and a rule in `node.rs` or `cluster.rs` |
+//! | know when a finding becomes a condition, and when that ends | `tracker.rs` |
+//! | know what a client sees of several nodes | `merge.rs` |
+
+mod cluster;
+mod merge;
+mod node;
+mod tracker;
+
+use parking_lot::Mutex;
+use slog::Logger;
+
+use self::tracker::{Change, Tracker};
+use crate::kv::View;
+use crate::proto::v1::{self, HealthCondition};
+use crate::types::{CommitTime, ConditionCode, Now, Severity, ShownDuration};
+
+pub use merge::of_cluster;
+
+/// A node with older data reports that, and does not judge the cluster by its state.
+const DATA_AGE_MS_MAX: u64 = 10_000;
+
+/// Something that is true now.
+#[derive(Clone, PartialEq, Debug)]
+struct Finding {
+    code: ConditionCode,
+    subject: String,
+    message: String,
+    /// It is known to have been true for this time already.
+    age_ms: u64,
+    /// While this changes, the finding is no problem: its grace begins again.
+    progress: u64,
+}
+
+impl Finding {
+    fn new(code: ConditionCode, subject: impl ToString, message: String) -> Finding {
+        Finding { code, subject: subject.to_string(), message, age_ms: 0, progress: 0 }
+    }
+
+    fn aged(self, age_ms: u64) -> Finding {
+        Finding { age_ms, ..self }
+    }
+
+    fn unless_changing(self, progress: u64) -> Finding {
+        Finding { progress, ..self }
+    }
+
+    fn condition(&self, age_ms: u64) -> HealthCondition {
+        HealthCondition {
+            code: self.code.as_str().to_owned(),
+            severity: self.code.severity().into(),
+            subject: self.subject.clone(),
+            message: self.message.clone(),
+            advice: self.code.advice().to_owned(),
+            age_ms,
+        }
+    }
+}
+
+/// All that the rules read.
+pub struct Observation<'a> {
+    pub status: &'a v1::NodeStatus,
+    /// None: the node has no state that it may use.
+    pub state: Option<&'a dyn View>,
+    pub local_time: Now,
+    pub now: CommitTime,
+    /// See `ScrubOptions::every_ms`.
+    pub scrub_every_ms: u64,
+}
+
+/// The conditions that one node reports.
+#[derive(Default)]
+pub struct Conditions(Mutex<Trackers>);
+
+#[derive(Default)]
+struct Trackers {
+    of_node: Tracker,
+    /// Stays as it is while the node cannot tell.
+    of_cluster: Tracker,
+}
+
+impl Conditions {
+    /// Applies all rules, logs what has begun or ended, and returns the list.
+    pub fn update(&self, observation: &Observation<'_>, logger: &Logger) -> Vec<HealthCondition> {
+        let now_ms = observation.local_time.monotonic_ms;
+        let is_current =
+            observation.status.data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX);
+        let state = observation.state.filter(|_| is_current);
+        // A row that cannot be read is damage, which the status reports.
+        let of_cluster = state.and_then(|view| cluster::findings(view, observation).ok());
+        let of_node = node::findings(observation.status, observation.local_time);
+        let mut trackers = self.0.lock();
+        let mut changes = trackers.of_node.update(now_ms, of_node);
+        changes.extend(
+            of_cluster.into_iter().flat_map(|found| trackers.of_cluster.update(now_ms, found)),
+        );
+        changes.iter().for_each(|change| log(logger, change));
+        drop(trackers);
+        self.list(now_ms)
+    }
+
+    /// As of the last update.
+    pub fn list(&self, now_ms: u64) -> Vec<HealthCondition> {
+        let trackers = self.0.lock();
+        trackers.of_node.conditions(now_ms).chain(trackers.of_cluster.conditions(now_ms)).collect()
+    }
+}
+
+fn log(logger: &Logger, change: &Change) {
+    let (Change::Began(condition) | Change::Ended(condition)) = change;
+    let logger = logger.new(
+        slog::o!("subject" => condition.subject.clone(), "condition" => condition.code.clone()),
+    );
+    let HealthCondition { message, advice, age_ms, .. } = condition;
+    match (change, condition.severity()) {
+        (Change::Ended(_), _) => {
+            slog::info!(logger, "a condition has ended"; "after" => %seconds(*age_ms))
+        }
+        (Change::Began(_), Severity::Notice) => {
+            slog::info!(logger, "{message}"; "advice" => advice)
+        }
+        (Change::Began(_), severity) => {
+            slog::warn!(logger, "{message}"; "advice" => advice, "severity" => severity.name())
+        }
+    }
+}
+
+/// Without the milliseconds.
+fn seconds(ms: u64) -> ShownDuration {
+    ShownDuration(ms / 1_000 * 1_000)
+}
+
+/// The subject of all conditions about one node, whichever node reports them.
+fn node_name(id: u64) -> String {
+    format!("node {id}")
+}

@@ -1,0 +1,144 @@
+//! Turns findings into conditions, so that short disturbances are not reported.
+//!
+//! | a finding | becomes |
+//! |---|---|
+//! | is new, or has made progress | pending |
+//! | is pending, and has lasted for the grace of its code | a condition |
+//! | is absent | forgotten; a measurement that varies must first be absent for a while |
+
+use std::collections::BTreeMap;
+
+use super::Finding;
+use crate::proto::v1::HealthCondition;
+use crate::types::ConditionCode;
+
+const LINGER_MS: u64 = 12_000;
+
+#[derive(PartialEq, Debug)]
+pub(super) enum Change {
+    Began(HealthCondition),
+    Ended(HealthCondition),
+}
+
+#[derive(Default)]
+pub(super) struct Tracker(BTreeMap<(ConditionCode, String), Tracked>);
+
+struct Tracked {
+    finding: Finding,
+    first_seen_ms: u64,
+    last_seen_ms: u64,
+    is_condition: bool,
+}
+
+impl Tracked {
+    fn age_ms(&self, now_ms: u64) -> u64 {
+        let known_ms = self.finding.age_ms.saturating_add(now_ms.saturating_sub(self.last_seen_ms));
+        known_ms.max(now_ms.saturating_sub(self.first_seen_ms))
+    }
+
+    fn condition(&self, now_ms: u64) -> HealthCondition {
+        self.finding.condition(self.age_ms(now_ms))
+    }
+
+    fn has_ended(&self, now_ms: u64, found: Option<&Finding>) -> bool {
+        use ConditionCode::{ChannelLossy, CommitsSlow, DiskSlow};
+        match found {
+            Some(found) => found.progress != self.finding.progress,
+            None if matches!(self.finding.code, ChannelLossy | CommitsSlow | DiskSlow) => {
+                self.last_seen_ms + LINGER_MS <= now_ms
+            }
+            None => true,
+        }
+    }
+}
+
+impl Tracker {
+    /// `findings` are all that is true now. Of several with one code and subject, the last counts.
+    pub fn update(&mut self, now_ms: u64, findings: Vec<Finding>) -> Vec<Change> {
+        let found: BTreeMap<_, _> = findings
+            .into_iter()
+            .map(|finding| ((finding.code, finding.subject.clone()), finding))
+            .collect();
+        let ended = self.0.extract_if(.., |key, tracked| tracked.has_ended(now_ms, found.get(key)));
+        let ended = ended.filter(|(_, tracked)| tracked.is_condition);
+        let mut changes: Vec<Change> =
+            ended.map(|(_, tracked)| Change::Ended(tracked.condition(now_ms))).collect();
+        for (key, finding) in found {
+            let (first_seen_ms, was_condition) = self
+                .0
+                .get(&key)
+                .map_or((now_ms, false), |known| (known.first_seen_ms, known.is_condition));
+            let mut tracked = Tracked {
+                finding,
+                first_seen_ms,
+                last_seen_ms: now_ms,
+                is_condition: was_condition,
+            };
+            if !was_condition && tracked.age_ms(now_ms) >= tracked.finding.code.grace_ms() {
+                tracked.is_condition = true;
+                changes.push(Change::Began(tracked.condition(now_ms)));
+            }
+            self.0.insert(key, tracked);
+        }
+        changes
+    }
+
+    pub fn conditions(&self, now_ms: u64) -> impl Iterator<Item = HealthCondition> {
+        self.0
+            .values()
+            .filter(|tracked| tracked.is_condition)
+            .map(move |tracked| tracked.condition(now_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One character for each second: `x` is the finding, a digit is the finding with this progress, and `.` is
+    /// none. In the result, `B` and `E` are the beginning and the end of a condition.
+    fn changes(finding: &Finding, seconds: &str) -> String {
+        let mut tracker = Tracker::default();
+        let step = |(second, sign): (u64, char)| {
+            let progress = sign.to_digit(10).unwrap_or(0).into();
+            let found =
+                Vec::from_iter((sign != '.').then(|| finding.clone().unless_changing(progress)));
+            match tracker.update(second * 1_000, found)[..] {
+                [] => '.',
+                [Change::Began(_)] => 'B',
+                [Change::Ended(_)] => 'E',
+                _ => '?',
+            }
+        };
+        (0..).zip(seconds.chars()).map(step).collect()
+    }
+
+    fn finding(code: ConditionCode) -> Finding {
+        Finding::new(code, "node 1", String::new())
+    }
+
+    #[test]
+    fn a_finding_must_last_for_its_grace_and_is_then_reported_once() {
+        assert_eq!(
+            changes(&finding(ConditionCode::NoLeader), "xxxx.xxxxxxxx.."),
+            "..........B..E."
+        );
+    }
+
+    #[test]
+    fn progress_begins_the_grace_again_and_ends_a_condition() {
+        assert_eq!(changes(&finding(ConditionCode::NoLeader), "1112222222333"), "........B.E..");
+    }
+
+    #[test]
+    fn a_restart_does_not_hide_what_is_known_to_be_old() {
+        assert_eq!(changes(&finding(ConditionCode::MirrorDisconnected).aged(30_000), "x."), "BE");
+    }
+
+    #[test]
+    fn a_varying_measurement_neither_flaps_nor_counts_when_it_is_a_single_peak() {
+        let slow = finding(ConditionCode::DiskSlow);
+        assert_eq!(changes(&slow, "x...x.....x..x............."), "..........B..............E.");
+        assert_eq!(changes(&slow, "xx..............."), ".................");
+    }
+}
