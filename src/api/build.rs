@@ -6,13 +6,14 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 40] = [
+const JSON: [(&str, &[(&str, &str)]); 42] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
     ("Awaited", &[]),
     ("Backup", &[]),
     ("BackupProgress", &[("current_ms", "skip")]),
+    ("CertificateFile", &[]),
     ("Client", &[("name", r#"rename = "client""#)]),
     (
         "Collection",
@@ -23,6 +24,7 @@ const JSON: [(&str, &[(&str, &str)]); 40] = [
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
     ("FileStorage", &[]),
+    ("HealthCondition", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
     ("Integrity", &[]),
     ("Job", &[("state", r#"serialize_with = "crate::proto::json::job_state""#)]),
     ("LayerSpace", &[]),
@@ -44,6 +46,7 @@ const JSON: [(&str, &[(&str, &str)]); 40] = [
             ("role", r#"serialize_with = "crate::proto::json::role""#),
             ("transfers", "skip"),
             ("pins", "skip"),
+            ("conditions", "skip"),
             ("pack_bytes", "skip"),
         ],
     ),

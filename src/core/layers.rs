@@ -19,6 +19,7 @@ const LAYERS: &[&str] = &[
     "state",
     "health",
     "replica",
+    "conditions",
     "host",
     "admin",
     "files",

@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod backup;
 pub mod codec;
+pub mod conditions;
 pub mod files;
 pub mod health;
 pub mod host;

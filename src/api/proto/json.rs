@@ -5,6 +5,7 @@ use data_encoding::HEXLOWER;
 use serde::{Serialize, Serializer};
 
 use super::v1;
+use super::v1::health_condition::Severity;
 
 /// `NAMESPACE/NAME`.
 impl Serialize for v1::CollectionName {
@@ -36,6 +37,21 @@ impl v1::NodeRole {
             v1::NodeRole::Candidate => "candidate",
             v1::NodeRole::Leader => "leader",
             v1::NodeRole::Unspecified => "unknown",
+        }
+    }
+}
+
+pub fn severity<S: Serializer>(severity: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(Severity::try_from(*severity).unwrap_or_default().name())
+}
+
+impl Severity {
+    /// The name of the severity in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Notice => "notice",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
         }
     }
 }

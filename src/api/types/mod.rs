@@ -3,6 +3,7 @@
 
 mod bearer;
 mod collection;
+mod condition_code;
 mod escape;
 mod failure;
 mod grants;
@@ -27,6 +28,7 @@ pub use collection::{
     CloneCollection, CreateTag, DeleteRange, Dependants, LinkAction, OnConflict, OpenLease,
     SettingsChange,
 };
+pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};
 pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Right};

@@ -58,6 +58,8 @@ pub enum JobId {
     Packs,
     /// Keeps the entries that the next backup needs.
     LogRetention,
+    /// Logs the health conditions that begin and end.
+    Conditions,
     Collector,
     Scrub,
     Backup {
@@ -81,6 +83,7 @@ impl JobId {
             JobId::Repair => ("repair", String::new()),
             JobId::Packs => ("packs", String::new()),
             JobId::LogRetention => ("log-retention", String::new()),
+            JobId::Conditions => ("conditions", String::new()),
             JobId::Collector => ("collector", String::new()),
             JobId::Scrub => ("scrub", String::new()),
             JobId::Backup { url } => ("backup", url.clone()),
@@ -95,6 +98,7 @@ impl JobId {
             JobId::SelfCheck | JobId::Repair | JobId::Scrub | JobId::Backup { .. } => Priority::Low,
             JobId::Packs
             | JobId::LogRetention
+            | JobId::Conditions
             | JobId::Collector
             | JobId::Link(_)
             | JobId::Push { .. } => Priority::Normal,

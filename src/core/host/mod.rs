@@ -23,6 +23,7 @@ pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
 pub use shared::{BackupTraffic, JobState, Signal};
 pub use task::{Priority, Task};
 
+use crate::conditions::Observation;
 use crate::kv::View;
 use crate::objects::Objects;
 use crate::proto::internal::v1::{ScrubAnswer, ScrubCall};
@@ -76,6 +77,8 @@ pub trait Host: Clock {
     async fn wait_until_applied(&self, index: Index) -> Result<(), Failure>;
     /// The entries that this node has applied, plus the requests that it has received. It only grows.
     fn activity(&self) -> u64;
+    /// What this node knows about itself, without its conditions.
+    async fn status(&self) -> v1::NodeStatus;
 
     /// The other node passes the call to `integrity::answer`.
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
@@ -147,6 +150,20 @@ impl dyn Host {
         let (index, reply) = self.propose(request).await?;
         self.wait_until_applied(index).await.map_err(|_| lags_behind(index))?;
         Ok((index, reply))
+    }
+
+    /// Applies the rules of health to the status of this node, and returns its conditions.
+    pub fn conditions(&self, status: &v1::NodeStatus) -> Vec<v1::HealthCondition> {
+        // The status says why a node has no usable state.
+        let state = self.state().ok();
+        let observation = Observation {
+            status,
+            state: state.as_deref(),
+            local_time: self.local_time(),
+            now: self.now(),
+            scrub_every_ms: self.options().scrub.every_ms,
+        };
+        self.jobs().conditions.update(&observation, self.logger())
     }
 
     /// Whether clients keep this cluster busy, so that bulk work should yield to them.

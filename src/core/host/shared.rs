@@ -9,6 +9,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 
 use super::JobBoard;
+use crate::conditions::Conditions;
 use crate::pack::PackId;
 use crate::raft::Input;
 use crate::replica::{Collected, LoadMeter, PackProgress, Pipeline};
@@ -17,6 +18,7 @@ use crate::types::Reply;
 #[derive(Default)]
 pub struct JobState {
     pub board: JobBoard,
+    pub conditions: Conditions,
     /// An entry has given the leader new work.
     pub started: Signal,
     pub load: Mutex<LoadMeter>,

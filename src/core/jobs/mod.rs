@@ -5,6 +5,7 @@
 //! | health, chain, self-check, repair | every node | `integrity` |
 //! | packs | every node | `files` |
 //! | log-retention | every node | `backup` |
+//! | conditions | every node | `conditions.rs` |
 //! | collector | the leader | `collector.rs` |
 //! | scrub | the leader | `integrity` |
 //! | backup | the leader, for each destination | `backup` |
@@ -12,6 +13,7 @@
 //! | push | the node that a client has asked, while that client waits | `links` |
 
 mod collector;
+mod conditions;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +23,7 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 
 use self::collector::Collector;
+use self::conditions::ConditionWatch;
 use crate::backup::{BackupJob, LogRetention};
 use crate::files::Upkeep;
 use crate::host::{Host, Job, JobId, Supervised, Task};
@@ -34,13 +37,14 @@ const CHECK_MS: u64 = 250;
 /// A leader lists its destinations and links this often, and whenever an entry has started work.
 const LISTING_MS: u64 = 5_000;
 
-const ON_EVERY_NODE: [JobId; 6] = [
+const ON_EVERY_NODE: [JobId; 7] = [
     JobId::Health,
     JobId::Chain,
     JobId::SelfCheck,
     JobId::Repair,
     JobId::Packs,
     JobId::LogRetention,
+    JobId::Conditions,
 ];
 
 /// Runs the jobs of a node. They end when this future is dropped.
@@ -107,6 +111,7 @@ fn start(host: &Arc<dyn Host>, id: &JobId) -> Option<Task<()>> {
         JobId::Repair => spawn(host, id, Repair::new(own)),
         JobId::Packs => spawn(host, id, Upkeep::new(own)),
         JobId::LogRetention => spawn(host, id, LogRetention::new(own)),
+        JobId::Conditions => spawn(host, id, ConditionWatch(own)),
         JobId::Collector => spawn(host, id, Collector::new(own)),
         JobId::Scrub => spawn(host, id, Scrubber::new(own)),
         JobId::Backup { url } => spawn(host, id, BackupJob::new(own, url.clone())),

@@ -242,6 +242,19 @@ impl Host for MemoryHost {
         self.began.after(self.elapsed_ms())
     }
 
+    async fn status(&self) -> v1::NodeStatus {
+        let members = self.members();
+        v1::NodeStatus {
+            id: self.id.0,
+            leader: members.iter().find(|member| member.leads()).map_or(0, |leader| leader.id.0),
+            voters: members.iter().map(|member| member.id.0).collect(),
+            spare_disk_bytes: u64::MAX,
+            data_age_ms: Some(0),
+            jobs: self.jobs.board.status(self.local_time()),
+            ..Default::default()
+        }
+    }
+
     fn options(&self) -> &JobOptions {
         &self.options
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use ratoon_core::proto::v1;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
@@ -23,8 +24,9 @@ pub struct CertificateFiles {
     pub key: String,
 }
 
+/// The last usable content of the files.
 #[derive(Debug)]
-struct Resolver {
+pub struct ServedCertificate {
     files: CertificateFiles,
     logger: Logger,
     current: Mutex<Current>,
@@ -47,16 +49,8 @@ impl CertificateFiles {
 
     /// Fails unless the files can be used now. If they become unusable later, for example between the
     /// renewal of the one and the other, the last usable certificate stays.
-    pub fn server_tls(
-        self,
-        protocols: &[&[u8]],
-        logger: Logger,
-    ) -> Result<Arc<rustls::ServerConfig>, String> {
-        let resolver = Arc::new(Resolver::new(self, logger)?);
-        let mut config =
-            rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
-        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        Ok(Arc::new(config))
+    pub fn load(self, logger: Logger) -> Result<Arc<ServedCertificate>, String> {
+        ServedCertificate::new(self, logger).map(Arc::new)
     }
 
     /// Also checks that the key belongs to the certificate.
@@ -72,10 +66,36 @@ impl CertificateFiles {
     }
 }
 
-impl Resolver {
-    fn new(files: CertificateFiles, logger: Logger) -> Result<Resolver, String> {
+impl ServedCertificate {
+    fn new(files: CertificateFiles, logger: Logger) -> Result<ServedCertificate, String> {
         let current = Current { certified: files.read()?, read_at: Instant::now(), problem: None };
-        Ok(Resolver { files, logger, current: Mutex::new(current) })
+        Ok(ServedCertificate { files, logger, current: Mutex::new(current) })
+    }
+
+    pub fn server_tls(self: Arc<Self>, protocols: &[&[u8]]) -> Arc<rustls::ServerConfig> {
+        let mut config =
+            rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(self);
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        Arc::new(config)
+    }
+
+    /// That of the certificate in the chain that ends first. None: none can be parsed.
+    pub fn validity(&self) -> Option<v1::CertificateFile> {
+        let certified = self.certificate(Instant::now());
+        let parsed =
+            certified.cert.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        let unix_ms =
+            |time: x509_parser::time::ASN1Time| time.timestamp().max(0).cast_unsigned() * 1_000;
+        let periods = parsed.map(|(_, certificate)| {
+            (certificate.validity.not_after, certificate.validity.not_before)
+        });
+        let (expires_unix_ms, issued_unix_ms) =
+            periods.map(|(end, start)| (unix_ms(end), unix_ms(start))).min()?;
+        Some(v1::CertificateFile {
+            path: self.files.chain.clone(),
+            issued_unix_ms,
+            expires_unix_ms,
+        })
     }
 
     fn certificate(&self, now: Instant) -> Arc<CertifiedKey> {
@@ -104,7 +124,7 @@ impl Resolver {
     }
 }
 
-impl ResolvesServerCert for Resolver {
+impl ResolvesServerCert for ServedCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.certificate(Instant::now()))
     }
@@ -125,7 +145,8 @@ mod tests {
         std::fs::write(&chain, old.cert.pem()).unwrap();
         std::fs::write(&key, old.signing_key.serialize_pem()).unwrap();
         let files = CertificateFiles::of(&chain, &key).unwrap();
-        let resolver = Resolver::new(files, Logger::root(slog::Discard, slog::o!())).unwrap();
+        let resolver =
+            ServedCertificate::new(files, Logger::root(slog::Discard, slog::o!())).unwrap();
         let served = |intervals| {
             resolver.certificate(Instant::now() + RELOAD_INTERVAL * intervals).cert[0].clone()
         };

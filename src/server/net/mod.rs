@@ -29,7 +29,7 @@ mod tls;
 pub use api_tls::{ApiCertificate, ClientCertificate, api_tls};
 pub use authority::CertificateAuthority;
 pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_certificate};
-pub use certificate_files::CertificateFiles;
+pub use certificate_files::{CertificateFiles, ServedCertificate};
 pub use channel::Channel;
 pub use connection::Connection;
 pub use endpoint::Endpoint;

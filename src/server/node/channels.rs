@@ -1,4 +1,4 @@
-//! Samples both channels to each other node, and logs those that are blocked.
+//! Samples both channels to each other node.
 //! `ratoon_core::replica::PeerChannels` decides what the samples mean.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slog::{Logger, info, warn};
 
 use super::shared::Shared;
 use ratoon_core::proto::v1::PeerChannel;
@@ -53,23 +52,7 @@ fn sample(shared: &Shared) {
     peers.retain(|known, _| others.iter().any(|(node, _)| node == known));
     for (node, addresses) in others {
         let channels = peers.entry(node).or_insert_with(|| PeerChannels::new(node, now_ms));
-        let before = channels.status();
         let raft = shared.peers.sample(node, addresses.raft);
         channels.handle_samples(now_ms, raft, shared.bulk.sample(node, addresses.bulk));
-        for (before, now) in before.iter().zip(channels.status()) {
-            log_change(&shared.logger, before.state(), &now);
-        }
-    }
-}
-
-/// `Peers` logs a node that is unreachable on both channels.
-fn log_change(logger: &Logger, before: State, channel: &PeerChannel) {
-    match (before, channel.state()) {
-        (State::Blocked, State::Blocked) => {}
-        (_, State::Blocked) => warn!(logger, "{}", channel.failure_text();
-            "hint" => "the node runs; check that UDP datagrams of 1,200 bytes pass in both directions"),
-        (State::Blocked, State::Up) => info!(logger, "a blocked channel works again";
-            "channel" => channel.kind().name(), "peer" => channel.peer),
-        _ => {}
     }
 }

@@ -10,6 +10,7 @@ use super::calls::{self, ask_core};
 use super::pending::Outcome;
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
+use crate::net::ServedCertificate;
 use crate::objects::blocking;
 use ratoon_core::admin;
 use ratoon_core::host::{Host, Priority};
@@ -163,6 +164,11 @@ impl Handle {
             scrub: self.scrub_status(),
             ..status::cluster(&self.shared, local).await
         })
+    }
+
+    /// Adds a certificate to the status, so that its expiry becomes a condition.
+    pub fn watch_certificate(&self, certificate: Arc<ServedCertificate>) {
+        self.shared.certificates.lock().push(certificate);
     }
 
     /// None if this node cannot read it.

@@ -21,7 +21,7 @@ use slog::Logger;
 
 use super::packs::NodePacks;
 use super::remote::ClientRemote;
-use super::{Handle, NodeError, calls, runtimes};
+use super::{Handle, NodeError, calls, runtimes, status};
 use crate::objects::{Encrypted, Store};
 
 #[tonic::async_trait]
@@ -104,6 +104,10 @@ impl Host for Handle {
     fn activity(&self) -> u64 {
         // The requests of this node include its reads; the index includes the writes of all nodes.
         self.shared.published.borrow().applied_index + self.shared.pending.count()
+    }
+
+    async fn status(&self) -> v1::NodeStatus {
+        status::observed(&self.shared)
     }
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {

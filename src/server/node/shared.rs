@@ -14,7 +14,7 @@ use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
 use crate::bulk::Transport;
-use crate::net::{ApiCertificate, Identity};
+use crate::net::{ApiCertificate, Identity, ServedCertificate};
 use crate::storage::{self, StateDb};
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
@@ -48,6 +48,8 @@ pub(super) struct Shared {
     pub addresses: Arc<AddressBook>,
     /// The keyring of `live`, for the endpoints.
     pub keyring: watch::Sender<Arc<Keyring>>,
+    /// Those of the listeners for HTTP and S3.
+    pub certificates: parking_lot::Mutex<Vec<Arc<ServedCertificate>>>,
     pub api_certificate: CertificateCache<ApiCertificate>,
     /// The first error sent here ends the node.
     pub failures: mpsc::UnboundedSender<NodeError>,
@@ -73,6 +75,10 @@ pub(super) struct Published {
     pub caught_up_ms: Option<u64>,
     /// Highest log index known to be replicated to each member; empty unless this node leads.
     pub matched: Vec<(NodeId, Index)>,
+    /// See `Core::silent_members`.
+    pub silent_members: Vec<NodeId>,
+    /// See `Core::sync_ms`.
+    pub sync_ms: Option<u64>,
 }
 
 impl Published {
@@ -90,6 +96,8 @@ impl Published {
             spare_disk_bytes: core.spare_disk_bytes(),
             caught_up_ms: core.caught_up_ms(),
             matched: core.matched_indexes(),
+            silent_members: core.silent_members(),
+            sync_ms: core.sync_ms(),
         }
     }
 }

@@ -301,6 +301,7 @@ impl Node {
             salvage: Default::default(),
             live,
             keyring,
+            certificates: Default::default(),
             api_certificate: CertificateCache::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
             files: super::files::Files::open(&options)?,

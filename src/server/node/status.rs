@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::shared::{Published, Shared};
-use super::{calls, process};
+use super::{Handle, calls, process};
 use ratoon_core::proto::v1;
 use ratoon_core::raft::Condition;
 use ratoon_core::replica;
@@ -21,7 +21,16 @@ const DIGEST_POLL: Duration = Duration::from_millis(20);
 /// Number of polls before the digest fails, after 30 s in total.
 const DIGEST_POLLS_MAX: usize = 1500;
 
-pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
+pub(super) fn local(shared: &Arc<Shared>) -> v1::NodeStatus {
+    let status = observed(shared);
+    v1::NodeStatus {
+        conditions: Handle { shared: shared.clone() }.host().conditions(&status),
+        ..status
+    }
+}
+
+/// Without the conditions, which follow from it.
+pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     let published = shared.published.borrow().clone();
     let memory = process::memory();
     let state_bytes =
@@ -61,6 +70,17 @@ pub(super) fn local(shared: &Shared) -> v1::NodeStatus {
         channels: shared.channels.status(),
         pack_bytes: pack_bytes(shared),
         jobs: shared.jobs.board.status(shared.clock.now()),
+        conditions: Vec::new(),
+        leader: published.raft_status.leader.map_or(0, |leader| leader.0),
+        voters: published.raft_status.conf_state.voters.clone(),
+        silent_members: published.silent_members.iter().map(|node| node.0).collect(),
+        sync_ms: published.sync_ms,
+        certificates: shared
+            .certificates
+            .lock()
+            .iter()
+            .filter_map(|served| served.validity())
+            .collect(),
     }
 }
 
@@ -144,12 +164,13 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
         fill_awaited_packs(&others, &mut statuses);
     }
     statuses.sort_by_key(|status| status.id);
-    v1::StatusResponse {
+    let status = v1::StatusResponse {
         cluster_id: shared.identity.cluster().to_string(),
         leader: published.raft_status.leader.map_or(0, |leader| leader.0),
         nodes: statuses,
         ..Default::default()
-    }
+    };
+    v1::StatusResponse { conditions: ratoon_core::conditions::of_cluster(&status), ..status }
 }
 
 /// Sets the matched index of each node. Only the leader knows its followers' progress; any other

@@ -77,8 +77,10 @@ pub async fn serve(
             .hint("check the section [s3] of ratoon.toml")
     };
     let files = CertificateFiles::of(&settings.certificate_file, &settings.key_file);
-    let tls = files.map(|files| files.server_tls(&[], logger.clone())).transpose();
-    let tls = tls.map_err(unusable)?.map(TlsAcceptor::from);
+    let certificate =
+        files.map(|files| files.load(logger.clone())).transpose().map_err(unusable)?;
+    certificate.iter().for_each(|certificate| handle.watch_certificate(certificate.clone()));
+    let tls = certificate.map(|certificate| TlsAcceptor::from(certificate.server_tls(&[])));
     let address =
         settings.listen.parse::<SocketAddr>().map_err(|error| unusable(error.to_string()))?;
     let tcp = TcpListener::bind(address).await.map_err(|error| unusable(error.to_string()))?;

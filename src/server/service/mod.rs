@@ -355,7 +355,7 @@ async fn serve(
     let api_options = api::ApiOptions { listen: config.listen.api, tls };
     let serving = api::serve(
         api_options,
-        http_options(config, logger)?,
+        http_options(config, &node.handle(), logger)?,
         node.handle(),
         logger.clone(),
         listeners.clone(),
@@ -390,15 +390,20 @@ async fn serve(
     }
 }
 
-fn http_options(config: &Config, logger: &Logger) -> Result<api::HttpOptions, Failure> {
+fn http_options(
+    config: &Config,
+    handle: &node::Handle,
+    logger: &Logger,
+) -> Result<api::HttpOptions, Failure> {
     let settings = &config.http;
     let files = CertificateFiles::of(&settings.certificate_file, &settings.key_file);
-    let tls =
-        files.map(|files| files.server_tls(&[b"h2", b"http/1.1"], logger.clone())).transpose();
-    let tls = tls.map_err(|problem| {
-        Failure::new(Code::LocalFault, format!("cannot serve HTTPS: {problem}"))
-            .hint("check the section [http] of ratoon.toml")
-    })?;
+    let certificate =
+        files.map(|files| files.load(logger.clone())).transpose().map_err(|problem| {
+            Failure::new(Code::LocalFault, format!("cannot serve HTTPS: {problem}"))
+                .hint("check the section [http] of ratoon.toml")
+        })?;
+    certificate.iter().for_each(|certificate| handle.watch_certificate(certificate.clone()));
+    let tls = certificate.map(|certificate| certificate.server_tls(&[b"h2", b"http/1.1"]));
     Ok(api::HttpOptions {
         listen: config.listen.http,
         tls,

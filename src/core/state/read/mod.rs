@@ -146,6 +146,11 @@ pub fn pins(view: &dyn View) -> Result<Vec<Pin>, StateError> {
 }
 
 /// All namespaces, sorted by name.
+/// By the clock of the first node.
+pub fn created_unix_ms(view: &dyn View) -> Result<u64, StateError> {
+    Ok(rows::required::<stored::Cluster>(view, &Key::Cluster)?.created_unix_ms)
+}
+
 /// Without their quotas, because counting one reads all its collections.
 pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError> {
     let info = |(name, row): (Name, stored::Namespace)| v1::Namespace {

@@ -1,0 +1,217 @@
+//! The rules that read the replicated state. Only a node that is up to date applies them.
+
+use super::{Finding, Observation, node_name, seconds};
+use crate::kv::View;
+use crate::proto::v1::{self, LinkState};
+use crate::state::{StateError, backups, files, links, read, scrub};
+use crate::types::{ConditionCode as Code, NodeId, ShownSize};
+
+const LAG_MS_MAX: u64 = 60_000;
+const QUOTA_PERCENT_MAX: u64 = 95;
+/// A cycle may take this long, in addition to one more interval.
+const SCRUB_CYCLE_MS: u64 = 24 * 3_600_000;
+
+pub(super) fn findings(
+    view: &dyn View,
+    observation: &Observation<'_>,
+) -> Result<Vec<Finding>, StateError> {
+    let now = observation.now;
+    let mut found = packs(&files::storage(view)?, NodeId(observation.status.id));
+    found.extend(scrubs(&scrub::status(view)?, read::created_unix_ms(view)?, observation));
+    found.extend(backups::list(view, now)?.iter().filter_map(backup));
+    found.extend(links::list_links(view, now)?.iter().filter_map(|(_, status)| link(status)));
+    found.extend(read::list_slots(view, now, |_| true)?.iter().filter_map(slot));
+    for (namespace, quota) in read::list_quotas(view, QUOTA_PERCENT_MAX)? {
+        let [used, limit] = [quota.used_bytes, quota.bytes_max].map(ShownSize);
+        let message = format!("the namespace {namespace} uses {used} of its quota of {limit}");
+        found.push(Finding::new(Code::QuotaReached, namespace, message));
+    }
+    Ok(found)
+}
+
+fn packs(storage: &v1::FileStorage, own: NodeId) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if let count @ 1.. = storage.damaged_packs {
+        let message = format!("{count} packs have no intact copy, and backups may lack them");
+        found.push(Finding::new(Code::PacksDamaged, "", message));
+    }
+    if let lacking @ 1.. = storage.lacking(own).saturating_sub(storage.damaged_packs) {
+        let message = format!("node {own} lacks {lacking} of {} packs of files", storage.packs);
+        let held = storage.held_packs.get(&own.0).copied().unwrap_or(0);
+        found.push(
+            Finding::new(Code::PacksMissing, node_name(own.0), message).unless_changing(held),
+        );
+    }
+    found
+}
+
+fn scrubs(
+    status: &v1::ScrubStatus,
+    created_unix_ms: u64,
+    observation: &Observation<'_>,
+) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if !status.alarm.is_empty() {
+        found.push(Finding::new(Code::ReplicasDisputed, "", status.alarm.clone()));
+    }
+    let last_unix_ms =
+        status.last_cycle.as_ref().map_or(created_unix_ms, |cycle| cycle.finished_unix_ms);
+    // An unconfirmed step of the clock is no time in which a scrub could have run.
+    let passed_ms = observation
+        .now
+        .unix_ms
+        .saturating_sub(last_unix_ms)
+        .saturating_sub(observation.status.clock_unconfirmed_ms);
+    // Only the setting of the leader counts.
+    let leads = observation.status.leader == observation.status.id;
+    if leads
+        && observation.scrub_every_ms > 0
+        && passed_ms > 2 * observation.scrub_every_ms + SCRUB_CYCLE_MS
+    {
+        found.push(Finding::new(
+            Code::ScrubOverdue,
+            "",
+            format!("no full scrub has ended for {}", seconds(passed_ms)),
+        ));
+    }
+    found
+}
+
+fn backup(backup: &v1::Backup) -> Option<Finding> {
+    let has_failed = |progress: &v1::BackupProgress| {
+        progress.failure.is_some() || !progress.missing_object.is_empty()
+    };
+    let code = if backup.progress.as_ref().is_some_and(has_failed) {
+        Code::BackupFailing
+    } else {
+        Code::BackupLate
+    };
+    let message = || format!("backup to {}: {}", backup.url, backup.warning);
+    (!backup.warning.is_empty()).then(|| Finding::new(code, &backup.url, message()))
+}
+
+fn link(link: &v1::Link) -> Option<Finding> {
+    let kind = if link.is_mirror { "mirror" } else { "copy into" };
+    let failure = link.failure.as_ref().map_or("its source is silent", |failure| &failure.message);
+    let found = |code, rest: String| {
+        Finding::new(code, &link.scope, format!("the {kind} {} {rest}", link.scope))
+    };
+    let lag_ms = link.lag_ms.unwrap_or(0);
+    Some(match link.state() {
+        LinkState::Diverged => found(Code::MirrorDiverged, format!("has diverged: {failure}")),
+        LinkState::Degraded => found(Code::MirrorFailing, format!("is degraded: {failure}")),
+        LinkState::Disconnected if link.is_mirror && link.lag_ms.is_none() => found(
+            Code::MirrorEmpty,
+            format!("has no content of its source yet, and is disconnected: {failure}"),
+        ),
+        LinkState::Disconnected => {
+            found(Code::MirrorDisconnected, format!("is disconnected: {failure}")).aged(lag_ms)
+        }
+        LinkState::Bootstrapping if link.is_mirror => {
+            found(Code::MirrorEmpty, "has no content of its source yet".to_owned())
+        }
+        LinkState::CatchingUp | LinkState::Following if lag_ms > LAG_MS_MAX => {
+            found(Code::MirrorLagging, format!("is {} behind its source", seconds(lag_ms)))
+                .aged(lag_ms - LAG_MS_MAX)
+        }
+        LinkState::Promoted if link.fencing => {
+            let message = format!(
+                "{} was promoted, but {}:{} may still accept writes",
+                link.scope, link.remote, link.source
+            );
+            Finding::new(Code::SourceUnfenced, &link.scope, message)
+        }
+        LinkState::Fenced => Finding::new(
+            Code::SourceFenced,
+            &link.scope,
+            format!("{} is fenced, and refuses writes", link.scope),
+        ),
+        _ => return None,
+    })
+}
+
+fn slot(slot: &v1::Slot) -> Option<Finding> {
+    let name = format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
+    let behind = slot.mirror.and_then(|mirror| follower_behind(slot, &name, mirror));
+    let lost = || {
+        format!("the slot {name} of the client {} has lost changes of {}", slot.client, slot.scope)
+    };
+    behind.or_else(|| slot.lost.then(|| Finding::new(Code::SlotLost, &name, lost())))
+}
+
+fn follower_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Option<Finding> {
+    let behind_ms = mirror.lag_ms.unwrap_or(mirror.progress_age_ms);
+    let stops_writes = mirror.lag_ms.is_some()
+        && (1..behind_ms.max(mirror.report_age_ms)).contains(&slot.lag_ms_max);
+    if behind_ms <= LAG_MS_MAX && !stops_writes {
+        return None;
+    }
+    let state = match mirror.lag_ms {
+        Some(_) => format!("is {} behind", seconds(behind_ms.max(mirror.report_age_ms))),
+        None => "has no content yet".to_owned(),
+    };
+    let effect = if stops_writes { ", so writes are refused" } else { "" };
+    let (client, scope, reported) = (&slot.client, &slot.scope, seconds(mirror.report_age_ms));
+    let message = format!(
+        "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the slot {name}"
+    );
+    Some(
+        Finding::new(Code::FollowerBehind, name, message)
+            .aged(behind_ms.saturating_sub(LAG_MS_MAX)),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_broken_mirror_looks_healthy_and_a_running_fetch_is_no_problem() {
+        let code = |state: LinkState, is_mirror, lag_ms| {
+            link(&v1::Link { state: state.into(), is_mirror, lag_ms, ..Default::default() })
+                .map(|finding| finding.code)
+        };
+        assert_eq!(code(LinkState::Following, true, Some(900)), None);
+        assert_eq!(code(LinkState::Bootstrapping, false, None), None);
+        assert_eq!(code(LinkState::Bootstrapping, true, None), Some(Code::MirrorEmpty));
+        assert_eq!(code(LinkState::Disconnected, true, None), Some(Code::MirrorEmpty));
+        assert_eq!(code(LinkState::Disconnected, true, Some(0)), Some(Code::MirrorDisconnected));
+        assert_eq!(code(LinkState::Degraded, true, Some(0)), Some(Code::MirrorFailing));
+        assert_eq!(code(LinkState::Diverged, true, Some(0)), Some(Code::MirrorDiverged));
+        assert_eq!(code(LinkState::CatchingUp, true, Some(61_000)), Some(Code::MirrorLagging));
+    }
+
+    #[test]
+    fn a_follower_is_behind_after_a_minute_or_beyond_its_maximum_lag() {
+        let message = |lag_ms, age_ms, lag_ms_max| {
+            let mirror =
+                Some(v1::SlotMirror { lag_ms, progress_age_ms: age_ms, report_age_ms: age_ms });
+            slot(&v1::Slot { mirror, lag_ms_max, ..Default::default() })
+                .map_or(String::new(), |finding| finding.message)
+        };
+        assert_eq!(message(Some(500), 19_000, 0), "");
+        assert!(
+            message(Some(500), 19_000, 10_000).contains("is 19s behind, so writes are refused")
+        );
+        assert!(message(Some(300_000), 1_000, 0).contains("is 5m behind;"));
+        assert!(message(None, 61_000, 0).contains("has no content yet"));
+    }
+
+    #[test]
+    fn a_pack_that_no_node_has_is_one_problem() {
+        let storage = v1::FileStorage {
+            packs: 2,
+            damaged_packs: 1,
+            held_packs: [(1, 1)].into(),
+            ..Default::default()
+        };
+        let codes = |node| {
+            packs(&storage, NodeId(node))
+                .into_iter()
+                .map(|finding| finding.code)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(codes(1), [Code::PacksDamaged]);
+        assert_eq!(codes(2), [Code::PacksDamaged, Code::PacksMissing]);
+    }
+}

@@ -1,0 +1,372 @@
+//! The rules that read the status of one node. They also work on a node without a state, or with a damaged one.
+
+use super::{DATA_AGE_MS_MAX, Finding, node_name, seconds};
+use crate::limits::SLOW_SYNC_MS;
+use crate::proto::v1::peer_channel::{Kind, State};
+use crate::proto::v1::{self, NodeRole, NodeStatus};
+use crate::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+const LOSS_MAX: f64 = 0.03;
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
+/// A site may be off for this long without a warning.
+const CLOCK_STEP_MS_MAX: u64 = 7 * DAY_MS;
+const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
+const SLOW_COMMIT_MS: u64 = 250;
+/// Other rules report what these jobs fail to do, and one cause must not raise two alerts.
+const JOBS_WITH_CONDITIONS: [&str; 3] = ["link", "backup", "repair"];
+
+pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
+    let mut node = Node { status, name: node_name(status.id), found: Vec::new() };
+    node.voters();
+    node.channels();
+    node.disk_and_memory();
+    node.requests();
+    node.catching_up();
+    node.clock();
+    node.certificates(now.unix_ms);
+    node.integrity();
+    node.jobs();
+    node.found
+}
+
+struct Node<'a> {
+    status: &'a NodeStatus,
+    name: String,
+    found: Vec<Finding>,
+}
+
+impl Node<'_> {
+    /// A finding about this node. Its message continues the node's name.
+    fn own(&self, code: Code, rest: String) -> Finding {
+        Finding::new(code, &self.name, format!("{} {rest}", self.name))
+    }
+
+    fn add(&mut self, code: Code, rest: String) {
+        self.found.push(self.own(code, rest));
+    }
+
+    fn voters(&mut self) {
+        let NodeStatus { voters, silent_members, leader, .. } = self.status;
+        if *leader == 0 {
+            self.add(Code::NoLeader, "knows no leader".to_owned());
+        }
+        for silent in silent_members {
+            let message = format!("node {silent} is unreachable: the leader does not hear from it");
+            self.found.push(Finding::new(Code::NodeUnreachable, node_name(*silent), message));
+        }
+        let (all, heard) =
+            (voters.len(), voters.iter().filter(|voter| !silent_members.contains(voter)).count());
+        if let count @ (1 | 2) = all {
+            let voters = if count == 1 { "one voter" } else { "two voters" };
+            let message =
+                format!("the cluster has only {voters}, and would not survive the loss of one");
+            self.found.push(Finding::new(Code::TooFewVoters, "", message));
+        } else if all > 0 && heard <= all / 2 + 1 {
+            let message = format!(
+                "only {heard} of {all} voters are reachable: one more loss stops the cluster"
+            );
+            self.found.push(Finding::new(Code::MajorityAtRisk, "", message));
+        }
+    }
+
+    fn channels(&mut self) {
+        for channel in &self.status.channels {
+            let (name, peer) = (&self.name, channel.peer);
+            let subject = || format!("{name} to node {peer}");
+            self.found.push(match (channel.state(), channel.kind()) {
+                (State::Blocked, _) => Finding::new(
+                    Code::ChannelBlocked,
+                    subject(),
+                    format!("on {name}, {}", channel.failure_text()),
+                ),
+                (State::Unreachable, Kind::Raft) => {
+                    let message = format!(
+                        "node {peer} is unreachable: on {name}, {}",
+                        channel.failure_text()
+                    );
+                    Finding::new(Code::NodeUnreachable, node_name(peer), message)
+                }
+                // A transfer causes loss on the bulk channel when it probes for more bandwidth.
+                (State::Up, Kind::Raft) if channel.loss >= LOSS_MAX => {
+                    let message = format!(
+                        "{name} loses {:.0} % of its packets to node {peer}",
+                        100.0 * channel.loss
+                    );
+                    Finding::new(Code::ChannelLossy, subject(), message)
+                }
+                _ => continue,
+            });
+        }
+    }
+
+    fn disk_and_memory(&mut self) {
+        let status = self.status;
+        let (spare, data) =
+            (status.spare_disk_bytes, status.state_bytes + status.log_bytes + status.pack_bytes);
+        let reserve = status.free_bytes.saturating_sub(spare);
+        if spare == 0 {
+            let refused = if status.voters.contains(&status.id) {
+                "; the cluster accepts only deletions"
+            } else {
+                ""
+            };
+            self.add(
+                Code::DiskFull,
+                format!(
+                    "has a full disk, only its reserve is left, {}{refused}",
+                    ShownSize(status.free_bytes)
+                ),
+            );
+        } else if spare < (data / 5).max(4 * reserve) {
+            self.add(
+                Code::DiskFilling,
+                format!(
+                    "has space for only {} more; it stores {}",
+                    ShownSize(spare),
+                    ShownSize(data)
+                ),
+            );
+        }
+        if let Some(sync_ms @ SLOW_SYNC_MS..) = status.sync_ms {
+            self.add(
+                Code::DiskSlow,
+                format!("has a slow disk: a write to its log takes {sync_ms} ms"),
+            );
+        }
+        if (1..status.resident_bytes).contains(&status.memory_bytes_max) {
+            let [used, limit] = [status.resident_bytes, status.memory_bytes_max].map(ShownSize);
+            self.add(Code::MemoryHigh, format!("uses {used} of memory; its setting is {limit}"));
+        }
+    }
+
+    fn requests(&mut self) {
+        let status = self.status;
+        let leads = status.role() == NodeRole::Leader;
+        if leads && status.commit_index < status.last_index {
+            let stalled = self.own(
+                Code::CommitsStalled,
+                format!("leads, but commits nothing after index {}", status.commit_index),
+            );
+            self.found.push(stalled.unless_changing(status.commit_index));
+        }
+        if let Some(commit_ms @ SLOW_COMMIT_MS..) = status.commit_ms.filter(|_| leads) {
+            self.add(
+                Code::CommitsSlow,
+                format!("leads, and waits {commit_ms} ms until a majority has an entry"),
+            );
+        }
+        for v1::ClientLoad { client, overloaded, .. } in
+            status.clients.iter().filter(|load| load.overloaded > 0)
+        {
+            let message = format!(
+                "the client {client} sends more than {} accepts: {overloaded} recent requests were refused",
+                self.name
+            );
+            self.found.push(Finding::new(
+                Code::ClientOverloading,
+                format!("client {client}"),
+                message,
+            ));
+        }
+    }
+
+    fn catching_up(&mut self) {
+        let status = self.status;
+        if let Some(age_ms) = status.data_age_ms.filter(|age_ms| *age_ms > DATA_AGE_MS_MAX) {
+            let old = self.own(
+                Code::DataOld,
+                format!("has old data: it was last up to date {} ago", seconds(age_ms)),
+            );
+            self.found.push(old.aged(age_ms));
+        }
+        // Such a node gets its state by a repair.
+        let is_damaged = status.integrity.as_ref().is_some_and(|found| !found.damage.is_empty());
+        match status.transfers.iter().find(|transfer| transfer.finished_unix_ms == 0) {
+            Some(transfer) if transfer.stall_reason.is_empty() => {}
+            Some(transfer) => {
+                let stalled = self.own(
+                    Code::TransferStalled,
+                    format!("receives nothing of its snapshot: {}", transfer.stall_reason),
+                );
+                self.found.push(stalled.unless_changing(transfer.done_bytes));
+            }
+            None if status.data_age_ms.is_none() && status.leader != 0 && !is_damaged => {
+                self.add(
+                    Code::TransferStalled,
+                    "has no state, and waits for a snapshot".to_owned(),
+                );
+            }
+            None => {}
+        }
+    }
+
+    fn clock(&mut self) {
+        let NodeStatus { clock_ahead_ms, clock_unconfirmed_ms, data_age_ms, .. } = *self.status;
+        // After a start, a node knows the time of the cluster only from its last entry.
+        let knows_time = data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX);
+        if knows_time && clock_ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MS_MAX {
+            let side = if clock_ahead_ms > 0 { "ahead of" } else { "behind" };
+            self.add(
+                Code::ClockWrong,
+                format!(
+                    "has a wrong clock: it is {} {side} that of the cluster",
+                    seconds(clock_ahead_ms.unsigned_abs())
+                ),
+            );
+        }
+        if clock_unconfirmed_ms > 0 {
+            let code = if clock_unconfirmed_ms > CLOCK_STEP_MS_MAX {
+                Code::ClockJumped
+            } else {
+                Code::ClockUnconfirmed
+            };
+            let step = seconds(clock_unconfirmed_ms / 60_000 * 60_000);
+            let message = format!(
+                "the clock is {step} ahead of the time that the cluster has run; nothing expires because of it yet"
+            );
+            self.found.push(Finding::new(code, "", message));
+        }
+    }
+
+    fn certificates(&mut self, now_unix_ms: u64) {
+        for v1::CertificateFile { path, issued_unix_ms, expires_unix_ms } in
+            &self.status.certificates
+        {
+            let notice_ms =
+                CERTIFICATE_NOTICE_MS.min(expires_unix_ms.saturating_sub(*issued_unix_ms) / 5);
+            let (code, verb) = match expires_unix_ms.checked_sub(now_unix_ms) {
+                None => (Code::CertificateExpired, "has expired"),
+                Some(left_ms) if left_ms < notice_ms => (Code::CertificateExpiring, "expires"),
+                Some(_) => continue,
+            };
+            let message = format!(
+                "the certificate {path} of {} {verb} at {}",
+                self.name,
+                ShownTime(*expires_unix_ms)
+            );
+            self.found.push(Finding::new(code, format!("{}: {path}", self.name), message));
+        }
+    }
+
+    fn integrity(&mut self) {
+        let Some(found) = &self.status.integrity else { return };
+        if !found.alarm.is_empty() {
+            self.add(
+                Code::ReplicasDisputed,
+                format!("disagrees with other nodes: {}", found.alarm),
+            );
+        }
+        if !found.log_damage.is_empty() {
+            self.add(Code::LogDamaged, format!("cannot read its raft log: {}", found.log_damage));
+        }
+        let state =
+            if found.quarantined { "quarantined" } else { "damaged, and serves what it can read" };
+        match (&*found.damage, &*found.repair_failure, found.suspect_packs) {
+            ("", _, 0) => {}
+            ("", _, packs) => self.add(
+                Code::StateDamaged,
+                format!("has yet to replace damaged packs of files: {packs}"),
+            ),
+            (damage, "", _) => self.add(
+                Code::StateDamaged,
+                format!(
+                    "is {state}: {damage}; its repair has rebuilt {}",
+                    ShownSize(found.rebuilt_bytes)
+                ),
+            ),
+            (damage, failure, _) => self.add(
+                Code::RepairFailing,
+                format!("is {state}: {damage}; it cannot be repaired yet: {failure}"),
+            ),
+        }
+    }
+
+    fn jobs(&mut self) {
+        let failing = self.status.jobs.iter().filter(|job| job.state() == v1::job::State::Failing);
+        for job in failing.filter(|job| !JOBS_WITH_CONDITIONS.contains(&&*job.name)) {
+            let subject = format!("{}: the job {} {}", self.name, job.name, job.subject);
+            let (subject, failure) =
+                (subject.trim_end(), job.failure.as_ref().map_or("", |failure| &failure.message));
+            let message =
+                format!("{subject} has been failing for {}: {failure}", seconds(job.state_ms));
+            self.found.push(Finding::new(Code::JobFailing, subject, message).aged(job.state_ms));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    /// The findings on the healthy leader of three nodes, after a change.
+    fn codes(change: impl FnOnce(&mut NodeStatus)) -> Vec<Code> {
+        let mut status = NodeStatus {
+            id: 1,
+            leader: 1,
+            role: NodeRole::Leader.into(),
+            voters: vec![1, 2, 3],
+            data_age_ms: Some(0),
+            spare_disk_bytes: 9 * GIB,
+            free_bytes: 10 * GIB,
+            ..Default::default()
+        };
+        change(&mut status);
+        findings(&status, Now { monotonic_ms: 0, unix_ms: 100 * DAY_MS })
+            .into_iter()
+            .map(|finding| finding.code)
+            .collect()
+    }
+
+    #[test]
+    fn the_majority_is_at_risk_when_no_further_voter_may_be_lost() {
+        assert_eq!(codes(|_| {}), []);
+        let without = |voters: u64, silent: &[u64]| {
+            codes(|status| {
+                (status.voters, status.silent_members) = ((1..=voters).collect(), silent.to_vec())
+            })
+        };
+        assert_eq!(without(3, &[3]), [Code::NodeUnreachable, Code::MajorityAtRisk]);
+        assert_eq!(without(5, &[3]), [Code::NodeUnreachable]);
+        assert_eq!(without(3, &[4]), [Code::NodeUnreachable], "a learner");
+        assert_eq!(without(2, &[]), [Code::TooFewVoters]);
+    }
+
+    #[test]
+    fn a_disk_is_filling_by_its_reserve_or_by_its_data() {
+        assert_eq!(codes(|status| status.spare_disk_bytes = 7 * GIB), [Code::DiskFilling]);
+        assert_eq!(codes(|status| status.pack_bytes = 50 * GIB), [Code::DiskFilling]);
+        assert_eq!(codes(|status| status.spare_disk_bytes = 0), [Code::DiskFull]);
+    }
+
+    #[test]
+    fn a_site_that_was_off_for_a_night_gets_no_warning_about_its_clock() {
+        let night_ms = DAY_MS / 2;
+        let starting = codes(|status| {
+            (status.data_age_ms, status.clock_ahead_ms) = (Some(night_ms), night_ms.cast_signed())
+        });
+        assert_eq!(starting, [Code::DataOld]);
+        assert_eq!(
+            codes(|status| status.clock_unconfirmed_ms = night_ms),
+            [Code::ClockUnconfirmed]
+        );
+        assert_eq!(codes(|status| status.clock_unconfirmed_ms = 40 * DAY_MS), [Code::ClockJumped]);
+    }
+
+    #[test]
+    fn a_short_lived_certificate_is_not_always_expiring() {
+        let valid = |from_day: u64, to_day: u64| {
+            let certificate = v1::CertificateFile {
+                path: "c".into(),
+                issued_unix_ms: from_day * DAY_MS,
+                expires_unix_ms: to_day * DAY_MS,
+            };
+            codes(|status| status.certificates.push(certificate))
+        };
+        assert_eq!(valid(97, 103), []);
+        assert_eq!(valid(20, 110), [Code::CertificateExpiring]);
+        assert_eq!(valid(20, 99), [Code::CertificateExpired]);
+    }
+}
