@@ -207,7 +207,7 @@ async fn request(
     context.output.result(json!({"url": url, "index": progress.index, "unix_ms": progress.unix_ms, "written_bytes": bytes}), &shown)
 }
 
-pub fn warnings(backups: &[Backup]) -> Vec<String> {
+fn warnings(backups: &[Backup]) -> Vec<String> {
     backups
         .iter()
         .filter(|it| !it.warning.is_empty())

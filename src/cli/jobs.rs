@@ -1,11 +1,8 @@
 //! The background jobs of the nodes, as `status` shows them.
 
-use ratoon_api::v1::{self, job::State};
+use ratoon_api::v1;
 
 use super::text;
-
-/// Shorter failures are usual, for example during an election.
-const FAILING_MS_MIN: u64 = 30_000;
 
 /// All jobs of all nodes.
 pub fn table(status: &v1::StatusResponse) -> String {
@@ -22,17 +19,6 @@ pub fn table(status: &v1::StatusResponse) -> String {
     text::table(&["NODE", "JOB", "SUBJECT", "STATE", "FOR", "LAST FAILURE"], &[0], rows.collect())
 }
 
-/// One line for each job that keeps failing.
-pub fn problems(status: &v1::StatusResponse) -> impl Iterator<Item = String> {
-    let keeps_failing =
-        |job: &v1::Job| job.state() == State::Failing && job.state_ms >= FAILING_MS_MIN;
-    all(status).filter(move |(_, job)| keeps_failing(job)).map(|(node, job)| {
-        let name = format!("{} {}", job.name, job.subject);
-        let (name, time) = (name.trim_end(), text::seconds(job.state_ms));
-        format!("node {node}: the job {name} has been failing for {time}: {}", last_failure(job))
-    })
-}
-
 /// Each job with the id of its node.
 fn all(status: &v1::StatusResponse) -> impl Iterator<Item = (u64, &v1::Job)> {
     status.nodes.iter().flat_map(|node| node.jobs.iter().map(|job| (node.id, job)))
@@ -44,6 +30,8 @@ fn last_failure(job: &v1::Job) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_api::v1::job::State;
+
     use super::*;
 
     #[test]

@@ -38,6 +38,7 @@ mod format;
 mod fuzz;
 mod get;
 mod global_flags;
+mod health;
 mod history;
 mod import;
 mod increment;

@@ -177,8 +177,7 @@ fn damage_text(node: &v1::NodeStatus) -> Option<String> {
     Some(format!("node {id} is {state}: {}\n  {repair}", found.damage))
 }
 
-/// For `status --check`.
-pub fn problems(status: &v1::StatusResponse) -> Vec<String> {
+fn problems(status: &v1::StatusResponse) -> Vec<String> {
     let mut problems: Vec<_> = status.nodes.iter().filter_map(damage_text).collect();
     for node in &status.nodes {
         let alarms = node.integrity.iter().filter(|it| !it.alarm.is_empty());

@@ -1,4 +1,4 @@
-//! `status`: nodes, roles, indexes, channels, and transfers in progress.
+//! `status`: health, nodes, roles, indexes, channels, and transfers in progress.
 
 use std::time::Duration;
 
@@ -8,25 +8,24 @@ use serde_json::{Value, json};
 use super::context::Context;
 use super::failure::CliError;
 use super::transfer::transfers_text;
-use super::{channels, jobs, parse, text};
+use super::{channels, health, jobs, parse, text};
+use ratoon_api::types::ConditionCode;
 use ratoon_api::v1;
 
 const EXAMPLES: &str = "\
-docs/operating/status.md describes the fields of --json.
+docs/operating/health.md lists the conditions, and status.md the fields of --json.
 
 Examples:
   ratoon status
   ratoon status --watch             every second, until Ctrl-C
   ratoon status --check             exit code 1 if something is wrong
+  ratoon status --check --ignore disk_filling
   ratoon status --jobs              the background jobs of all nodes
   ratoon status --watch=5s --json   one document per line
   ratoon status --local --endpoint node2:7402";
 
-/// A node with older data is mentioned.
-const OLD_MS: u64 = 10_000;
-
-/// A larger difference between the clocks of a node and of the cluster is mentioned.
-const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
+/// A client is listed if it has had this many requests in progress on average.
+const BUSY_REQUESTS_MIN: f64 = 0.5;
 
 /// Escape codes that clear a terminal and move the cursor to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -44,9 +43,12 @@ pub struct Arguments {
     /// Show the background jobs of the nodes instead. --json always contains them.
     #[arg(long)]
     jobs: bool,
-    /// For monitoring: exit with 1 if there is no leader, or if a node, a channel, a job, a scrub or a backup has a problem.
+    /// For monitoring: exit with 1 if there is a condition other than a notice.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
+    /// With --check: accept the conditions with these codes, separated by commas.
+    #[arg(long, value_name = "CODE", value_delimiter = ',', requires = "check", value_parser = health::code)]
+    ignore: Vec<ConditionCode>,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
@@ -55,7 +57,11 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let Some(every) = arguments.watch else {
         let status = client.status(arguments.local).await?;
         context.output.result(status_document(&status), &shown(&status))?;
-        return if arguments.check { check(&status) } else { Ok(()) };
+        return if arguments.check {
+            health::check(&status.conditions, &arguments.ignore)
+        } else {
+            Ok(())
+        };
     };
     loop {
         match client.status(arguments.local).await {
@@ -76,31 +82,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     }
 }
 
-fn check(status: &v1::StatusResponse) -> Result<(), CliError> {
-    let leader = (status.leader == 0).then(|| "no leader is known".to_owned());
-    let nodes = status.nodes.iter().filter_map(problem_text);
-    let problems: Vec<String> = leader
-        .into_iter()
-        .chain(nodes)
-        .chain(channels::problems(status))
-        .chain(jobs::problems(status))
-        .chain(super::scrub::problems(status))
-        .chain(status.files.iter().filter_map(super::file::damage))
-        .chain(super::backup::warnings(&status.backups))
-        .collect();
-    match problems.is_empty() {
-        true => Ok(()),
-        false => {
-            Err(CliError::negative("degraded", problems.join("; "), "`ratoon status` shows more"))
-        }
-    }
-}
-
 /// The whole status as one document.
-fn status_document(status: &v1::StatusResponse) -> Value {
+pub fn status_document(status: &v1::StatusResponse) -> Value {
     json!({
         "cluster_id": status.cluster_id,
         "leader": status.leader,
+        "health": health::summary(&status.conditions),
+        "conditions": status.conditions,
         "nodes": status.nodes,
         "transfers": transfers_of(status),
         "pins": pins_of(status),
@@ -117,26 +105,17 @@ fn status_text(status: &v1::StatusResponse) -> String {
         leader => format!("node {leader}"),
     };
     let mut lines = vec![format!("cluster  {}", status.cluster_id), format!("leader   {leader}")];
-    if let Some(newest) = newest(status).filter(|newest| newest.clock_unconfirmed_ms > 0) {
-        lines.push(format!(
-            "clock    {} ahead of the time that the cluster has run; nothing expires because of \
-             it yet\n         if the clock is right: `ratoon clock confirm`; if not: correct it",
-            text::duration(newest.clock_unconfirmed_ms / 60_000 * 60_000)
-        ));
-    }
+    lines.push(format!("health   {}", health::summary(&status.conditions)));
     let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
     lines.extend(files.map(|it| format!("files    {}", super::file::storage_text(it))));
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
-    lines.extend([String::new(), nodes_table(status)]);
-    lines.extend(status.nodes.iter().filter_map(problem_text));
-    lines.extend(jobs::problems(status));
-    lines.extend(super::scrub::problems(status));
-    lines.extend(files.into_iter().flat_map(super::file::missing_packs));
-    lines.extend(super::backup::warnings(&status.backups));
-    if let Some(table) = channels::table(status) {
-        lines.extend([String::new(), table]);
-        lines.extend(channels::problems(status));
-    }
+    let tables = [
+        health::list(&status.conditions),
+        Some(nodes_table(status)),
+        channels::table(status),
+        clients_table(status),
+    ];
+    lines.extend(tables.into_iter().flatten().flat_map(|table| [String::new(), table]));
     let mut under_way = transfers_of(status);
     under_way.retain(|transfer| transfer.finished_unix_ms == 0);
     if !under_way.is_empty() {
@@ -177,35 +156,24 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
     text::table(&header, &[0], rows.collect())
 }
 
-/// What an operator has to know about a node.
-fn problem_text(node: &v1::NodeStatus) -> Option<String> {
-    let id = node.id;
-    if !node.reachable {
-        return Some(match node.matched_index {
-            0 => format!("node {id} is unreachable"),
-            index => format!("node {id} is unreachable; it has the log up to index {index}"),
-        });
-    }
-    if node.spare_disk_bytes == 0 {
-        let free = text::size(node.free_bytes);
-        let refused = match node.role() {
-            v1::NodeRole::Enrolled | v1::NodeRole::Learner => "",
-            _ => "; the cluster accepts only deletions",
-        };
-        return Some(format!(
-            "node {id} has a full disk, only its reserve is left, {free}{refused}"
-        ));
-    }
-    if let Some(age_ms) = node.data_age_ms.filter(|age_ms| *age_ms > OLD_MS) {
-        let age = text::seconds(age_ms);
-        return Some(format!("node {id} has old data: it was last up to date {age} ago"));
-    }
-    let difference_ms = node.clock_ahead_ms.unsigned_abs();
-    (difference_ms > CLOCK_DIFFERENCE_MS_MAX).then(|| {
-        let side = if node.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
-        let difference = text::seconds(difference_ms);
-        format!("node {id} has a wrong clock: it is {difference} {side} that of the cluster")
-    })
+/// The clients that keep the nodes busy. None if there are none.
+fn clients_table(status: &v1::StatusResponse) -> Option<String> {
+    let all =
+        status.nodes.iter().flat_map(|node| node.clients.iter().map(move |load| (node.id, load)));
+    let rows: Vec<_> = all
+        .filter(|(_, load)| load.in_progress >= BUSY_REQUESTS_MIN || load.overloaded > 0)
+        .map(|(node, load)| {
+            let figures =
+                [load.requests_per_second, load.in_progress].map(|figure| format!("{figure:.1}"));
+            [load.client.clone(), node.to_string()]
+                .into_iter()
+                .chain(figures)
+                .chain([load.overloaded.to_string()])
+                .collect()
+        })
+        .collect();
+    let header = ["BUSY CLIENT", "NODE", "REQUESTS/S", "IN PROGRESS", "REFUSED"];
+    (!rows.is_empty()).then(|| text::table(&header, &[1, 2, 3, 4], rows))
 }
 
 /// The transfers of all nodes, sorted by receiver. Only the receiver reports a transfer.
@@ -296,7 +264,6 @@ mod tests {
             "50.00 MiB of 200.00 MiB (25.0 %), 5.00 MiB/s, ETA 30s",
             "resumes 2 (last from 40.00 MiB), re-sent 1.00 MiB",
             "stalled: the source is silent",
-            "node 4 is unreachable; it has the log up to index 9",
             "pin       for node 4: keeps the log above index 12, snapshot abababababab on node 1; renewed 3s",
         ] {
             assert!(text.contains(expected), "{expected} is missing in\n{text}");
@@ -305,58 +272,6 @@ mod tests {
         done.nodes[1].transfers[0].finished_unix_ms = 9;
         let text = status_text(&done);
         assert!(!text.contains("transfer  node 1"), "{text}");
-    }
-
-    #[test]
-    fn the_status_names_nodes_with_a_full_disk_or_old_data() {
-        let mut status = status();
-        let text = status_text(&status);
-        assert!(!text.contains("full disk") && !text.contains("old data"), "{text}");
-        status.nodes[0].clock_ahead_ms = -7_200_000;
-        let text = status_text(&status);
-        assert!(text.contains("node 1 has a wrong clock: it is 2h behind that"), "{text}");
-        assert_eq!(check(&status).unwrap_err().exit, 1);
-        status.nodes[0].data_age_ms = Some(65_000);
-        let text = status_text(&status);
-        assert!(text.contains("node 1 has old data: it was last up to date 1m5s ago"), "{text}");
-        status.nodes[0].spare_disk_bytes = 0;
-        let text = status_text(&status);
-        assert!(
-            text.contains("node 1 has a full disk, only its reserve is left, 3.00 MiB; the"),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn a_job_is_a_problem_once_it_has_failed_for_30_seconds() {
-        let mut status = status();
-        status.nodes.truncate(1);
-        let failure = Some(v1::Failure { message: "no space".into(), ..Default::default() });
-        let job = |state: v1::job::State, state_ms| v1::Job {
-            name: "backup".into(),
-            subject: "s3://b".into(),
-            state: state.into(),
-            state_ms,
-            failures: 4,
-            failure: failure.clone(),
-        };
-        status.nodes[0].jobs =
-            vec![job(v1::job::State::Failing, 29_999), job(v1::job::State::Waiting, 60_000)];
-        assert_eq!(check(&status), Ok(()));
-        assert!(!status_text(&status).contains("job"));
-        status.nodes[0].jobs[0].state_ms = 30_000;
-        let line = "node 1: the job backup s3://b has been failing for 30s: no space";
-        assert_eq!(check(&status).unwrap_err().message, line);
-        assert!(status_text(&status).contains(line));
-    }
-
-    #[test]
-    fn an_unconfirmed_step_of_the_clock_is_shown_with_what_to_do() {
-        let mut status = status();
-        assert!(!status_text(&status).contains("clock"));
-        status.nodes[0].clock_unconfirmed_ms = 40 * 24 * 3_600_000;
-        let text = status_text(&status);
-        assert!(text.contains("40d ahead") && text.contains("ratoon clock confirm"), "{text}");
     }
 
     #[test]
@@ -392,6 +307,8 @@ mod tests {
         status.nodes[0].addresses = Some(v1::Addresses::default());
         status.nodes[0].channels.push(v1::PeerChannel::default());
         status.nodes[0].jobs.push(v1::Job::default());
+        status.nodes[0].clients.push(v1::ClientLoad::default());
+        status.conditions.push(v1::HealthCondition::default());
         let printed = fields("", &status_document(&status));
         let differing: Vec<_> = printed.symmetric_difference(&described).collect();
         assert!(differing.is_empty(), "only printed or only described: {differing:?}");

@@ -175,7 +175,7 @@ pub fn storage_text(storage: &FileStorage) -> String {
     format!("{nodes} on each node, {stores} in object stores; {dead} of this is deleted content")
 }
 
-pub fn missing_packs(storage: &FileStorage) -> Vec<String> {
+fn missing_packs(storage: &FileStorage) -> Vec<String> {
     let lacking = storage
         .held_packs
         .keys()
