@@ -1,0 +1,114 @@
+//! What is known about the request that the running task serves. Outside of a request, notes do nothing.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ratoon_core::types::{Code, Name};
+
+tokio::task_local! {
+    pub(super) static CURRENT: Arc<Mutex<Trace>>;
+}
+
+/// What a request waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// For the raft thread, and for the log write before its own.
+    Queue,
+    /// For the log of this node.
+    Sync,
+    /// After that, for a majority.
+    Replication,
+    Apply,
+    /// For another node that leads.
+    Forward,
+    /// A linearizable read: for the leader's confirmation, and for this node to apply that much.
+    ReadIndex,
+}
+
+impl Stage {
+    pub const ALL: [Stage; 6] = [
+        Stage::Queue,
+        Stage::Sync,
+        Stage::Replication,
+        Stage::Apply,
+        Stage::Forward,
+        Stage::ReadIndex,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::Queue => "queue",
+            Stage::Sync => "sync",
+            Stage::Replication => "replication",
+            Stage::Apply => "apply",
+            Stage::Forward => "forward",
+            Stage::ReadIndex => "read_index",
+        }
+    }
+}
+
+/// Whether the duration of a request says something about the node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Pace {
+    Prompt,
+    /// It depends on its size, on its client, or on nodes that may be down.
+    #[default]
+    Open,
+}
+
+#[derive(Default)]
+pub(super) struct Trace {
+    /// None: the request has named none that exists.
+    pub method: Option<Cow<'static, str>>,
+    pub pace: Pace,
+    pub client: Option<Name>,
+    pub failure: Option<Code>,
+    /// In the order of `Stage::ALL`.
+    pub waited: [Duration; Stage::ALL.len()],
+}
+
+fn note(change: impl FnOnce(&mut Trace)) {
+    let _outside_of_a_request = CURRENT.try_with(|trace| change(&mut trace.lock()));
+}
+
+/// The name becomes a label, so a client must not be able to invent it.
+pub fn note_method(name: impl Into<Cow<'static, str>>, pace: Pace) {
+    note(|trace| (trace.method, trace.pace) = (Some(name.into()), pace));
+}
+
+/// Only for a client that is authenticated.
+pub fn note_client(name: &Name) {
+    note(|trace| trace.client = Some(name.clone()));
+}
+
+/// None: the request has succeeded after all.
+pub fn note_failure(code: Option<Code>) {
+    note(|trace| trace.failure = code);
+}
+
+/// The failure that was last noted.
+pub fn failure() -> Option<Code> {
+    CURRENT.try_with(|trace| trace.lock().failure).ok().flatten()
+}
+
+pub(super) fn note_waits(waits: &[(Stage, Duration)]) {
+    note(|trace| waits.iter().for_each(|(stage, waited)| trace.waited[*stage as usize] += *waited));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_add_up_within_a_request_and_vanish_outside() {
+        let wait = || note_waits(&[(Stage::Apply, Duration::from_millis(2))]);
+        let trace = Arc::<Mutex<Trace>>::default();
+        wait();
+        CURRENT.sync_scope(trace.clone(), || [wait(), wait()]);
+        let waits =
+            Stage::ALL.into_iter().zip(trace.lock().waited).filter(|(_, waited)| !waited.is_zero());
+        assert_eq!(waits.collect::<Vec<_>>(), [(Stage::Apply, Duration::from_millis(4))]);
+    }
+}
