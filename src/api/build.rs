@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 42] = [
+const JSON: [(&str, &[(&str, &str)]); 44] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -15,6 +15,7 @@ const JSON: [(&str, &[(&str, &str)]); 42] = [
     ("BackupProgress", &[("current_ms", "skip")]),
     ("CertificateFile", &[]),
     ("Client", &[("name", r#"rename = "client""#)]),
+    ("ClientLoad", &[]),
     (
         "Collection",
         &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],
@@ -63,6 +64,7 @@ const JSON: [(&str, &[(&str, &str)]); 42] = [
     ("Quota", &[]),
     ("Received", &[]),
     ("Repair", &[]),
+    ("RequestSample", &[]),
     ("Scrub", &[]),
     ("ScrubStatus", &[]),
     ("Slot", &[("name", r#"rename = "slot""#)]),

@@ -6,6 +6,7 @@ pub mod api;
 pub mod bulk;
 pub mod commands;
 pub mod config;
+pub mod meters;
 pub mod net;
 pub mod node;
 pub mod objects;

@@ -40,6 +40,9 @@ ROUTES = {
     "createTag": ("own", "PUT /v1/tags/N/items/v1"),
     "dropTag": ("own", "DELETE /v1/tags/N/items/none"),
     "status": ("operate", "GET /v1/status"),
+    "statusDetails": ("operate", "GET /v1/status/details"),
+    "listMirrors": ("nothing", "GET /v1/mirrors"),
+    "usage": ("nothing", "GET /v1/usage"),
     "diff": ("read", "GET /v1/diff/N/trial"),
     "merge": ("own", "POST /v1/merge/N/trial"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
@@ -53,6 +56,8 @@ PERMITS = {
     "operate": {"nothing", "operate"},
     "admin": {"nothing", "read", "write", "own", "operate", "admin"},
 }
+# For each list that any client may request: the rights with which it names the namespace, which has no mirrors.
+LISTED_FOR = {"listNamespaces": {"read"}, "listCollections": {"read"}, "usage": {"read", "operate"}, "listMirrors": set()}
 
 
 def call_all_routes(caller, db):
@@ -77,7 +82,7 @@ def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, items, grant):
         assert answer.status < 500 and answer.status not in (400, 401), (name, answer)
         assert (answer.status != 403) == (needs in PERMITS[grant]), (name, answer)
         if needs == "nothing":
-            assert (db.namespace.encode() in answer.body) == ("read" in PERMITS[grant]), name
+            assert (db.namespace.encode() in answer.body) == bool(LISTED_FOR[name] & PERMITS[grant]), name
 
 
 @pytest.mark.parametrize("end", ["none", "forged", "revoked", "expired", "disabled", "dropped"])

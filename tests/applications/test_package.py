@@ -146,7 +146,8 @@ def test_children_use_the_client_of_a_busy_parent(items, method):
 
 def test_a_blocked_call_releases_the_gil_and_ends_with_ctrl_c(ratoon_cluster, items):
     program = f"""
-import ratoon, threading
+import ratoon, signal, threading
+signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell starts background jobs with SIGINT ignored.
 watch = ratoon.connect(config_dir={ratoon_cluster.config_dir!r})[{items.name!r}].watch()
 threading.Timer(0.2, lambda: print("another thread runs", flush=True)).start()
 next(watch)

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use ratoon_core::limits;
 
+use crate::meters::trace::Pace;
+
 /// Who may call a method.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Access {
@@ -32,6 +34,9 @@ pub(super) enum Effect {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Method {
+    /// For metrics.
+    pub name: &'static str,
+    pub pace: Pace,
     pub access: Access,
     pub effect: Effect,
     /// Time limit until the answer begins, milliseconds.
@@ -190,6 +195,10 @@ const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactL
 
 const UPLOADS: [&str; 4] = ["PushCollection", "PutFile", "PutChunks", "WritePages"];
 
+/// Methods that wait for changes or for other nodes, or that read much.
+const WAITING: [&str; 6] =
+    ["Status", "ListTransfers", "ReadPages", "PollPush", "Push", "MeasureUsage"];
+
 /// All methods by path, `/package.Service/Method`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
     let mut methods = BTreeMap::new();
@@ -202,6 +211,12 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 false => limits::API_REQUEST_MS_MAX,
             };
             let method = Method {
+                name: if service.starts_with("grpc.") { service } else { name },
+                pace: if LONG.iter().chain(&UPLOADS).chain(&WAITING).any(|open| open == name) {
+                    Pace::Open
+                } else {
+                    Pace::Prompt
+                },
                 access: *access,
                 effect: *effect,
                 limit_ms,

@@ -20,12 +20,14 @@ use tonic::Status;
 use tonic::codegen::Service;
 use tonic::service::Routes;
 
+use super::ApiOptions;
 use super::authorization::Authorization;
 use super::budget::{Budget, Metered};
 use super::endpoints::EndpointsHeader;
 use super::listener::ConnectionInfo;
 use super::methods::{Effect, Method, methods};
 use super::shares::Shares;
+use crate::meters::{Protocol, Requests, trace};
 use crate::net::{LogLimit, Validity, shortened};
 use ratoon_client::status::{
     DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_in_status, failure_to_status,
@@ -40,6 +42,7 @@ pub(super) struct Middleware {
     pub client_log: LogLimit,
     pub anonymous_log: LogLimit,
     pub methods: BTreeMap<String, Method>,
+    pub requests: Arc<Requests>,
     router: Router,
     headers: NodeHeaders,
     logger: Logger,
@@ -82,11 +85,13 @@ impl Middleware {
         routes: Routes,
         authorization: Authorization,
         headers: NodeHeaders,
+        options: &ApiOptions,
         logger: Logger,
     ) -> Self {
         Middleware {
             authorization,
-            shares: Shares::new(),
+            shares: Shares::new(&options.memory),
+            requests: options.requests.clone(),
             client_log: LogLimit::new(logger.clone(), limits::CLIENT_REFUSALS_LOGGED_MAX),
             anonymous_log: LogLimit::new(logger.clone(), 1),
             methods: methods(),
@@ -101,6 +106,14 @@ impl Middleware {
         connection: Arc<ConnectionInfo>,
         request: Request<Incoming>,
     ) -> Response<Metered<Body>> {
+        self.requests.measure(Protocol::Grpc, self.serve(connection, request)).await
+    }
+
+    async fn serve(
+        &self,
+        connection: Arc<ConnectionInfo>,
+        request: Request<Incoming>,
+    ) -> Response<Metered<Body>> {
         let refuse = |path, effect, failure: Failure| {
             self.log(&connection, path, effect, Some(&failure));
             refusal(&failure).map(|body| Metered { body, budget: None })
@@ -108,6 +121,7 @@ impl Middleware {
         let Some((path, method)) = self.methods.get_key_value(request.uri().path()) else {
             return refuse("unknown", Effect::Nothing, no_such_method());
         };
+        trace::note_method(method.name, method.pace);
         let (mut response, budget) = match self.run(&connection, request, *method).await {
             Ok(answered) => answered,
             Err(failure) => return refuse(path, method.effect, failure),
@@ -130,6 +144,7 @@ impl Middleware {
     ) -> Result<(Response, Option<Arc<Budget>>), Failure> {
         let (client, validity) =
             self.authorization.client(connection, method.access).await?.unzip();
+        client.iter().for_each(|client| trace::note_client(&client.name));
         let budget = match (&connection.client, &client) {
             (Some((_, unit)), _) => Some(Budget::new(unit.share(), connection.clone())?),
             // The client was not known at the handshake, or has too many connections.
@@ -200,6 +215,7 @@ impl Middleware {
         effect: Effect,
         failure: Option<&Failure>,
     ) {
+        trace::note_failure(failure.map(|failure| failure.code));
         // Anybody can put a name in a certificate. These results show that the client is registered.
         let is_registered = failure.is_none_or(|failure| {
             failure.code == Code::PermissionDenied

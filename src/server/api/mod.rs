@@ -46,6 +46,8 @@ pub struct ApiOptions {
     pub listen: SocketAddr,
     /// Must offer the protocol `h2`.
     pub tls: Arc<rustls::ServerConfig>,
+    pub requests: Arc<crate::meters::Requests>,
+    pub memory: crate::config::MemoryPlan,
 }
 
 /// Why the API could not start, or has stopped.

@@ -44,7 +44,7 @@ pub(super) async fn serve_routes(
     let tcp = TcpListener::bind(listen).await.map_err(refused)?;
     let address = tcp.local_addr().map_err(refused)?;
     info!(logger, "the API listens"; "address" => address.to_string());
-    let middleware = Arc::new(Middleware::new(routes, authorization, headers, logger));
+    let middleware = Arc::new(Middleware::new(routes, authorization, headers, &options, logger));
     let serving = listener::serve(tcp, options.tls.into(), middleware.clone(), shutdown.clone());
     let task = tokio::spawn(async move {
         tokio::join!(serving, health::report(reporter, probe, shutdown));

@@ -156,7 +156,15 @@ impl Bench {
         let authority = authority(7);
         let certificate = authority.issue_api(now_unix_ms()).unwrap();
         let tls = crate::net::api_tls(move || Some(certificate.clone())).unwrap();
-        let options = ApiOptions { listen: "127.0.0.1:0".parse().unwrap(), tls };
+        let options = ApiOptions {
+            requests: Arc::new(crate::meters::Requests::new(
+                0,
+                Logger::root(slog::Discard, slog::o!()),
+            )),
+            memory: crate::config::Config::default().memory_plan(),
+            listen: "127.0.0.1:0".parse().unwrap(),
+            tls,
+        };
         let ca_pem = crate::net::certificate_pem(&authority.keyring().ca_certificate);
         let routes = Routes::new(
             RecordsServer::new(MemoryRecords::default())

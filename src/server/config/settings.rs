@@ -100,6 +100,8 @@ settings! {
         level: LogLevel = LogLevel::Info;
         /// text or json.
         format: LogFormat = LogFormat::Text;
+        /// A request that takes this long is logged with its client and its stages, milliseconds; 0: none is.
+        slow_request_ms: u64 = 500, in 0..=3_600_000;
     }
 
     /// Consensus and the raft log.

@@ -41,7 +41,7 @@ impl LogLimit {
         tokio::time::sleep(PERIOD).await;
         let count = self.lock().remove(&kind).unwrap_or(0);
         if count > self.lines_max {
-            warn!(self.logger, "further refusals in the last minute were not logged";
+            warn!(self.logger, "further events of the last minute were not logged";
                 "kind" => kind, "count" => count - self.lines_max);
         }
     }

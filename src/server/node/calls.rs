@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use super::peers::CallError;
 use super::pending::Outcome;
 use super::shared::Shared;
 use super::{Handle, addresses, status};
+use crate::meters::trace::Stage;
 use ratoon_core::codec::peer::encode_call;
 use ratoon_core::limits;
 use ratoon_core::proto::internal::v1::{
@@ -19,7 +20,7 @@ use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::calls::{self, Call};
 use ratoon_core::replica::shutting_down;
-use ratoon_core::types::{Code, Failure, Index, NodeId};
+use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 
 /// Time limit for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -95,14 +96,33 @@ pub(super) async fn ask_core(
     request: ClientRequest,
     forwarded: bool,
 ) -> Result<Answer, Failure> {
-    let (request_id, outcome) = shared.pending.add();
+    let ((request_id, outcome), began) = (shared.pending.add(), Instant::now());
+    let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
     if !shared.inbox.put(Input::Client { request_id, request, forwarded }).await {
         return Err(shutting_down());
     }
     match outcome.await {
-        Ok(Outcome::Answer(result)) => result.map_err(|failure| shared.channels.explain(failure)),
+        Ok(Outcome::Answer(result)) => {
+            if is_write {
+                measure_write(shared, &result, began);
+            }
+            result.map_err(|failure| shared.channels.explain(failure))
+        }
         Ok(Outcome::ReadReady) => unreachable!("a request is not answered like a read"),
         Err(_) => Err(shutting_down()),
+    }
+}
+
+fn measure_write(shared: &Shared, result: &Result<Answer, Failure>, began: Instant) {
+    let leads = shared.published.borrow().raft_status.role == Role::Leader;
+    match result {
+        _ if !leads => shared.timeline.note_wait(Stage::Forward, began),
+        Ok(Answer::Applied(index, _)) => shared.timeline.note_write(*index, began),
+        Err(failure) if failure.code == Code::OutcomeUnknown => {
+            shared.timeline.note_wait(Stage::Replication, began)
+        }
+        // A refusal has no index.
+        _ => {}
     }
 }
 

@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::time::Instant;
 
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::proto::internal::v1::Envelope;
@@ -16,6 +17,7 @@ use super::calls;
 use super::peers::Class;
 use super::pending::Outcome;
 use super::shared::{Published, Shared};
+use crate::meters::Milestone;
 
 /// The server's runtime, as the raft thread uses it.
 pub(super) struct ServerRuntime {
@@ -69,6 +71,11 @@ impl Runtime for ServerRuntime {
     }
 
     fn log(&mut self, job: LogJob) -> Result<(), Infallible> {
+        if let LogJob::Write(_, write) = &job
+            && let Some(last) = write.entries.last()
+        {
+            self.shared.timeline.note(Milestone::Appended, last.index, Instant::now());
+        }
         if self.log.send(job).is_err() {
             // The log thread has stopped and reported its error: the node is shutting down.
         }
@@ -76,6 +83,11 @@ impl Runtime for ServerRuntime {
     }
 
     fn apply(&mut self, job: ApplyJob) -> Result<(), Infallible> {
+        if let ApplyJob::Entries { entries, .. } = &job
+            && let Some(last) = entries.last()
+        {
+            self.shared.timeline.note(Milestone::Committed, last.index, Instant::now());
+        }
         if self.apply.send(job).is_err() {
             // The apply thread has stopped and reported its error: the node is shutting down.
         }

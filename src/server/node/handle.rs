@@ -4,12 +4,14 @@
 //! already proposed may still be applied.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::calls::{self, ask_core};
 use super::pending::Outcome;
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
+use crate::meters::Requests;
+use crate::meters::trace::Stage;
 use crate::net::ServedCertificate;
 use crate::objects::blocking;
 use ratoon_core::admin;
@@ -116,11 +118,13 @@ impl Handle {
     }
 
     async fn await_read_index(&self) -> Result<(), Failure> {
-        let (request_id, outcome) = self.shared.pending.add();
+        let ((request_id, outcome), began) = (self.shared.pending.add(), Instant::now());
         if !self.shared.inbox.put(Input::Read { request_id }).await {
             return Err(shutting_down());
         }
-        match outcome.await {
+        let outcome = outcome.await;
+        self.shared.timeline.note_wait(Stage::ReadIndex, began);
+        match outcome {
             Ok(Outcome::ReadReady) => Ok(()),
             Ok(Outcome::Answer(Err(failure))) => Err(self.shared.channels.explain(failure)),
             Ok(Outcome::Answer(Ok(_))) => unreachable!("a read is not answered like a request"),
@@ -164,6 +168,11 @@ impl Handle {
             scrub: self.scrub_status(),
             ..status::cluster(&self.shared, local).await
         })
+    }
+
+    /// Every listener counts its requests here.
+    pub fn requests(&self) -> &Arc<Requests> {
+        &self.shared.requests
     }
 
     /// Adds a certificate to the status, so that its expiry becomes a condition.
@@ -348,6 +357,11 @@ impl Handle {
             block_cache_bytes: self.shared.databases.block_cache_used_bytes(),
             memtable_bytes: self.shared.databases.memtable_used_bytes(),
             log_syncs: self.shared.storage.log.sync_count(),
+            timings: metrics::Timings {
+                requests: self.shared.requests.by_method().into_iter().collect(),
+                stages: self.shared.timeline.stages(),
+                log_writes: self.shared.timeline.log_writes(),
+            },
             collected: *self.shared.jobs.collected.lock(),
         })
     }

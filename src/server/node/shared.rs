@@ -14,6 +14,7 @@ use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
 use crate::bulk::Transport;
+use crate::meters::{Requests, Timeline};
 use crate::net::{ApiCertificate, Identity, ServedCertificate};
 use crate::storage::{self, StateDb};
 use ratoon_core::admin::CertificateCache;
@@ -38,6 +39,8 @@ pub(super) struct Shared {
     pub files: super::files::Files,
     pub salvage: super::salvage::Salvage,
     pub pending: PendingRequests,
+    pub requests: Arc<Requests>,
+    pub timeline: Timeline,
     pub inbox: Inbox,
     pub peers: Peers,
     pub bulk: Arc<Transport>,

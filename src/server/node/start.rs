@@ -1,11 +1,12 @@
 //! Starts a node from its data directory, and shuts it down in order.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use slog::Logger;
@@ -26,6 +27,7 @@ use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{addresses, administrators, calls, channels, disk, inbound, upkeep, worker};
 use crate::bulk::Transport;
+use crate::meters::{Milestone, Requests, Timeline};
 use crate::net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
 use crate::storage::{self, DataDir, RaftLog, StateDb};
 use ratoon_core::admin::{self, CertificateCache};
@@ -37,7 +39,7 @@ use ratoon_core::kv::{KvError, StoreFault};
 use ratoon_core::limits::APPEND_WINDOW_BYTES;
 use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore};
 use ratoon_core::replica::{
-    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher,
+    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
 use ratoon_core::snapshots::StoreError;
@@ -75,6 +77,11 @@ pub struct Options {
     pub cache_bytes: u64,
     /// See `Readiness::is_starting`.
     pub catch_up_ms: u64,
+    /// See `Requests::new`.
+    pub slow_request_ms: u64,
+    pub memory: crate::config::MemoryPlan,
+    /// Only for the status.
+    pub http_url: String,
 }
 
 /// Timeouts and budgets of consensus; see `raft::Config`.
@@ -307,6 +314,8 @@ impl Node {
             files: super::files::Files::open(&options)?,
             jobs: JobState::default(),
             pending: PendingRequests::default(),
+            requests: Arc::new(Requests::new(options.slow_request_ms, logger.clone())),
+            timeline: Timeline::default(),
             published: watch::Sender::new(published),
             nodes: watch::Sender::new(nodes),
             addresses,
@@ -324,11 +333,15 @@ impl Node {
             failures,
             runtime: tokio::runtime::Handle::current(),
         });
-        let (handle, stop) = (Handle { shared: shared.clone() }, CancellationToken::new());
-        let mut node = Node { handle, failures: failures_receiver, threads: Vec::new(), stop };
+        let mut node = Node::without_threads(&shared, failures_receiver);
         node.start_threads(&shared, disk, core, inbox_receiver, clock)?;
         node.start_tasks(&shared, inbound_receiver, bulk_runtime);
         Ok(node)
+    }
+
+    fn without_threads(shared: &Arc<Shared>, failures: mpsc::UnboundedReceiver<NodeError>) -> Node {
+        let (handle, stop) = (Handle { shared: shared.clone() }, CancellationToken::new());
+        Node { handle, failures, threads: Vec::new(), stop }
     }
 
     /// Handle for the API and HTTP servers.
@@ -409,7 +422,7 @@ impl Node {
         let mut writer = LogWriter::new(shared.storage.log.clone());
         self.spawn("log", shared, move |shared| {
             worker::run(&log_receiver, |jobs| {
-                match writer.step(jobs)? {
+                match write_log(shared, &mut writer, jobs)? {
                     Some(LogOutput::Report(input)) => shared.inbox.report(input),
                     Some(LogOutput::Install(plan)) => {
                         // Sending fails only if the apply thread has failed. Then the node stops.
@@ -486,6 +499,21 @@ impl Node {
         // It ends only together with the node.
         until_stopped(Box::pin(jobs.map(drop)));
     }
+}
+
+/// One step of the log writer, and its measurement.
+fn write_log(
+    shared: &Shared,
+    writer: &mut LogWriter<RaftLog>,
+    jobs: &mut VecDeque<LogJob>,
+) -> Result<Option<LogOutput>, StorageError> {
+    let began = Instant::now();
+    let output = writer.step(jobs)?;
+    if let Some(LogOutput::Report(Input::Persisted { .. })) = output {
+        shared.timeline.note_log_write(began.elapsed());
+        shared.timeline.note(Milestone::Synced, shared.storage.log.last_index(), Instant::now());
+    }
+    Ok(output)
 }
 
 /// Executes the result of one step of the applier.

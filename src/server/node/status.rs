@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
@@ -32,7 +32,7 @@ pub(super) fn local(shared: &Arc<Shared>) -> v1::NodeStatus {
 /// Without the conditions, which follow from it.
 pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     let published = shared.published.borrow().clone();
-    let memory = process::memory();
+    let (memory, (requests, clients)) = (process::memory(), shared.requests.recent());
     let state_bytes =
         shared.live.current().and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0);
     v1::NodeStatus {
@@ -75,6 +75,11 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         voters: published.raft_status.conf_state.voters.clone(),
         silent_members: published.silent_members.iter().map(|node| node.0).collect(),
         sync_ms: published.sync_ms,
+        commit_ms: shared.timeline.commit_time(Instant::now()).map(|time| time.as_millis() as u64),
+        clients,
+        requests,
+        memory_bytes_max: shared.options.memory.bytes_max,
+        http_url: shared.options.http_url.clone(),
         certificates: shared
             .certificates
             .lock()

@@ -25,6 +25,7 @@ pub(super) use refusal;
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Refusal {
+        crate::meters::trace::note_failure(Some(failure.code));
         let mut error = S3Error::with_message(s3_code(&failure), failure.to_string());
         // S3 has no code for a full disk, but HTTP has a status.
         if failure.code == Code::DiskFull {

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Endpoint, admission, content};
 use crate::config;
+use crate::meters::{Protocol, Requests, trace};
 use crate::net::{CertificateFiles, LogLimit, Slots, accept_tcp};
 use crate::node::{Handle, spawn};
 use ratoon_core::limits::{ANONYMOUS_REQUEST_MS_MAX, API_IDLE_MS_MAX, MIB, S3_CONNECTIONS_MAX};
@@ -52,6 +53,12 @@ impl Authenticated {
     pub fn set(&self) {
         self.0.cancel();
     }
+}
+
+#[derive(Clone)]
+struct Service {
+    library: S3Service,
+    requests: Arc<Requests>,
 }
 
 /// Every namespace is a bucket, even if S3 would not permit its name.
@@ -86,7 +93,8 @@ pub async fn serve(
     let tcp = TcpListener::bind(address).await.map_err(|error| unusable(error.to_string()))?;
     info!(logger, "S3 listens";
         "address" => %tcp.local_addr().unwrap_or(address), "tls" => tls.is_some());
-    let service = service(Endpoint { handle });
+    let service =
+        Service { requests: handle.requests().clone(), library: service(Endpoint { handle }) };
     Ok(Some(spawn(accept_all(tcp, tls, service, LogLimit::new(logger, 1)))))
 }
 
@@ -104,7 +112,7 @@ fn service(endpoint: Endpoint) -> S3Service {
 async fn accept_all(
     tcp: TcpListener,
     tls: Option<TlsAcceptor>,
-    service: S3Service,
+    service: Service,
     log: LogLimit,
 ) -> Result<(), Failure> {
     let anonymous_slots = Slots::new(S3_CONNECTIONS_MAX, ANONYMOUS_REQUEST_MS_MAX);
@@ -138,7 +146,7 @@ async fn accept_all(
 async fn serve_connection(
     socket: TcpStream,
     tls: Option<TlsAcceptor>,
-    service: S3Service,
+    service: Service,
     authenticated: Authenticated,
 ) -> Option<()> {
     socket.set_nodelay(true).ok()?;
@@ -156,19 +164,36 @@ async fn serve_connection(
     http.serve_connection(TokioIo::new(stream), responder).await.ok()
 }
 
-async fn respond(
-    service: S3Service,
-    request: Request<Incoming>,
-) -> Result<HttpResponse, Infallible> {
+async fn respond(service: Service, request: Request<Incoming>) -> Result<HttpResponse, Infallible> {
     let amendments = Amendments::for_request(&request);
     let (head, body) = request.into_parts();
     let now_unix_seconds = OffsetDateTime::now_utc().unix_timestamp().unsigned_abs();
-    // Both calls fail only if the library cannot serialize an error.
-    let response = match admission::screen(&head, now_unix_seconds) {
-        Ok(()) => service.call(content::divert_unsized_body(head, body)).await.ok(),
-        Err(refusal) => refusal.0.to_http_response().ok(),
+    let serving = async {
+        // Both calls fail only if the library cannot serialize an error.
+        let response = match admission::screen(&head, now_unix_seconds) {
+            Ok(()) => service.library.call(content::divert_unsized_body(head, body)).await.ok(),
+            Err(refusal) => refusal.0.to_http_response().ok(),
+        };
+        let response = response.unwrap_or_else(internal_error);
+        trace::note_failure(
+            code_of(response.status()).map(|code| trace::failure().unwrap_or(code)),
+        );
+        response
     };
-    Ok(amendments.apply(response.unwrap_or_else(internal_error), rand::random()))
+    Ok(amendments.apply(service.requests.measure(Protocol::S3, serving).await, rand::random()))
+}
+
+/// For refusals of the library, which are no `Failure`. None: the request has succeeded.
+fn code_of(status: StatusCode) -> Option<Code> {
+    Some(match status.as_u16() {
+        ..400 => return None,
+        403 => Code::PermissionDenied,
+        404 => Code::RecordNotFound,
+        412 => Code::ConditionFailed,
+        500 => Code::Internal,
+        503 => Code::Unavailable,
+        _ => Code::InvalidArgument,
+    })
 }
 
 fn internal_error() -> HttpResponse {

@@ -40,6 +40,7 @@ use time::OffsetDateTime;
 use self::bucket::Bucket;
 use self::error::{Outcome, Refusal, refusal};
 use self::listener::Authenticated;
+use crate::meters::trace::{self, Pace};
 use crate::node::Handle;
 use ratoon_core::files::File;
 use ratoon_core::state::{files, read};
@@ -114,8 +115,14 @@ impl S3Auth for Endpoint {
 impl S3Access for Endpoint {
     /// The library has verified the signature, if the request has one.
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let has_body = matches!(*context.method(), hyper::Method::PUT | hyper::Method::POST);
+        trace::note_method(
+            context.s3_op().name().to_owned(),
+            if has_body { Pace::Open } else { Pace::Prompt },
+        );
         let credentials = context.credentials().ok_or_else(not_signed)?;
         let client = self.account(&credentials.access_key)?.client;
+        trace::note_client(&client.name);
         admission::check_signed(context.uri(), context.headers())?;
         let extensions = context.extensions_mut();
         if let Some(connection) = extensions.get::<Authenticated>() {

@@ -352,7 +352,12 @@ async fn serve(
     let handle = node.handle();
     // This fails only for a node that was removed, and that is about to stop.
     let tls = api_tls(move || handle.api_certificate().ok()).map_err(of_net)?;
-    let api_options = api::ApiOptions { listen: config.listen.api, tls };
+    let api_options = api::ApiOptions {
+        listen: config.listen.api,
+        tls,
+        requests: node.handle().requests().clone(),
+        memory: config.memory_plan(),
+    };
     let serving = api::serve(
         api_options,
         http_options(config, &node.handle(), logger)?,
@@ -456,6 +461,13 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             },
         },
         catch_up_ms: raft.catch_up_ms,
+        slow_request_ms: config.log.slow_request_ms,
+        memory: config.memory_plan(),
+        http_url: format!(
+            "{}://{}",
+            if config.http.certificate_file.is_empty() { "http" } else { "https" },
+            config.listen.http
+        ),
         snapshots: SnapshotOptions {
             embedded: config.snapshot.mode == SnapshotMode::Embedded,
             chunk_bytes: config.snapshot.chunk_bytes,

@@ -50,6 +50,7 @@ use super::methods::Effect;
 use super::middleware::{Caller, Middleware};
 use super::services::Services;
 use super::{ApiError, Server};
+use crate::meters::{Protocol, trace};
 use crate::node::Handle;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -106,16 +107,26 @@ impl Api {
         if let Some(page) = self.page(&connection, &head).await {
             return page.unwrap_or_else(Problem::into_response);
         }
-        let matched = match route::find(&self.routes, &head.method, head.uri.path()) {
-            Ok(matched) => matched,
-            Err(problem) => return problem.into_response(),
+        let expects_events = events::are_accepted(&head.headers);
+        let serving = async {
+            let matched = route::find(&self.routes, &head.method, head.uri.path())
+                .inspect_err(note_problem)?;
+            let is_event_stream = matched.route.is_event_stream;
+            match self
+                .clone()
+                .call(&connection, matched, head, body)
+                .await
+                .inspect_err(note_problem)
+            {
+                Err(problem) if is_event_stream && expects_events => Ok(events::refusal(problem)),
+                answer => answer,
+            }
         };
-        let expects_events = matched.route.is_event_stream && events::are_accepted(&head.headers);
-        match self.clone().call(&connection, matched, head, body).await {
-            Ok(response) => response,
-            Err(problem) if expects_events => events::refusal(problem),
-            Err(problem) => problem.into_response(),
-        }
+        self.middleware
+            .requests
+            .measure(Protocol::Http, serving)
+            .await
+            .unwrap_or_else(Problem::into_response)
     }
 
     /// The paths outside the API. None: the request is for none of them.
@@ -161,10 +172,13 @@ impl Api {
         body: Incoming,
     ) -> Result<Response, Problem> {
         let (middleware, from) = (&self.middleware, connection.info.address);
+        let method = middleware.methods[&route.rule];
+        trace::note_method(route.name, method.pace);
         let authenticating = self.authenticate(connection, &head, route.is_event_stream);
         let (token, client) = authenticating.await.inspect_err(|failure| {
             middleware.log_request(from, None, &route.rule, Effect::Nothing, Some(failure));
         })?;
+        trace::note_client(&client.name);
         let share = middleware.shares.of(&client.name);
         connection.count_in(&share)?;
         let budget = Budget::new(&share, connection.info.clone())?;
@@ -172,7 +186,6 @@ impl Api {
         let frames = Metered { body, budget: Some(budget.clone()) };
         let body = RequestBody { frames, version: head.version };
         let call = Call { api: self.clone(), caller: caller.clone(), token, head, parameters };
-        let method = middleware.methods[&route.rule];
         let work = route.run(call, body);
         let is_denied = |done: &Result<_, Problem>| {
             done.as_ref().is_err_and(|problem| problem.failure().code == Code::PermissionDenied)
@@ -207,6 +220,10 @@ impl Api {
     fn is_encrypted(&self) -> bool {
         self.options.tls.is_some() || self.options.is_behind_tls_proxy
     }
+}
+
+fn note_problem(problem: &Problem) {
+    trace::note_failure(Some(problem.failure().code));
 }
 
 fn token_of(head: &Parts, may_be_in_query: bool) -> Result<BearerToken, Failure> {

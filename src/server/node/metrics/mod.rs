@@ -3,6 +3,8 @@
 //! Pure functions of the node's status. docs/operating/metrics.md describes every metric, and a
 //! test compares the two.
 
+mod labelled;
+
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::encoding::text::encode;
@@ -14,6 +16,8 @@ use prometheus_client::registry::{Registry, Unit};
 use ratoon_core::proto::v1;
 use ratoon_core::proto::v1::peer_channel::State;
 use ratoon_core::replica::Collected;
+
+pub(super) use labelled::Timings;
 
 /// Prefix of every metric.
 const PREFIX: &str = "ratoon";
@@ -42,6 +46,7 @@ pub(super) struct Sources {
     pub lost_log_lines: u64,
     pub backups: Vec<v1::Backup>,
     pub now_unix_ms: u64,
+    pub timings: Timings,
 }
 
 /// A metric: full name, description, value. The suffix determines the type: `_total` is a counter,
@@ -89,6 +94,7 @@ pub(super) fn render(sources: &Sources) -> String {
     for metric in CHANNEL_METRICS {
         register_for_channels(&mut registry, metric, &sources.status.channels);
     }
+    registry.register_collector(Box::new(labelled::Labelled::of(sources)));
     let mut text = String::new();
     encode(&mut text, &registry).expect("writing to a string does not fail");
     text
@@ -143,6 +149,7 @@ fn consensus(sources: &Sources) -> Vec<Metric> {
             status.data_age_ms.unwrap_or(status.uptime_ms) / 1000,
         ),
         ("ratoon_raft_is_leader", "1 on the leader.", u64::from(leads)),
+        ("ratoon_raft_voters", "Voters of the cluster.", status.voters.len() as u64),
         ("ratoon_raft_term", "Highest raft term seen.", status.term),
         ("ratoon_raft_first_index", "First index of the log.", status.first_index),
         ("ratoon_raft_last_index", "Last index of the log.", status.last_index),
@@ -183,6 +190,7 @@ fn sizes(sources: &Sources) -> Vec<Metric> {
         ("ratoon_block_cache_bytes", "Bytes used in the block cache.", sources.block_cache_bytes),
         ("ratoon_memtables_bytes", "Bytes of memtables.", sources.memtable_bytes),
         ("ratoon_resident_memory_bytes", "Resident memory.", status.resident_bytes),
+        ("ratoon_memory_limit_bytes", "The setting memory.bytes_max.", status.memory_bytes_max),
         ("ratoon_log_lines_lost_total", "Log lines that were not written.", sources.lost_log_lines),
     ]
 }
@@ -220,7 +228,7 @@ fn collected(figures: &Collected) -> Vec<Metric> {
     vec![
         ("ratoon_collected_rows_total", "Rows deleted by garbage collection.", figures.rows),
         (
-            "ratoon_collected_content_total",
+            "ratoon_collected_bytes_total",
             "Key and value bytes of the rows deleted by garbage collection.",
             figures.bytes,
         ),
