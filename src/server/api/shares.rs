@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::config::MemoryPlan;
 use ratoon_core::limits;
 use ratoon_core::types::Name;
 
@@ -20,15 +21,9 @@ pub(super) enum Resource {
     AnswerBytes,
 }
 
-/// In the order of `Resource`.
-const TOTALS: [usize; 4] = [
-    limits::API_CONNECTIONS_MAX,
-    limits::API_REQUESTS_MAX,
-    limits::API_REQUEST_BYTES_MAX,
-    limits::API_ANSWER_BYTES_MAX,
-];
-
 pub(super) struct Shares {
+    /// In the order of `Resource`.
+    totals: [usize; 4],
     all: Arc<[Semaphore; 4]>,
     by_client: Mutex<BTreeMap<Name, Weak<Share>>>,
 }
@@ -47,15 +42,21 @@ pub(super) struct Units {
 }
 
 impl Shares {
-    pub fn new() -> Self {
-        Shares { all: Arc::new(TOTALS.map(Semaphore::new)), by_client: Mutex::default() }
+    pub fn new(memory: &MemoryPlan) -> Self {
+        let totals = [
+            limits::API_CONNECTIONS_MAX,
+            limits::API_REQUESTS_MAX,
+            memory.request_bytes,
+            memory.answer_bytes,
+        ];
+        Shares { totals, all: Arc::new(totals.map(Semaphore::new)), by_client: Mutex::default() }
     }
 
     pub fn of(&self, client: &Name) -> Arc<Share> {
         let mut shares = self.by_client.lock();
         shares.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
             shares.retain(|_, share| share.strong_count() > 0);
-            let own = TOTALS.map(|total| Semaphore::new(total / 2));
+            let own = self.totals.map(|total| Semaphore::new(total / 2));
             let share = Arc::new(Share { all: self.all.clone(), own });
             shares.insert(client.clone(), Arc::downgrade(&share));
             share
@@ -121,7 +122,10 @@ mod tests {
 
     #[test]
     fn one_client_leaves_half_to_the_others() {
-        let (shares, half) = (Shares::new(), limits::API_REQUESTS_MAX / 2);
+        let (shares, half) = (
+            Shares::new(&crate::config::Config::default().memory_plan()),
+            limits::API_REQUESTS_MAX / 2,
+        );
         let take = |client: &str, count| {
             shares.of(&Name::parse("client", client).unwrap()).try_take(Resource::Requests, count)
         };

@@ -2,6 +2,7 @@
 //! priority).
 
 mod load;
+mod memory;
 mod settings;
 
 #[cfg(test)]
@@ -16,6 +17,7 @@ use ratoon_core::types::Addresses;
 use thiserror::Error;
 
 pub use load::{FILE_NAME, unknown_environment};
+pub use memory::MemoryPlan;
 pub use settings::{
     Advertise, Bulk, Config, Files, Http, Listen, Log, LogFormat, LogLevel, Membership, Raft, S3,
     SETTINGS, Setting, Snapshot, SnapshotMode, Storage,

@@ -144,13 +144,19 @@ settings! {
         bytes_per_second_max: u64 = 0, in 0..=BYTES_MAX;
     }
 
-    /// RocksDB. With the defaults, a node runs in 512 MiB, and a cluster on a laptop.
+    /// The memory of the process.
+    memory: Memory {
+        /// The node sizes its caches and buffers so that it stays below this, bytes.
+        bytes_max: u64 = GIB as u64, in 512 * MIB as u64..=BYTES_MAX;
+    }
+
+    /// RocksDB.
     storage: Storage {
-        /// Memory for unflushed writes of the state, bytes. The raft log uses half as much in
-        /// addition.
-        memtable_bytes: usize = 64 * MIB, in 4 * MIB as u64..=64 * GIB as u64;
-        /// Block cache of all databases, bytes.
-        block_cache_bytes: usize = 64 * MIB, in MIB as u64..=1024 * GIB as u64;
+        /// Memory for unflushed writes of the state, bytes; 0: a share of memory.bytes_max. The raft log
+        /// uses half as much in addition.
+        memtable_bytes: usize = 0, in 0..=64 * GIB as u64;
+        /// Block cache of all databases, bytes; 0: a share of memory.bytes_max.
+        block_cache_bytes: usize = 0, in 0..=1024 * GIB as u64;
         /// The state is flushed when a restart would replay more log than this, bytes.
         flush_log_bytes: u64 = 64 * MIB as u64, in MIB as u64..=BYTES_MAX;
         /// Disk space reserved for the raft log: transfers and snapshots stop when less is free,

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use ratoon_core::files::{
     ChunkRef, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
 };
-use ratoon_core::limits::{CUT_UPLOAD_BYTES, CUT_UPLOADS_BYTES_MAX};
+use ratoon_core::limits::CUT_UPLOAD_BYTES;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Failure, Name};
 use tokio::sync::Semaphore;
@@ -35,7 +35,7 @@ impl Files {
             directory: PackDirectory::open(&options.data).map_err(failed())?,
             cache: Cache::open(&options.data, options.cache_bytes).map_err(failed())?.into(),
             stores: Mutex::default(),
-            uploads: Semaphore::new(CUT_UPLOADS_BYTES_MAX),
+            uploads: Semaphore::new(options.memory.upload_bytes),
             shares: Mutex::default(),
         })
     }
@@ -76,7 +76,9 @@ impl Chunks {
             .shares
             .lock()
             .entry(client)
-            .or_insert_with(|| Semaphore::new(CUT_UPLOADS_BYTES_MAX / 2).into())
+            .or_insert_with(|| {
+                Semaphore::new(self.handle.shared.options.memory.upload_bytes / 2).into()
+            })
             .clone();
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
         let (mut upload, mut writer, mut content) =

@@ -28,7 +28,7 @@ use crate::net::{
     encryption_key, probe_ca,
 };
 use crate::node::{
-    Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first, create_joiner,
+    Handle, Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first, create_joiner,
 };
 use crate::storage::{self, DataDir};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -397,7 +397,7 @@ async fn serve(
 
 fn http_options(
     config: &Config,
-    handle: &node::Handle,
+    handle: &Handle,
     logger: &Logger,
 ) -> Result<api::HttpOptions, Failure> {
     let settings = &config.http;
@@ -481,10 +481,12 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
 }
 
 fn storage_options(config: &Config) -> storage::Options {
+    let plan = config.memory_plan();
     storage::Options {
-        memtable_bytes: config.storage.memtable_bytes,
-        block_cache_bytes: config.storage.block_cache_bytes,
-        raft_memtable_bytes: (config.storage.memtable_bytes / 2).max(ratoon_core::limits::MIB),
+        memtable_bytes: plan.memtable_bytes,
+        block_cache_bytes: plan.block_cache_bytes,
+        raft_memtable_bytes: (plan.memtable_bytes / 2)
+            .min(ratoon_core::limits::RAFT_MEMTABLE_BYTES_MAX),
         ..storage::Options::default()
     }
 }
