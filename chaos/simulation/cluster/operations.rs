@@ -39,6 +39,10 @@ pub enum Operation {
         old: Option<Arc<Keyring>>,
     },
     Change(Name, MembershipChange),
+    Remove {
+        node: NodeId,
+        force: bool,
+    },
     /// The node had authenticated the guest as an administrator before the operator dropped it.
     ChangeByDroppedGuest(MembershipChange),
     Transfer(NodeId),
@@ -141,6 +145,10 @@ async fn serve(
         Operation::Change(name, change) => {
             let client = authorize(host, &name).await?;
             admin::change_membership(host, &client, change).await?;
+        }
+        Operation::Remove { node, force } => {
+            let client = authorize(host, &operator_name()).await?;
+            admin::remove_node(host, &client, node, force).await?;
         }
         Operation::ChangeByDroppedGuest(change) => {
             let (name, grants) = (guest_name(), Grants::admin());

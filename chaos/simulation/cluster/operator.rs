@@ -211,9 +211,7 @@ impl Cluster {
                 Operation::Enroll { number, addresses, old }
             }
             Step::Rotate { old } => Operation::Rotate { old },
-            Step::Remove(node) => {
-                Operation::Change(operator_name(), MembershipChange::Remove(node))
-            }
+            Step::Remove(node) => Operation::Remove { node, force: self.machine(node).is_lost },
             Step::Promote(node) => {
                 Operation::Change(operator_name(), MembershipChange::Promote(node))
             }

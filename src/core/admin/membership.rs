@@ -8,7 +8,7 @@ use slog::info;
 use super::within;
 use crate::host::{Host, Route};
 use crate::raft::{Answer, ClientRequest, RaftStatus};
-use crate::state::read;
+use crate::state::{files, read};
 use crate::types::{
     Code, Consistency, Failure, Index, MembershipChange, NodeId, RegisteredClient, Role,
 };
@@ -36,6 +36,19 @@ pub async fn change_membership(
         }
         (Err(failure), _) => Err(failure),
     }
+}
+
+/// Like `change_membership`. Unless `force`, it refuses to remove a node whose packs have too few other copies.
+pub async fn remove_node(
+    host: &Arc<dyn Host>,
+    client: &RegisteredClient,
+    node: NodeId,
+    force: bool,
+) -> Result<Index, Failure> {
+    if !force {
+        files::require_removable(&*host.view(Consistency::Linearizable).await?.view, node)?;
+    }
+    change_membership(host, client, MembershipChange::Remove(node)).await
 }
 
 /// Returns the new leader once it leads.

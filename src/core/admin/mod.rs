@@ -22,7 +22,7 @@ pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
 };
 pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll};
-pub use membership::{change_membership, hand_over, successor, transfer_leader};
+pub use membership::{change_membership, hand_over, remove_node, successor, transfer_leader};
 
 use crate::host::Host;
 

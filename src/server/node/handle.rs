@@ -154,6 +154,21 @@ impl Handle {
         admin::change_membership(&self.host(), client, change).await
     }
 
+    /// See `admin::remove_node`, which reads all packs, and so must not run on the threads of the API.
+    pub async fn remove_node(
+        &self,
+        client: &RegisteredClient,
+        node: NodeId,
+        force: bool,
+    ) -> Result<Index, Failure> {
+        let (host, client) = (self.host(), client.clone());
+        self.host()
+            .spawn(Priority::Normal, async move {
+                admin::remove_node(&host, &client, node, force).await
+            })
+            .await
+    }
+
     /// Transfers leadership to a voter; returns the new leader once it leads.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<NodeId, Failure> {
         admin::transfer_leader(&self.host(), to).await

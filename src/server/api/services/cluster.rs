@@ -11,23 +11,11 @@ use ratoon_core::limits;
 use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::read;
-use ratoon_core::types::{self, Code, Command, Failure, Index, MembershipChange, NodeId, Reply};
+use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId, Reply};
 
 pub(in crate::api) struct ClusterService {
     pub(super) handle: Handle,
     pub(super) reads: Reads,
-}
-
-impl ClusterService {
-    async fn change(
-        &self,
-        client: &types::RegisteredClient,
-        id: u64,
-        change: impl FnOnce(NodeId) -> MembershipChange,
-    ) -> Result<Index, Status> {
-        let node = node(id).map_err(refuse)?;
-        self.handle.change_membership(client, change(node)).await.map_err(refuse)
-    }
 }
 
 /// Validates a node id; 0 means that the caller set none.
@@ -137,8 +125,8 @@ impl Cluster for ClusterService {
         request: Request<PromoteNodeRequest>,
     ) -> Result<Response<PromoteNodeResponse>, Status> {
         let client = client_of(&request)?;
-        let index =
-            self.change(&client, request.into_inner().id, MembershipChange::Promote).await?;
+        let change = MembershipChange::Promote(node(request.into_inner().id).map_err(refuse)?);
+        let index = self.handle.change_membership(&client, change).await.map_err(refuse)?;
         Ok(Response::new(PromoteNodeResponse { index }))
     }
 
@@ -148,13 +136,11 @@ impl Cluster for ClusterService {
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let client = client_of(&request)?;
         let RemoveNodeRequest { id, force } = request.into_inner();
-        if !force {
-            let check = move |it: &StateView| {
-                Ok(ratoon_core::state::files::require_removable(&*it.view, NodeId(id))?)
-            };
-            self.handle.inspect(types::Consistency::Linearizable, check).await.map_err(refuse)?;
-        }
-        let index = self.change(&client, id, MembershipChange::Remove).await?;
+        let index = self
+            .handle
+            .remove_node(&client, node(id).map_err(refuse)?, force)
+            .await
+            .map_err(refuse)?;
         Ok(Response::new(RemoveNodeResponse { index }))
     }
 
