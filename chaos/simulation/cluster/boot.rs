@@ -93,6 +93,7 @@ impl Cluster {
             moves: 0,
             paused_until_us: 0,
             delayed_requests: 0,
+            slow_until_us: 0,
             skew_ms: 0,
             tick_us: self.settings.tick_ms * drift,
             is_retired: false,

@@ -43,7 +43,7 @@ pub enum Fault {
     LogRead,
     /// A machine is lost permanently.
     Loss,
-    /// The disk of a machine has only its reserve left.
+    /// The disk of a machine has only its reserve left, or is slow for long enough to cause a handover.
     FullDisk,
     /// The disk has space again.
     FreeDisk(NodeId),
@@ -162,7 +162,11 @@ impl Cluster {
             }
             Fault::FullDisk => {
                 let node = *self.random.pick(&nodes);
-                self.fill_disk(node);
+                if self.random.chance(150) {
+                    self.machine_mut(node).slow_until_us = self.now_us + 10_000_000;
+                } else {
+                    self.fill_disk(node);
+                }
             }
             Fault::FreeDisk(node) => self.set_disk_space(node, u64::MAX),
             Fault::Heal(links) => {
@@ -226,14 +230,14 @@ impl Cluster {
         let nodes: Vec<NodeId> = self.machines.keys().copied().collect();
         for node in nodes {
             let machine = self.machine_mut(node);
-            machine.skew_ms = 0;
+            (machine.skew_ms, machine.slow_until_us) = (0, 0);
             machine.disk.data.log().set_unreadable(false);
             self.set_disk_space(node, u64::MAX);
             self.boot_after(node, 100_000);
         }
     }
 
-    fn set_disk_space(&mut self, node: NodeId, spare_bytes: u64) {
+    pub(super) fn set_disk_space(&mut self, node: NodeId, spare_bytes: u64) {
         self.environment.set_spare_disk_bytes(self.site, node, spare_bytes);
         self.report_disk_space(node);
     }

@@ -148,6 +148,10 @@ impl Cluster {
                 // The task may have given up.
                 let _unheard = reply.send(is_reached);
             }
+            Effect::Status(reply) => {
+                // The task may have ended.
+                let _unheard = reply.send(self.node_status(node));
+            }
             Effect::Report(input) => self.pass_on(node, input),
             Effect::Respond(attempt, response) => self.respond(Caller::Operator, attempt, response),
             Effect::Stop => self.finish_stop(node)?,

@@ -38,6 +38,8 @@ pub struct Machine {
     pub paused_until_us: u64,
     /// Number of requests that arrived during the pause. They are delivered together at its end.
     pub delayed_requests: u64,
+    /// Until this time, each write to the log takes much longer.
+    pub slow_until_us: u64,
     /// Offset of the wall clock.
     pub skew_ms: i64,
     /// Microseconds between two ticks of this machine.

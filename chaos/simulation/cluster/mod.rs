@@ -13,6 +13,7 @@ mod clients;
 mod experiments;
 mod faults;
 mod halts;
+mod health;
 mod jobs;
 pub mod keys;
 mod machine;

@@ -163,6 +163,7 @@ impl Cluster {
         if let Some(problem) = readiness.problem(now) {
             return Err(format!("node {node} is not ready: {problem}"));
         }
+        self.require_healthy(node)?;
         if let Some((request_id, waiting)) = process.pending.first_key_value() {
             let Waiting { origin, ask, .. } = waiting;
             return Err(format!(

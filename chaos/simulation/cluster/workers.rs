@@ -16,6 +16,8 @@ use super::machine::MachineEvent;
 
 /// Maximum duration of a hanging sync, microseconds.
 const HANG_US_MAX: u64 = 20_000_000;
+/// What a write takes in addition on a slow disk.
+const SLOW_WRITE_US: u64 = 200_000;
 /// Factor by which an install raises the probability of a disk failure.
 const INSTALL_FAILURES: u64 = 100;
 /// The disk fails early in an install that replaces a state, permille.
@@ -92,6 +94,9 @@ impl Cluster {
             Worker::Apply => (disk.apply_us, 0),
         };
         let mut delay = from_us.saturating_sub(self.now_us) + self.about(mean);
+        if worker == Worker::Log && self.now_us < self.machine(node).slow_until_us {
+            delay += SLOW_WRITE_US;
+        }
         if hangs > 0 && !self.calm && self.random.chance(hangs) {
             delay += self.random.below(HANG_US_MAX);
         }

@@ -39,6 +39,7 @@ pub enum Effect {
     /// Whether bulk data can reach a node now.
     Reach(NodeId, Sender<bool>),
     Report(Input),
+    Status(Sender<v1::NodeStatus>),
     /// To an attempt of the operator.
     Respond(u64, Response),
     Restart,
@@ -242,6 +243,10 @@ impl Host for NodeHost {
     /// Simulated clients are slow, so each entry counts for many.
     fn activity(&self) -> u64 {
         8 * self.readings.lock().applied_index
+    }
+
+    async fn status(&self) -> v1::NodeStatus {
+        self.ask(Effect::Status).await
     }
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {

@@ -1,0 +1,95 @@
+//! The status from which a simulated node derives its health conditions, and the conditions that must end.
+
+#[cfg(test)]
+mod tests;
+
+use ratoon_core::host::Host;
+use ratoon_core::proto::v1::{self, NodeRole};
+use ratoon_core::replica::data_age_ms;
+use ratoon_core::state::read;
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{ConditionCode, NodeId, Role, TransferStatus};
+
+use super::Cluster;
+
+/// These end by themselves once the faults have. Others may need an operator.
+const TRANSIENT: [ConditionCode; 12] = [
+    ConditionCode::NodeUnreachable,
+    ConditionCode::NoLeader,
+    ConditionCode::MajorityAtRisk,
+    ConditionCode::DiskFull,
+    ConditionCode::DiskFilling,
+    ConditionCode::CommitsStalled,
+    ConditionCode::DataOld,
+    ConditionCode::TransferStalled,
+    ConditionCode::ClockWrong,
+    ConditionCode::LogDamaged,
+    ConditionCode::StateDamaged,
+    ConditionCode::RepairFailing,
+];
+
+fn transfer(pull: &TransferStatus) -> v1::Transfer {
+    v1::Transfer {
+        done_bytes: pull.done_bytes,
+        stall_reason: pull.stall_reason.clone(),
+        ..Default::default()
+    }
+}
+
+impl Cluster {
+    /// Without what only the server has: channels, certificates, memory and the meters of requests.
+    pub(super) fn node_status(&self, node: NodeId) -> v1::NodeStatus {
+        let machine = self.machine(node);
+        let process = machine.process.as_ref().expect("only a running node has a status");
+        let (core, now) = (&process.core, machine.now(self.now_us));
+        let view = process.live.current().map(|(_, db)| db.view());
+        let last_unix_ms =
+            view.as_deref().and_then(|view| read::time(view).ok()).map(|time| time.unix_ms);
+        let pull = process.bulk.receiver.status(now).filter(|pull| !pull.state.is_final());
+        v1::NodeStatus {
+            id: node.0,
+            role: if core.status().role == Role::Leader {
+                NodeRole::Leader
+            } else {
+                NodeRole::Follower
+            }
+            .into(),
+            leader: core.status().leader.map_or(0, |leader| leader.0),
+            voters: core.status().conf_state.voters.clone(),
+            silent_members: core.silent_members().iter().map(|member| member.0).collect(),
+            last_index: core.log_range().1,
+            commit_index: core.commit_index(),
+            spare_disk_bytes: core.spare_disk_bytes(),
+            sync_ms: core.sync_ms(),
+            data_age_ms: last_unix_ms.map(|unix_ms| data_age_ms(core.caught_up_ms(), unix_ms, now)),
+            clock_ahead_ms: now
+                .unix_ms
+                .wrapping_sub(process.commit_clock.now(now).unix_ms)
+                .cast_signed(),
+            clock_unconfirmed_ms: view
+                .as_deref()
+                .and_then(|view| read::clock_unconfirmed_ms(view).ok())
+                .unwrap_or(0),
+            integrity: Some(process.live.health.status()),
+            transfers: pull.iter().map(transfer).collect(),
+            jobs: self.host(node).map(|host| host.jobs().board.status(now)).unwrap_or_default(),
+            ..Default::default()
+        }
+    }
+
+    /// What a node reports now; nothing if it is down.
+    fn conditions(&self, node: NodeId) -> Vec<v1::HealthCondition> {
+        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        self.host(node).map(|host| host.jobs().conditions.list(now_ms)).unwrap_or_default()
+    }
+
+    /// Err: a condition that has not ended yet.
+    pub(super) fn require_healthy(&self, node: NodeId) -> Result<(), String> {
+        let is_transient =
+            |found: &v1::HealthCondition| TRANSIENT.iter().any(|code| code.as_str() == found.code);
+        self.conditions(node)
+            .into_iter()
+            .find(is_transient)
+            .map_or(Ok(()), |found| Err(format!("node {node} reports {found:?}")))
+    }
+}
