@@ -6,9 +6,10 @@ use clap::{Parser, Subcommand};
 use super::global_flags::GlobalFlags;
 use super::node_commands::{DevArguments, InitArguments, JoinArguments, StartArguments};
 use super::{
-    access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, delete,
-    diff, du, export, fetch, file, get, history, import, increment, lease, mirror, namespace, node,
-    patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer, watch,
+    access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, console,
+    delete, diff, du, export, fetch, file, get, history, import, increment, lease, mirror,
+    namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
+    watch,
 };
 
 const EXAMPLES: &str = "\
@@ -70,6 +71,8 @@ pub enum Verb {
     Status(status::Arguments),
     /// Show what uses the disk: namespaces, collections, files and history.
     Du(du::Arguments),
+    /// Print a link that opens the console in a browser.
+    Console(console::Arguments),
     /// Run fault injection tests with `ratoon-chaos`, which must be in the same directory.
     Chaos(chaos::Arguments),
     /// Write a record.
@@ -207,6 +210,7 @@ impl Verb {
             Verb::Dev(_)
             | Verb::Status(_)
             | Verb::Du(_)
+            | Verb::Console(_)
             | Verb::Chaos(_)
             | Verb::Get(_)
             | Verb::Scan(_)

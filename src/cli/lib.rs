@@ -18,14 +18,15 @@ mod clock;
 mod clone;
 mod collection;
 mod completions;
+pub mod console;
 mod content;
 pub mod context;
 mod delete;
 pub mod describe;
 mod diff;
 mod digest;
-pub mod du;
-mod end;
+mod du;
+pub mod end;
 mod export;
 pub mod failure;
 #[cfg(test)]
@@ -38,14 +39,14 @@ mod format;
 mod fuzz;
 mod get;
 mod global_flags;
-mod health;
+pub mod health;
 mod history;
 mod import;
 mod increment;
 mod jobs;
 mod lease;
 mod materialize;
-mod mirror;
+pub mod mirror;
 mod namespace;
 mod node;
 pub mod node_commands;
@@ -64,7 +65,7 @@ mod scan;
 mod scrub;
 mod settings_flags;
 mod snapshot;
-mod status;
+pub mod status;
 mod tag;
 pub mod text;
 mod token;
@@ -272,6 +273,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).await,
         Verb::Status(arguments) => status::run(context, arguments).await,
         Verb::Du(arguments) => du::run(context, arguments).await,
+        Verb::Console(arguments) => console::run(context, arguments).await,
         Verb::Chaos(arguments) => chaos::run(&arguments),
         Verb::Put(arguments) => put::run(context, arguments).await,
         Verb::Get(arguments) => get::run(context, arguments).await,

@@ -125,6 +125,15 @@ impl Client {
         self.call(Kind::Session, request, method!(clients.create_access_token)).await
     }
 
+    /// Like `create_access_token`, for the client of this connection.
+    pub async fn create_own_access_token(
+        &self,
+        ttl_ms: u64,
+    ) -> Result<v1::CreateAccessTokenResponse, Failure> {
+        let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms };
+        self.call(Kind::Session, request, method!(clients.create_access_token)).await
+    }
+
     /// Ends an access token, also for its requests under way. Returns the log index.
     pub async fn revoke_access_token(&self, client: &Name, id: TokenId) -> Result<Index, Failure> {
         let request =

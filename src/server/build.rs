@@ -1,4 +1,5 @@
-//! Generates the server traits of the API's services, and the descriptors for gRPC reflection.
+//! Generates the server traits of the API's services, the descriptors for gRPC reflection, and the list of
+//! the files of the console.
 //! `ratoon-api` generates the message types.
 
 use std::path::Path;
@@ -15,5 +16,23 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::api::codec::BoundedCodec")
         .build_client(false)
         .compile_fds(descriptors)?;
+    std::fs::write(Path::new(&out).join("console.rs"), console_files()?)?;
     Ok(())
+}
+
+/// An expression with the name and the content of each file of the console.
+fn console_files() -> Result<String, Box<dyn std::error::Error>> {
+    const CONSOLE: &str = "../console";
+    println!("cargo:rerun-if-changed={CONSOLE}");
+    let mut files = String::new();
+    for entry in walkdir::WalkDir::new(CONSOLE).sort_by_file_name() {
+        let entry = entry?;
+        if entry.file_type().is_file() {
+            let name = entry.path().strip_prefix(CONSOLE)?;
+            files += &format!(
+                r#"({name:?}, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/{CONSOLE}/", {name:?}))),"#
+            );
+        }
+    }
+    Ok(format!("&[{files}]"))
 }

@@ -83,7 +83,7 @@ impl Runtime for ServerRuntime {
     }
 
     fn apply(&mut self, job: ApplyJob) -> Result<(), Infallible> {
-        if let ApplyJob::Entries { entries, .. } = &job
+        if let ApplyJob::Apply(_, entries) = &job
             && let Some(last) = entries.last()
         {
             self.shared.timeline.note(Milestone::Committed, last.index, Instant::now());

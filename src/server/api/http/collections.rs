@@ -1,4 +1,4 @@
-//! Namespaces, collections, clones, tags, and the status of the cluster.
+//! Namespaces, collections, clones and tags.
 
 use ratoon_cli::{address, parse};
 use ratoon_core::proto::v1;
@@ -11,7 +11,6 @@ use super::input::{Json, NoQuery};
 use super::json::{Changed, cursor_text, full_name, invalid_duration, parse_cursor};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::api::grpc::cluster_server::Cluster;
 use crate::api::grpc::collections_server::Collections;
 
 #[derive(Serialize, JsonSchema)]
@@ -267,43 +266,4 @@ pub(super) async fn drop_tag(call: Call, _: NoQuery, (): ()) -> Handled<Json<Cha
     };
     let dropped = call.services().collections.drop_tag(call.request(request)).await?;
     Ok(Json(Changed { index: dropped.get_ref().index }))
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(super) struct Status {
-    cluster_id: String,
-    /// Null while no leader is known.
-    leader: Option<u64>,
-    nodes: Vec<Node>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Node {
-    id: u64,
-    /// `leader`, `follower`, `candidate`, `learner`, `enrolled` or `unspecified`.
-    role: String,
-    reachable: bool,
-    /// Null if the node has not answered.
-    applied_index: Option<u64>,
-    /// The time since the node was up to date, in milliseconds. Null if that is unknown.
-    data_age_ms: Option<u64>,
-}
-
-pub(super) async fn status(call: Call, _: NoQuery, (): ()) -> Handled<Json<Status>> {
-    let status = call
-        .services()
-        .cluster
-        .status(call.request(v1::StatusRequest::default()))
-        .await?
-        .into_inner();
-    let node = |node: &v1::NodeStatus| Node {
-        id: node.id,
-        role: node.role().as_str_name().trim_start_matches("NODE_ROLE_").to_lowercase(),
-        reachable: node.reachable,
-        applied_index: node.reachable.then_some(node.applied_index),
-        data_age_ms: node.data_age_ms,
-    };
-    let (leader, nodes) =
-        ((status.leader != 0).then_some(status.leader), status.nodes.iter().map(node).collect());
-    Ok(Json(Status { cluster_id: status.cluster_id, leader, nodes }))
 }

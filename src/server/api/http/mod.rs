@@ -6,6 +6,7 @@
 //! | to | see |
 //! |---|---|
 //! | add a route, which also adds it to `/openapi.json` | `routes.rs` |
+//! | serve the files of the console | `console.rs` |
 //! | accept connections | `listener.rs` |
 //! | read paths, headers and bodies | `call.rs`, `input.rs` |
 //! | write responses and failures | `output.rs`, `problem.rs` |
@@ -13,11 +14,13 @@
 mod call;
 mod changes;
 mod collections;
+mod console;
 mod content;
 mod events;
 mod input;
 mod json;
 mod listener;
+mod monitoring;
 mod openapi;
 mod output;
 mod problem;
@@ -54,7 +57,7 @@ use crate::meters::{Protocol, trace};
 use crate::node::Handle;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const INDEX: &str = "ratoon: /openapi.json, /v1/..., /metrics, /healthz, /readyz\n";
+const INDEX: &str = "ratoon: /console/, /openapi.json, /v1/..., /metrics, /healthz, /readyz\n";
 
 #[derive(Clone)]
 pub struct HttpOptions {
@@ -136,11 +139,15 @@ impl Api {
         head: &Parts,
     ) -> Option<Result<Response, Problem>> {
         const PAGES: [&str; 5] = ["/", "/healthz", "/readyz", "/openapi.json", "/metrics"];
-        let path = PAGES.into_iter().find(|page| *page == head.uri.path())?;
+        let path = head.uri.path();
+        if !PAGES.contains(&path) && !console::has(path) {
+            return None;
+        }
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Some(Err(Problem::method_not_allowed(&[&Method::GET])));
         }
         Some(match path {
+            "/" if console::is_wanted(&head.headers) => Ok(console::page("/console")),
             "/" => Ok(INDEX.into_response()),
             "/healthz" => Ok("ok\n".into_response()),
             "/readyz" => Ok(match self.handle.health().not_ready {
@@ -151,7 +158,8 @@ impl Api {
             "/openapi.json" => {
                 Ok(([(CONTENT_TYPE, "application/json")], Body::from(openapi())).into_response())
             }
-            _ => self.metrics(connection, head).await,
+            "/metrics" => self.metrics(connection, head).await,
+            _ => Ok(console::page(path)),
         })
     }
 

@@ -4,14 +4,14 @@ use super::call::Header::{
     self, IdempotencyKey, IfMatch, IfNoneMatch, IfRange, LastEventId, Range,
 };
 use super::route::Route;
-use super::{changes, collections, content, events, records};
+use super::{changes, collections, content, events, monitoring, records};
 
 const READ: &[Header] = &[IfMatch, IfNoneMatch, Range, IfRange];
 const WRITE: &[Header] = &[IfMatch, IfNoneMatch, IdempotencyKey];
 const ONCE: &[Header] = &[IdempotencyKey];
 
 pub(super) fn all() -> Vec<Route> {
-    [records(), collections(), changes()].into_iter().flatten().collect()
+    [records(), collections(), changes(), monitoring()].into_iter().flatten().collect()
 }
 
 #[rustfmt::skip]
@@ -70,8 +70,6 @@ fn collections() -> Vec<Route> {
             .named("createTag", "Name a moment of a collection, and keep it readable.").headers(ONCE),
         Route::new("DELETE /v1/tags/{namespace}/{collection}/{tag}", "Collections/DropTag", collections::drop_tag)
             .named("dropTag", "Drop a tag.").headers(ONCE),
-        Route::new("GET /v1/status", "Cluster/Status", collections::status)
-            .named("status", "The nodes and their roles. Needs the grant `operate`."),
     ]
 }
 
@@ -86,6 +84,20 @@ fn changes() -> Vec<Route> {
             .named("watchCollection", "Every change of a collection, once and in order.").headers(&[LastEventId]),
         Route::new("GET /v1/watch/{namespace}", "Changes/Watch", events::watch)
             .named("watchNamespace", "Every change of a namespace, once and in order.").headers(&[LastEventId]),
+    ]
+}
+
+#[rustfmt::skip]
+fn monitoring() -> Vec<Route> {
+    vec![
+        Route::new("GET /v1/status", "Cluster/Status", monitoring::status)
+            .named("status", "What is wrong, and the nodes with their roles. Needs the grant `operate`."),
+        Route::new("GET /v1/status/details", "Cluster/Status", monitoring::details)
+            .named("statusDetails", "The document of `ratoon status --json`. Needs the grant `operate`."),
+        Route::new("GET /v1/mirrors", "Links/ListLinks", monitoring::mirrors)
+            .named("listMirrors", "The document of `ratoon mirror list --json`."),
+        Route::new("GET /v1/usage", "Collections/MeasureUsage", monitoring::usage)
+            .named("usage", "What uses the disk of this node: the document of `ratoon du --json`."),
     ]
 }
 

@@ -93,7 +93,10 @@ impl Clients for ClientsService {
         request: Request<CreateAccessTokenRequest>,
     ) -> Result<Response<CreateAccessTokenResponse>, Status> {
         let (caller, request) = (client_of(&request)?, request.into_inner());
-        let client = client_from(&request.client).map_err(refuse)?;
+        let client = match &*request.client {
+            "" => caller.name.clone(),
+            name => client_from(name).map_err(refuse)?,
+        };
         let token = BearerToken { client, secret: rand::random() };
         let command = Command::create_access_token(&token, request.ttl_ms);
         let command = admit(command, &caller).map_err(refuse)?;

@@ -29,7 +29,7 @@ const HERE: Consistency = Consistency::Stale { min_index: 0 };
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
-pub(super) struct LinksService {
+pub(in crate::api) struct LinksService {
     pub(super) handle: Handle,
     pub(super) reads: Reads,
     pub(super) partials: NodePartials,

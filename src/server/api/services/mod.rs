@@ -60,6 +60,7 @@ pub(super) struct Services {
     pub cluster: Arc<ClusterService>,
     pub collections: Arc<CollectionsService>,
     pub files: FilesService,
+    pub links: Arc<LinksService>,
     pub records: Arc<RecordsService>,
 }
 
@@ -95,12 +96,13 @@ pub(super) fn routes(
         cluster: Arc::new(cluster),
         collections: Arc::new(collections),
         files: files.clone(),
+        links: Arc::new(links),
         records: Arc::new(records),
     };
     let routes = Routes::new(sized!(CollectionsServer::from_arc(services.collections.clone())))
         .add_service(sized!(RecordsServer::from_arc(services.records.clone())))
         .add_service(sized!(ChangesServer::from_arc(services.changes.clone())))
-        .add_service(sized!(LinksServer::new(links)))
+        .add_service(sized!(LinksServer::from_arc(services.links.clone())))
         .add_service(FilesServer::new(files.clone()))
         .add_service(BackupsServer::new(files))
         .add_service(sized!(ClientsServer::new(clients)))

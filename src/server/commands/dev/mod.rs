@@ -149,8 +149,10 @@ impl DevCluster {
         let (url, token, secret) =
             (self.nodes[0].url(), &credentials.token, &credentials.s3_secret);
         let s3_url = format!("http://{}", self.nodes[0].config.s3.listen);
+        let console = ratoon_cli::console::link(&url, token);
         let document = json!({
             "url": url,
+            "console": console,
             "token": token,
             "config_dir": config_directory,
             "s3": {"url": s3_url, "access_key_id": "admin", "secret_access_key": secret},
@@ -172,6 +174,7 @@ impl DevCluster {
         };
         let text = format!(
             "the cluster is ready; Ctrl-C {end}\n\n{}\n\
+             in a browser:\n\n  {console}\n\n\
              in another terminal:\n\n{selection}  ratoon put demo alice '{{\"age\": 33}}'\n  \
              python -c 'import ratoon; print(ratoon.connect()[\"demo\"][\"alice\"])'\n  \
              curl -X PUT -H 'Authorization: Bearer {token}' {url}/v1/records/{FIRST_COLLECTION}/bob -d '{{\"age\": 7}}'\n\n\

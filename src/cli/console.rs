@@ -1,0 +1,81 @@
+//! `console`: a link that opens the console of the cluster, and logs in.
+
+use std::time::Duration;
+
+use clap::Args;
+use ratoon_api::v1;
+use serde_json::json;
+
+use super::context::Context;
+use super::failure::CliError;
+use super::{parse, text};
+
+const EXAMPLES: &str = "\
+The link contains a new access token of your client, so do not share it. The console only reads.
+By default, nodes listen for HTTP only on loopback; reach it with `ssh -L 7403:127.0.0.1:7403 HOST`.
+
+Examples:
+  ratoon console
+  ratoon console --url https://ratoon.example.com --ttl 1h";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// Where a browser reaches the HTTP API; by default, where the called node listens.
+    #[arg(long)]
+    url: Option<reqwest::Url>,
+    /// How long the link works.
+    #[arg(long, value_name = "DURATION", default_value = "8h", value_parser = parse::duration)]
+    ttl: Duration,
+}
+
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let client = context.default_client()?;
+    let url = match arguments.url {
+        Some(url) => url.into(),
+        None => client.status(true).await?.nodes.first().map(reachable_url).unwrap_or_default(),
+    };
+    let created = client.create_own_access_token(parse::milliseconds(arguments.ttl)).await?;
+    context.output.note(&format!(
+        "token {} expires {}",
+        created.id,
+        text::time(created.expires_unix_ms)
+    ));
+    let link = link(&url, &created.token);
+    context.output.result(
+        json!({"link": link, "id": created.id, "expires_unix_ms": created.expires_unix_ms}),
+        &link,
+    )
+}
+
+/// A browser does not send the fragment, so the token appears in no log of a proxy.
+pub fn link(url: &str, token: &str) -> String {
+    format!("{}/console/#token={token}", url.trim_end_matches('/'))
+}
+
+/// A node that listens on all addresses is reached at the host of its API.
+fn reachable_url(node: &v1::NodeStatus) -> String {
+    let api = node.addresses.as_ref().map_or("", |addresses| &addresses.api);
+    let host = format!("//{}:", api.rsplit_once(':').map_or(api, |(host, _)| host));
+    node.http_url.replace("//0.0.0.0:", &host).replace("//[::]:", &host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unspecified_host_becomes_that_of_the_api() {
+        let addresses =
+            Some(v1::Addresses { api: "db1.example:7402".into(), ..Default::default() });
+        let url = |http_url: &str| {
+            reachable_url(&v1::NodeStatus {
+                http_url: http_url.into(),
+                addresses: addresses.clone(),
+                ..Default::default()
+            })
+        };
+        assert_eq!(url("https://[::]:7403"), "https://db1.example:7403");
+        assert_eq!(url("http://127.0.0.1:7403"), "http://127.0.0.1:7403");
+    }
+}
