@@ -72,6 +72,7 @@ figures! {
     Usual repairs "states repaired",
     Usual rebuilds_refused "repairs refused by full disks",
     Usual overruled "nodes overruled",
+    Usual quota_refusals "refusals by a quota",
     /// The next ones are counted only for links.
     Usual publications "publications",
     Usual resyncs "resyncs",

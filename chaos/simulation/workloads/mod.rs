@@ -5,6 +5,7 @@ mod backups;
 mod features;
 mod files;
 mod links;
+mod quotas;
 
 use anyhow::{Context, Result, bail};
 use ratoon_core::state::read;
@@ -66,6 +67,7 @@ impl Workloads {
         }
         if features.files {
             all.push(Box::new(files::Files::new(features, contents.clone())));
+            all.push(Box::new(quotas::Quotas));
         }
         if features.backups {
             all.push(Box::new(backups::Backups::new(world, contents)));
