@@ -7,15 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::stored::{Layer, LayerStored, Quota};
+use crate::codec::stored::{Layer, Quota};
 use crate::kv::View;
 use crate::limits::NAMESPACES_MAX;
 use crate::proto::v1;
-use crate::types::{Code, CollectionId, Failure, Name, Reply, ShownSize};
+use crate::types::{Code, CollectionId, CollectionName, Failure, Name, Reply, ShownSize};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
+use super::files::UPLOADS_COLLECTION;
 use super::key::Key;
 use super::{catalog, rows};
 
@@ -53,10 +54,13 @@ impl Growth {
     }
 }
 
-impl LayerStored {
-    /// What counts against a quota.
-    fn charged_bytes(&self) -> u64 {
-        self.bytes.saturating_add(self.file_bytes)
+/// The parts of an S3 upload count as uploaded content. As files, they would count twice once the object is
+/// complete, and an object could have only half of the quota.
+fn charged(name: &CollectionName, growth: Growth) -> Growth {
+    if name.name.as_str() == UPLOADS_COLLECTION {
+        Growth { file_bytes: 0, ..growth }
+    } else {
+        growth
     }
 }
 
@@ -88,18 +92,31 @@ fn describe(view: &dyn View, namespace: &Name, quota: Quota) -> Result<v1::Quota
 }
 
 fn count_namespace(view: &dyn View, namespace: &Name) -> Result<u64, StateError> {
-    let live = rows::collections(Some(namespace)).rows(view).map(|row| Ok(row?.1.collection_id));
-    let dropped = rows::dropped(Some(namespace)).rows(view).map(|row| Ok(row?.0.1));
-    live.chain(dropped).try_fold(0, |sum: u64, id: Result<CollectionId, StateError>| {
-        Ok(sum.saturating_add(count_collection(view, id?)?))
-    })
+    let live = rows::collections(Some(namespace))
+        .rows(view)
+        .map(|row| row.map(|(name, entry)| (name, entry.collection_id)));
+    let dropped = rows::dropped(Some(namespace)).rows(view).map(|row| row.map(|(named, _)| named));
+    let mut sum = Growth::default();
+    for row in live.chain(dropped) {
+        let (name, id) = row?;
+        sum.add(charged(&name, count_collection(view, id)?));
+    }
+    Ok(sum.total())
 }
 
-fn count_collection(view: &dyn View, id: CollectionId) -> Result<u64, StateError> {
-    catalog::layers_of(view, id)?.into_iter().try_fold(0, |sum: u64, layer| {
-        let layer = rows::find::<Layer>(view, &Key::Layer(layer))?;
-        Ok(sum.saturating_add(layer.map_or(0, |layer| layer.stored.charged_bytes())))
-    })
+/// All that a collection stores.
+fn count_collection(view: &dyn View, id: CollectionId) -> Result<Growth, StateError> {
+    let mut sum = Growth::default();
+    for layer in catalog::layers_of(view, id)? {
+        if let Some(Layer { stored, .. }) = rows::find(view, &Key::Layer(layer))? {
+            sum.add(Growth {
+                bytes: stored.bytes,
+                file_bytes: stored.file_bytes,
+                is_refusable: stored.bytes > 0,
+            });
+        }
+    }
+    Ok(sum)
 }
 
 impl Execution<'_> {
@@ -129,11 +146,10 @@ impl Execution<'_> {
         }
     }
 
-    /// A collection has entered a namespace with all that it stores.
+    /// A collection has entered a namespace, or the part of it that counts in full, with all that it stores.
     pub fn note_arrival(&mut self, id: CollectionId) -> Result<(), StateError> {
         if self.state.counters.quotas > 0 {
-            let bytes = count_collection(&self.transaction, id)?;
-            self.note_growth(id, Growth { bytes, file_bytes: 0, is_refusable: bytes > 0 });
+            self.note_growth(id, count_collection(&self.transaction, id)?);
         }
         Ok(())
     }
@@ -144,10 +160,8 @@ impl Execution<'_> {
         for (id, growth) in std::mem::take(&mut self.ledger.growth) {
             // A collection that a link still receives has no name. It is charged when it gets one.
             if let Some(descriptor) = catalog::descriptor_at(&self.transaction, id, u64::MAX)? {
-                by_namespace
-                    .entry(catalog::name_in(&descriptor)?.namespace)
-                    .or_default()
-                    .add(growth);
+                let name = catalog::name_in(&descriptor)?;
+                by_namespace.entry(name.namespace.clone()).or_default().add(charged(&name, growth));
             }
         }
         for (namespace, growth) in by_namespace {

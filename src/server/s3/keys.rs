@@ -49,7 +49,7 @@ impl Reserved {
     fn name(self) -> &'static str {
         match self {
             Reserved::Root => "s3.root",
-            Reserved::Uploads => "s3.uploads",
+            Reserved::Uploads => ratoon_core::state::files::UPLOADS_COLLECTION,
         }
     }
 }

@@ -28,6 +28,7 @@ use super::apply::Execution;
 use super::catalog;
 use super::cuts::require_thawed;
 use super::error::{RequestError, StateError};
+use super::files::UPLOADS_COLLECTION;
 use super::key::Key;
 use super::rows;
 use super::write::change_bytes;
@@ -321,7 +322,10 @@ impl Execution<'_> {
         let (index, before) = (self.index(), catalog::placement(&self.transaction, collection_id)?);
         let last = catalog::descriptor_at(&self.transaction, collection_id, index)?;
         self.transaction.put(&Key::Descriptor { collection_id, index }, descriptor);
-        if last.is_none_or(|last| last.namespace != descriptor.namespace) {
+        if last.is_none_or(|last| {
+            last.namespace != descriptor.namespace
+                || (last.name == UPLOADS_COLLECTION && last.name != descriptor.name)
+        }) {
             self.note_arrival(collection_id)?;
         }
         self.put_event(collection_id, before)

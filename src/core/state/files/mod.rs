@@ -30,6 +30,9 @@ use super::key::Key;
 
 pub use read::*;
 
+/// In each namespace, the collection with the parts of unfinished S3 uploads.
+pub const UPLOADS_COLLECTION: &str = "s3.uploads";
+
 /// The chunks that a stored row names.
 pub(super) fn references(record: &Record<'_>) -> Result<Vec<ChunkRef>, StateError> {
     let Record::Value { content_type, value, .. } = record else { return Ok(Vec::new()) };

@@ -125,3 +125,18 @@ async fn uploads_are_listed_by_key_in_pages() {
     assert_eq!(s3.code("GET /media?uploads&delimiter=/", "").await, "NotImplemented");
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parts_count_against_a_quota_but_not_in_addition_to_their_object() {
+    let (server, s3) = Server::start().await;
+    server.set_quota(6 * MIB).await;
+    let upload = create(&s3, "c/k", "").await;
+    let content: String = (0..5 * MIB / 8).map(|number| format!("{number:08}")).collect();
+    let part = put_part(&s3, &upload, 1, &content).await;
+    let beyond = content.replace('0', "x");
+    assert_eq!(s3.code(&format!("PUT {upload}&partNumber=2"), &beyond).await, "AccessDenied");
+    s3.ok(&format!("POST {upload}"), &completion(&part)).await;
+    assert_eq!(s3.code("PUT /media/c/copy", &content).await, "AccessDenied");
+    s3.ok("DELETE /media/c/k", "").await;
+    server.stop().await;
+}

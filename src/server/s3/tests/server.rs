@@ -84,6 +84,13 @@ impl Server {
         self.s3_client(name).await
     }
 
+    pub async fn set_quota(&self, bytes_max: usize) {
+        self.native
+            .set_quota(&Name::parse("namespace", "media").unwrap(), bytes_max as u64)
+            .await
+            .unwrap();
+    }
+
     pub async fn drop_client(&self, name: &str) {
         self.native.drop_client(&client_name(name)).await.unwrap();
     }
