@@ -158,7 +158,7 @@ fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
         let described = leader.describe_collection(&new).await.expect("it exists");
         let described = described.collection.expect("it is described");
         assert_eq!(described.settings.expect("it has settings").history_ms, Some(60_000));
-        assert!(described.inexact, "a range was deleted");
+        assert_eq!((described.records, described.inexact), (2, false), "a range was deleted");
         follower.truncate_collection(&new).await.expect("it is truncated");
         assert_eq!(records(&leader, "default/new", Moment::Now).await, "");
 

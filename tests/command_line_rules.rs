@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, DEADLINE};
 /// Commands that call a cluster. Commas and line ends separate them.
 const CALLING: &str = "
     start --data started --join-file token, join --data joined --join-file token
-    status, digest, scrub, audit, ca rotate, clock confirm, profile renew
+    status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
     increment a/b k
     clone a/b a/c, diff a/b, merge a/b, import lines a/b --key id, export a/b out
@@ -34,7 +34,7 @@ const CALLING: &str = "
     client create c --grant a=read, client list, client set c --grant a=read, client disable c
     client enable c, client renew d, client s3-key c, client drop c
     client token create c, client token list c, client token revoke c 0011223344556677
-    namespace create a, namespace list, namespace drop a
+    namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
     collection materialize a/b, collection drop a/b, collection undrop a/b
