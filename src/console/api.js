@@ -1,0 +1,115 @@
+// Calls the HTTP API of the node that has served this page. It only sends GET, so the console changes nothing.
+
+// Relative, so that the console also works behind a proxy with a prefix.
+const BASE = new URL("../v1/", import.meta.url);
+const TOKEN_ITEM = "ratoon.token";
+const TIMEOUT_MS = 60_000;
+// The status waits a few seconds for nodes that are down. A longer wait means that the called node is in trouble.
+const STATUS_TIMEOUT_MS = 10_000;
+
+/** A problem document of the node (docs/errors.md). The code `unreachable` means that there was no answer. */
+export class Failure extends Error {
+    constructor({ code, detail, hint = "", status = 0 }) {
+        super(detail);
+        Object.assign(this, { code, hint, status });
+    }
+
+    get needsLeader() {
+        return this.code === "unavailable" || this.code === "no_majority";
+    }
+}
+
+/** Unlike a cookie, the session storage belongs to one tab, and no other site can make the browser send it. */
+export const token = {
+    get: () => sessionStorage.getItem(TOKEN_ITEM),
+    set: (text) => sessionStorage.setItem(TOKEN_ITEM, text.trim()),
+    forget: () => sessionStorage.removeItem(TOKEN_ITEM),
+};
+
+let isLeaderMissing = false;
+
+export async function getStatus() {
+    const status = await request("status/details", { timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json());
+    isLeaderMissing = status.leader === 0;
+    return status;
+}
+
+export function get(path, query) {
+    return request(path, { query }, (answer) => answer.json());
+}
+
+/** The first bytes of a value or a file, so that a huge one costs no more than a small one. */
+export async function getContent(path, query, bytesMax) {
+    const read = async (answer) => {
+        const bytes = new Uint8Array(await answer.arrayBuffer());
+        return {
+            bytes,
+            size: Number(answer.headers.get("Content-Range")?.split("/")[1] ?? bytes.length),
+            contentType: answer.headers.get("Content-Type"),
+            version: answer.headers.get("ETag")?.match(/\d+/)?.[0],
+        };
+    };
+    try {
+        return await request(path, { query, headers: { Range: `bytes=0-${bytesMax - 1}` } }, read);
+    } catch (failure) {
+        // Every range is outside of an empty value.
+        if (failure.status !== 416) throw failure;
+        return request(path, { query }, read);
+    }
+}
+
+/** Calls `read(stale)`, with `true` only if the cluster cannot serve a linearizable read. Adds `isStale`. */
+export async function evenIfStale(read) {
+    if (!isLeaderMissing) {
+        try {
+            return { ...(await read(false)), isStale: false };
+        } catch (failure) {
+            if (!failure.needsLeader) throw failure;
+        }
+    }
+    return { ...(await read(true)), isStale: true };
+}
+
+/** `NAMESPACE/NAME` as two segments of a path. The name may come from a link that an attacker has written. */
+export function collectionPath(name) {
+    return name.split("/", 2).map(encodeURIComponent).join("/");
+}
+
+/** Omits the parameters that are empty. */
+export function queryString(parameters = {}) {
+    const present = Object.entries(parameters).filter(([, value]) => value);
+    return present.length > 0 ? `?${new URLSearchParams(present)}` : "";
+}
+
+async function request(path, { query, headers, timeoutMs = TIMEOUT_MS }, read) {
+    // `fetch` would throw for other characters in a header, which would look like a fault of the network.
+    if (!/^[!-~]+$/.test(token.get() ?? "")) {
+        throw new Failure({ code: "unauthenticated", detail: "the access token is malformed" });
+    }
+    try {
+        const answer = await fetch(new URL(path + queryString(query), BASE), {
+            headers: { ...headers, Authorization: `Bearer ${token.get()}` },
+            // Keeps records out of the browser's cache on disk.
+            cache: "no-store",
+            signal: AbortSignal.timeout(timeoutMs),
+        });
+        if (!answer.ok) throw await failureOf(answer);
+        return await read(answer);
+    } catch (error) {
+        if (error instanceof Failure) throw error;
+        const isLate = error.name === "TimeoutError";
+        throw new Failure({
+            code: "unreachable",
+            detail: `${location.host} ${isLate ? `has not answered in ${timeoutMs / 1000} s` : "cannot be reached"}`,
+            hint: "check the node, and your tunnel or proxy; or open the console of another node",
+        });
+    }
+}
+
+async function failureOf(answer) {
+    if (answer.headers.get("Content-Type") === "application/problem+json") {
+        return new Failure(await answer.json());
+    }
+    const detail = `${location.host} has answered with the HTTP status ${answer.status}`;
+    return new Failure({ code: "unreachable", detail, hint: "check the proxy in front of the node" });
+}
