@@ -1,0 +1,104 @@
+// Copies of the data outside of this cluster: mirrors and backups.
+
+import { evenIfStale, get } from "../api.js";
+import { badge, detail, empty, facts, h, heading, note, prose, section, staleNote, table } from "../dom.js";
+import * as format from "../format.js";
+
+const LINK_TONES = {
+    following: "ok",
+    copied: "ok",
+    degraded: "warning",
+    disconnected: "warning",
+    failed: "warning",
+    diverged: "critical",
+};
+
+export async function mirrorsPage() {
+    const mirrors = await evenIfStale((stale) => get("mirrors", { stale }));
+    const { links, followers } = mirrors;
+    return [
+        heading("Mirrors", "What this cluster follows, and which clusters follow it, as far as your token may see."),
+        staleNote(mirrors),
+        section("Mirrors in this cluster", links.length > 0
+            ? linkTable(links)
+            : empty("This cluster mirrors nothing. `ratoon mirror create` follows another one.")),
+        section("Followers of this cluster", followers.length > 0
+            ? followerTable(followers)
+            : empty("No other cluster mirrors this one.")),
+    ];
+}
+
+export function backupsPage({ status }) {
+    return [
+        heading("Backups", "The destinations to which the leader writes backups."),
+        status.backups.length > 0
+            ? status.backups.map(backupCard)
+            : empty("This cluster has no backups. `ratoon backup schedule` begins them."),
+    ];
+}
+
+function lag(ms) {
+    return ms === null ? "no content yet" : format.duration(ms);
+}
+
+function linkTable(links) {
+    const source = (link) => (link.remote ? `${link.remote}:${link.source}` : link.source && `pushed ${link.source}`);
+    const state = (link) => badge(LINK_TONES[link.state] ?? "notice", format.words(link.state));
+    const received = ({ received }) =>
+        received && [format.size(received.wire_bytes), detail(format.count(received.records, "record"))];
+    return table("Mirrors", links, [
+        ["Scope", (link) => [h("b", link.scope), !link.is_mirror && detail("one copy")]],
+        ["Source", source],
+        ["State", state],
+        ["Lag", (link) => (link.is_mirror ? lag(link.lag_ms) : format.UNKNOWN), "number"],
+        ["Content from", (link) => format.time(link.source_unix_ms), "number"],
+        ["Received", received, "number"],
+        ["Notes", (link) => linkNotes(link).map((text) => h("div", prose(text))), "text"],
+    ]);
+}
+
+function linkNotes({ failure, awaited, fencing, verifying, lost }) {
+    return [
+        failure?.message,
+        failure?.hint && `To do: ${failure.hint}`,
+        awaited && `${format.size(awaited.arrived_bytes)} of the next ${format.size(awaited.bytes)} have arrived`,
+        fencing && "the source is not fenced yet",
+        verifying && "a comparison with the source is running",
+        lost && `replaced writes are in ${lost}`,
+    ].filter(Boolean);
+}
+
+function followerTable(followers) {
+    const ago = (ms) => `${format.duration(ms)} ago`;
+    const client = (slot) => [h("b", slot.client), slot.lost && detail(badge("warning", "must copy everything again"))];
+    return table("Followers", followers, [
+        ["Client", client],
+        ["Follows", (slot) => slot.scope],
+        ["Lag", (slot) => lag(slot.mirror.lag_ms), "number"],
+        ["Last progress", (slot) => ago(slot.mirror.progress_age_ms), "number"],
+        ["Last report", (slot) => ago(slot.mirror.report_age_ms), "number"],
+    ]);
+}
+
+function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, progress }) {
+    const { unix_ms, current_unix_ms, proved_unix_ms, written_bytes, failure } = progress ?? {};
+    const timeOrNever = (unixMs) => (unixMs ? format.time(unixMs) : "never");
+    const problem = warning || failure?.message;
+    let state = unix_ms ? badge("ok", "no problems") : badge("unknown", "no backup yet");
+    if (problem) state = badge("warning", "needs attention");
+    return h("article.card", { "data-key": url },
+        h("div.controls", h("h3.data", url), state),
+        problem && note("warning", format.sentence(problem), failure?.hint),
+        facts([
+            ["Has all writes until", format.time(current_unix_ms)],
+            ["Newest restore point", format.time(unix_ms)],
+            ["Objects last checked", timeOrNever(proved_unix_ms)],
+            ["Last read completely", timeOrNever(verified_unix_ms)],
+        ]),
+        facts([
+            ["Schedule", every_ms > 0 ? `every ${format.duration(every_ms)}` : "on request"],
+            ["Kept for", format.duration(keep_ms)],
+            ["Rate limit", rate > 0 ? format.rate(rate) : "none"],
+            ["Written in total", format.size(written_bytes)],
+        ]));
+}
