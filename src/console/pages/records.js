@@ -1,0 +1,231 @@
+// One collection with its records, tags and changes, and one record with its history.
+// Keys, values and content types are hostile input. They are only shown as text, whatever their type claims.
+
+import { Failure, collectionPath, evenIfStale, get, getContent } from "../api.js";
+import {
+    address, badge, collectionLink, detail, empty, facts, failureNote, h, heading, link, note, section, staleNote,
+    table,
+} from "../dom.js";
+import * as format from "../format.js";
+
+const PAGE_RECORDS = 50;
+const PAGE_VERSIONS = 20;
+// A page of a diff has no parameter for its length, and can have more rows than a browser draws quickly.
+const PAGE_DIFFERENCES = 200;
+const PREVIEW_LENGTH_MAX = 120;
+const TYPE_LENGTH_MAX = 40;
+const TEXT_BYTES_MAX = 64 << 10;
+const BINARY_BYTES_MAX = 4 << 10;
+
+const TABS = new Map([
+    ["records", { title: "Records", render: recordsTab }],
+    ["tags", { title: "Tags", render: tagsTab }],
+    ["diff", { title: "Diff against the source", render: diffTab }],
+]);
+
+export async function collectionPage({ parameters }) {
+    const { name = "" } = parameters;
+    const tab = TABS.has(parameters.tab) ? parameters.tab : "records";
+    const [described, content] = await Promise.all([
+        // The description needs a leader, but the records do not. The tab reports any failure that they share.
+        get(`collections/${collectionPath(name)}`).catch(() => null),
+        orFailure(TABS.get(tab).render({ ...parameters, name })),
+    ]);
+    const offered = [...TABS].filter(([id]) => id !== "diff" || described?.source || tab === "diff");
+    return [
+        heading(name, described && [
+            described.records !== null && `${format.count(described.records, "record")} · `,
+            `created ${format.time(described.created_unix_ms)}`,
+            described.source && [" · clone of ", collectionLink(described.source)],
+        ]),
+        h("nav.tabs", { "aria-label": "Views of the collection" }, offered.map(([id, { title }]) => {
+            const href = address("collection", { name, tab: id });
+            return h("a", { id: `tab-${id}`, href, "aria-current": id === tab && "page" }, title);
+        })),
+        content,
+    ];
+}
+
+export async function recordPage({ parameters }) {
+    const { name = "", at } = parameters;
+    const key = decodeKey(parameters.key ?? "");
+    const head = heading(h("span.data", keyText(key)), ["A record of ", collectionLink(name), at && `, at ${at}`]);
+    if ([".", ".."].includes(format.utf8(key))) {
+        const text = "It removes `.` and `..` from every URL. Use `ratoon get` and `ratoon history`.";
+        return [head, note("notice", "A browser cannot request this key", text)];
+    }
+    const path = `${collectionPath(name)}/${encodeKey(key)}`;
+    const [value, history] = await Promise.all([valueCard(path, at), historyTable(path, parameters)].map(orFailure));
+    return [head, section("Value", value), section("History", history)];
+}
+
+/** One part of a page can fail while the others are shown. */
+async function orFailure(content) {
+    try {
+        return await content;
+    } catch (failure) {
+        if (!(failure instanceof Failure)) throw failure;
+        return failureNote(failure);
+    }
+}
+
+async function recordsTab({ name, prefix, at, cursor }) {
+    const query = { prefix, at, cursor, limit: PAGE_RECORDS };
+    const page = await evenIfStale((stale) => get(`records/${collectionPath(name)}`, { ...query, stale }));
+    const label = "Key prefix";
+    const input = h("input", { id: "prefix", type: "search", value: prefix, placeholder: label, "aria-label": label });
+    const search = (event) => {
+        event.preventDefault();
+        location.hash = address("collection", { name, at, prefix: input.value });
+    };
+    const none = page.cursor ? "This page has no records, but the next one may." : "There are no such records.";
+    return [
+        staleNote(page),
+        h("form.controls", { onsubmit: search }, input, h("button", { id: "search" }, "Search"),
+            at && badge("notice", `at ${at}`),
+            pager("collection", { name, prefix, at }, cursor, page.cursor)),
+        page.records.length === 0 ? empty(none) : table("Records", page.records, [
+            ["Key", (record) => keyLink(record, { name, at }), "text"],
+            ["Value", preview, "text"],
+            ["Type", (record) => format.shortened(record.content_type, TYPE_LENGTH_MAX)],
+            ["Version", (record) => [record.version, expiry(record)], "number"],
+        ]),
+    ];
+}
+
+async function tagsTab({ name }) {
+    const { tags } = await get(`tags/${collectionPath(name)}`);
+    if (tags.length === 0) return empty("This collection has no tags. `ratoon tag create` names a moment.");
+    return table("Tags", tags, [
+        ["Tag", ({ tag }) => link("collection", { name, at: tag }, tag)],
+        ["Log index", ({ index }) => index, "number"],
+        ["Time", ({ unix_ms }) => format.time(unix_ms), "number"],
+    ]);
+}
+
+async function diffTab({ name, cursor, skip }) {
+    const page = await get(`diff/${collectionPath(name)}`, { cursor });
+    const start = Number(skip) || 0;
+    const end = start + PAGE_DIFFERENCES;
+    const next = end < page.differences.length ? { cursor, skip: end } : page.cursor && { cursor: page.cursor };
+    const differences = page.differences.slice(start, end);
+    const change = ({ from, to, conflict }) =>
+        [from && to ? "changed" : to ? "added" : "deleted", conflict && detail(badge("warning", "conflict"))];
+    const none = next ? "This page has no changes, but the next one may." : "A merge would change nothing.";
+    return [
+        h("div.controls",
+            h("span.muted", "What a merge of this clone would change in its source."),
+            pageLinks("collection", { name, tab: "diff" }, Boolean(cursor || start), next)),
+        differences.length === 0 ? empty(none) : table("Differences", differences, [
+            ["Key", (difference) => keyLink(difference, { name }), "text"],
+            ["Change", change],
+            ["In the source", ({ from }) => (from ? expandable(from) : h("span.muted", "absent")), "text"],
+            ["In the clone", ({ to }) => (to ? expandable(to) : h("span.muted", "absent")), "text"],
+        ]),
+    ];
+}
+
+async function valueCard(path, at) {
+    let content;
+    try {
+        content = await evenIfStale((stale) => getContent(`records/${path}`, { at, stale }, TEXT_BYTES_MAX));
+    } catch (failure) {
+        if (failure.code !== "record_not_found") throw failure;
+        return empty("The record does not exist. It may have been deleted, or have expired.");
+    }
+    return [
+        staleNote(content),
+        h("div.card",
+            facts([["Version", content.version], ["Size", format.size(content.size)], ["Type", content.contentType]]),
+            valueText(content.bytes, content.size)),
+    ];
+}
+
+async function historyTable(path, { name, key, at, cursor }) {
+    const page = await get(`history/${path}`, { cursor, limit: PAGE_VERSIONS });
+    return [
+        h("div.controls", pager("record", { name, key, at }, cursor, page.cursor)),
+        page.versions.length === 0 ? empty("No versions are kept.") : table("History", page.versions, [
+            ["Version", ({ version }) => version],
+            ["Time", ({ unix_ms }) => format.time(unix_ms)],
+            ["Value", ({ record }) => (record ? [expandable(record), expiry(record)] : h("i", "deleted")), "text"],
+        ]),
+    ];
+}
+
+function pager(page, parameters, cursor, nextCursor) {
+    return pageLinks(page, parameters, Boolean(cursor), nextCursor && { cursor: nextCursor });
+}
+
+/** Cursors only lead forward. They are in the address, so the browser's Back leads to the previous page. */
+function pageLinks(page, parameters, hasPrevious, next) {
+    return h("span.controls.end",
+        hasPrevious && h("a.button", { href: address(page, parameters) }, "First page"),
+        next && h("a.button", { id: "next", href: address(page, { ...parameters, ...next }) }, "Next page"));
+}
+
+function expiry({ expires_unix_ms }) {
+    return expires_unix_ms && detail(`expires ${format.time(expires_unix_ms)}`);
+}
+
+function bytesOf(text, base64) {
+    if (text !== undefined) return new TextEncoder().encode(text);
+    return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+}
+
+/** Also encodes slashes, so that the browser does not resolve the `..` in a key like `a/../b`. */
+function encodeKey(bytes) {
+    const escape = (byte) => String.fromCharCode(byte).replace(/[^\w.-]/, `%${format.hex(byte)}`);
+    return Array.from(bytes, escape).join("");
+}
+
+/** `decodeURIComponent` would refuse bytes that are not UTF-8. */
+function decodeKey(encoded) {
+    const pieces = encoded.match(/%[0-9a-f]{2}|./gis) ?? [];
+    return Uint8Array.from(pieces, (piece) => (piece.length > 1 ? parseInt(piece.slice(1), 16) : piece.charCodeAt(0)));
+}
+
+function keyText(bytes) {
+    const text = format.utf8(bytes);
+    if (text !== null) return format.visible(text);
+    const escape = (byte) => (format.isPrintable(byte) ? String.fromCharCode(byte) : `\\x${format.hex(byte)}`);
+    return Array.from(bytes, escape).join("");
+}
+
+function keyLink({ key, key_base64 }, parameters) {
+    const bytes = bytesOf(key, key_base64);
+    const text = h("span.data", format.shortened(keyText(bytes), PREVIEW_LENGTH_MAX));
+    return [link("record", { ...parameters, key: encodeKey(bytes) }, text), key_base64 && detail("not UTF-8")];
+}
+
+function preview({ value, value_base64, file_size }) {
+    if (file_size !== undefined) return h("i", `file of ${format.size(file_size)}`);
+    if (value_base64 !== undefined) return h("i", `binary, ${format.size(atob(value_base64).length)}`);
+    if (value === "") return h("i", "empty");
+    return h("span.data", format.visible(format.shortened(value, PREVIEW_LENGTH_MAX).replace(/[\n\r\t]+/g, " ")));
+}
+
+/** A preview that opens, if it does not show the whole value. */
+function expandable(stored) {
+    const { value, value_base64, file_size } = stored;
+    if (file_size !== undefined || value?.length <= PREVIEW_LENGTH_MAX) return preview(stored);
+    const fill = ({ target }) => {
+        const bytes = bytesOf(value, value_base64);
+        target.append(valueText(bytes.subarray(0, TEXT_BYTES_MAX), bytes.length));
+        target.ontoggle = null;
+    };
+    return h("details", { ontoggle: fill }, h("summary", preview(stored)));
+}
+
+/** `bytes` are the first of a value that has `size` bytes. */
+function valueText(bytes, size) {
+    if (size === 0) return h("p", h("i", "The value is empty."));
+    const text = bytes.includes(0) ? null : format.utf8(bytes, bytes.length < size);
+    const shown = text === null ? bytes.subarray(0, BINARY_BYTES_MAX) : bytes;
+    const rest = `These are the first ${format.size(shown.length)} of ${format.size(size)}.`;
+    return h("div",
+        text === null
+            ? h("pre.hex", { tabindex: 0 }, format.hexDump(shown))
+            : h("pre", { tabindex: 0 }, format.indented(text)),
+        shown.length < size && detail(rest));
+}
