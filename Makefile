@@ -182,11 +182,11 @@ grpc-client: prepare ## Test a cluster with Python clients: one that gets the AP
 PYTEST := python -m pytest -q -p no:cacheprovider tests/applications
 
 .PHONY: applications
-applications: wheel ## Test the HTTP API, the Python package, `ratoon dev` and the examples. Arguments: ARGS='-k watch'.
-	@.ci/prepare --applications
+applications: wheel ## Test the HTTP API, the console, the Python package, `ratoon dev` and the examples. Arguments: ARGS='-k watch'.
+	@.ci/prepare --browser
 	$(WITH_WHEEL) tests/applications/requirements.txt $(PYTEST) $(ARGS)
 
 .PHONY: applications-long
-applications-long: wheel ## The same with 20 faults, Chromium, and ten minutes of schemathesis.
+applications-long: wheel ## The same with 20 faults, and ten minutes of schemathesis.
 	@.ci/prepare --browser
 	LONG=1 $(WITH_WHEEL) tests/applications/requirements-long.txt $(PYTEST) -s $(ARGS)

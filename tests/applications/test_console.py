@@ -1,0 +1,274 @@
+"""Uses the console in Chromium. Every test also checks that the page has stayed within its policy and its origin."""
+
+import base64
+import contextlib
+import os
+import re
+import socket
+import subprocess
+from urllib.parse import quote, urlsplit
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+from support import DEADLINE_SECONDS, PROGRAM, Http, command, new_client, unique
+
+import ratoon.dev
+
+MIB = 1 << 20
+REPORT_VIOLATIONS = "addEventListener('securitypolicyviolation', (event) => reportViolation(event.violatedDirective))"
+
+expect.set_options(timeout=DEADLINE_SECONDS * 1000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path="/usr/bin/chromium")
+
+
+@pytest.fixture
+def page(browser):
+    incidents, origins = [], set()
+    with browser.new_context() as context:
+        context.set_default_timeout(DEADLINE_SECONDS * 1000)
+        context.expose_function("reportViolation", incidents.append)
+        context.add_init_script(REPORT_VIOLATIONS)
+        context.on("request", lambda request: origins.add(urlsplit(request.url).netloc))
+        context.on("request", lambda request: request.method == "GET" or incidents.append(request))
+        context.on("dialog", lambda dialog: (incidents.append(dialog.message), dialog.dismiss()))
+        context.on("weberror", lambda error: incidents.append(error.error))
+        page = context.new_page()
+        yield page
+        assert incidents == [] and origins == {urlsplit(page.url).netloc}
+
+
+@pytest.fixture
+def collection(admin):
+    """The name of a new, empty collection."""
+    namespace = unique("console")
+    admin.ok(f"PUT /v1/namespaces/{namespace}")
+    admin.ok(f"PUT /v1/collections/{namespace}/items")
+    return f"{namespace}/items"
+
+
+def sign_in(page, caller):
+    page.goto(f"{caller.url}/console/#token={caller.token}")
+
+
+def follow(page, *links):
+    for name in links:
+        page.get_by_role("link", name=name, exact=True).click()
+
+
+def open_collection(page, name, listed_in="Collections"):
+    follow(page, listed_in)
+    expect(page.locator("main h1")).to_have_text(listed_in)
+    # Other tests share the cluster, so the first rows may be theirs.
+    page.get_by_label("Filter by name").fill(name)
+    follow(page, name)
+
+
+def rows(page, table):
+    return page.get_by_role("group", name=table, exact=True).locator("tbody tr")
+
+
+def fact(page, label):
+    return page.locator(f"dl [data-key='{label}'] dd")
+
+
+def put_all(admin, collection, records):
+    def encoded(data):
+        return base64.b64encode(data).decode()
+
+    writes = [
+        {"op": "put", "collection": collection, "key_base64": encoded(key), "value_base64": encoded(value)}
+        for key, value in records.items()
+    ]
+    admin.ok("POST /v1/batch", {"writes": writes})
+
+
+def listen_flags():
+    """Free ports for a node. All are held until the last is found, so that they differ."""
+    udp, tcp = socket.SOCK_DGRAM, socket.SOCK_STREAM
+    with contextlib.ExitStack() as stack:
+        for name, kind in {"raft": udp, "bulk": udp, "api": tcp, "http": tcp}.items():
+            probe = stack.enter_context(socket.socket(type=kind))
+            probe.bind(("127.0.0.1", 0))
+            yield f"--listen-{name}=127.0.0.1:{probe.getsockname()[1]}"
+
+
+@contextlib.contextmanager
+def process(line):
+    with subprocess.Popen(line) as started:
+        try:
+            yield started
+        finally:
+            started.kill()
+
+
+def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
+    with ratoon.dev.cluster() as cluster:
+        admin = Http(cluster.url, cluster.token)
+        for number in range(16):
+            admin.ok(f"PUT /v1/records/default/demo/{number}", os.urandom(MIB))
+        (tmp_path / "token").write_text(command(cluster, "token", "create", "--learner")["token"])
+        start = [PROGRAM, "start", f"--data={tmp_path}/node", f"--join-file={tmp_path}/token"]
+        # With one stream, whole chunks arrive one after the other, so the node has some to keep when it is killed.
+        start += ["--set=snapshot.streams=1", *listen_flags()]
+
+        sign_in(page, admin)
+        follow(page, "Transfers")
+        expect(page.get_by_text("No transfer is in progress")).to_be_visible()
+        transfer = page.get_by_role("article").filter(has_text="node 1 → node 2")
+        # At these rates, the transfer would take half a minute and more, so even a slow browser sees it.
+        with process([*start, "--bulk-rate=512KiB"]):
+            expect(transfer.locator(".cells .series-1").nth(1)).to_be_visible()
+            expect(transfer.locator(".cells .missing").last).to_be_visible()
+            expect(fact(transfer, "Resumes")).to_have_text("0")
+        expect(transfer).to_contain_text("does not answer")
+
+        with process([*start, "--bulk-rate=128KiB"]):
+            expect(fact(transfer, "Resumes")).to_have_text(re.compile("^[1-9]"))
+            expect(transfer.locator(".cells .kept").first).to_be_visible()
+            expect(transfer.locator("canvas")).to_be_visible()
+            command(cluster, "transfer", "limit", "none")
+            expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 → node 2.*installed")])
+            expect(transfer).to_have_count(0)
+
+
+def test_a_condition_appears_and_ends_without_disturbing_the_reader(page, admin, ratoon_cluster, collection):
+    namespace = collection.split("/")[0]
+    sign_in(page, admin)
+    condition = page.locator("[data-code=quota_reached]").filter(has_text=namespace)
+    nodes = page.get_by_role("group", name="Nodes")
+    nodes.focus()
+    nodes.get_by_text("node 1").select_text()
+    expect(condition).to_have_count(0)
+
+    admin.ok(f"PUT /v1/records/{collection}/large", b"x" * 2 * MIB)
+    command(ratoon_cluster, "namespace", "quota", namespace, "1MiB")
+    expect(condition).to_contain_text(re.compile("warning.*To do:.*ratoon du"))
+    expect(page.locator("#health")).to_have_text("warning")
+
+    command(ratoon_cluster, "namespace", "quota", namespace, "1GiB")
+    expect(condition).to_have_count(0)
+    expect(nodes).to_be_focused()
+    assert page.evaluate("getSelection().toString()") == "node 1"
+
+
+def test_the_page_does_not_look_healthy_while_its_node_is_unreachable(page, admin):
+    sign_in(page, admin)
+    expect(rows(page, "Nodes").first).to_be_visible()
+    page.context.set_offline(True)
+    expect(page.locator("#alarm")).to_contain_text("cannot be reached")
+    expect(page.locator("#health")).to_have_text("no answer")
+    expect(page.locator(".verdict")).to_contain_text("unknown")
+    page.context.set_offline(False)
+    expect(page.locator("#alarm")).to_be_empty()
+
+
+def test_markup_in_keys_values_and_types_is_only_text(page, admin, collection):
+    markup = "<img src=//example.invalid/x onerror=alert(1)><script>alert(2)</script>"
+    content_type = f"text/html; x={markup}"
+    clone = f"{collection}-clone"
+    admin.ok(f"POST /v1/clone/{collection}?to={clone}")
+    admin.ok(f"PUT /v1/records/{clone}/{quote(markup, safe='')}", markup, Content_Type=content_type)
+    injected = page.locator("main img, main script")
+
+    sign_in(page, admin)
+    follow(page, "Collections")
+    page.get_by_label("Filter by name").fill(clone)
+    expect(rows(page, "Collections").get_by_role("link")).to_have_text([collection, clone])
+    follow(page, clone)
+    expect(rows(page, "Records").locator("td")).to_contain_text([markup, markup, "text/html; x=<img"])
+    expect(injected).to_have_count(0)
+    follow(page, "Diff against the source")
+    expect(rows(page, "Differences").locator("td")).to_have_text([markup, "added", "absent", markup])
+    expect(injected).to_have_count(0)
+    follow(page, markup)
+    expect(page.locator("pre")).to_have_text(markup)
+    expect(page.locator("main h1")).to_have_text(markup)
+    expect(fact(page, "Type")).to_have_text(content_type)
+    expect(rows(page, "History")).to_contain_text([markup])
+    expect(injected).to_have_count(0)
+
+
+def test_unusual_keys_and_values_are_shown_or_explained(page, admin, collection):
+    # The key, how the list shows it, the value, and what the page of the record then says.
+    cases = [
+        (b"a/../b", "a/../b", b"dots", "dots"),
+        (b"100%25 #?&+", "100%25 #?&+", b'{"id":12345678901234567891}', '"id": 12345678901234567891'),
+        (b"\xff\x00k", r"\xff\x00k", b"\x00\xfeA", "00 fe 41"),
+        ("é\u202e".encode(), r"é\u{202e}", b"", "The value is empty"),
+        (b"huge", "huge", b"x" * MIB, "the first 64 KiB of 1 MiB"),
+        (b"..", "..", b"", "A browser cannot request this key"),
+    ]
+    put_all(admin, collection, {key: value for key, _, value, _ in cases})
+    sign_in(page, admin)
+    open_collection(page, collection)
+    for _, shown, _, expected in cases:
+        follow(page, shown)
+        expect(page.locator("main h1")).to_have_text(shown)
+        expect(page.locator("main .card, main .note").first).to_contain_text(expected)
+        page.go_back()
+
+
+def test_records_are_paged_searched_and_read_at_a_tag(page, admin, collection):
+    put_all(admin, collection, {b"key-%02d" % number: b"old" for number in range(60)})
+    admin.ok(f"PUT /v1/tags/{collection}/before")
+    admin.ok(f"PUT /v1/records/{collection}/key-00", "new")
+    sign_in(page, admin)
+    open_collection(page, collection)
+    follow(page, "Next page")
+    expect(rows(page, "Records")).to_contain_text([f"key-{number}" for number in range(50, 60)])
+    page.get_by_label("Key prefix").fill("key-00")
+    page.keyboard.press("Enter")
+    expect(rows(page, "Records")).to_have_text([re.compile("key-00new")])
+    expect(page.get_by_label("Key prefix")).to_be_focused()
+    follow(page, "Tags", "before", "key-00")
+    expect(page.locator("pre")).to_have_text("old")
+
+
+def test_every_page_loads_and_fits_a_narrow_screen(page, admin):
+    page.set_viewport_size({"width": 360, "height": 700})
+    sign_in(page, admin)
+    for title in ["Transfers", "Collections", "Mirrors", "Backups", "Space", "Health", "Requests"]:
+        follow(page, title)
+        expect(page.locator("main h1")).to_have_text(title)
+        expect(page.get_by_text("could not be loaded")).to_have_count(0)
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360, title
+    expect(page.locator("canvas")).to_have_count(4)
+
+
+def test_the_token_leaves_the_address_and_stays_in_the_tab(page, admin):
+    urls = []
+    page.on("request", lambda request: urls.append(request.url.partition("#")[0]))
+    sign_in(page, admin)
+    expect(page).to_have_url(f"{admin.url}/console/#/health")
+    page.reload()
+    expect(rows(page, "Nodes").first).to_be_visible()
+    assert not any(admin.token in url for url in urls)
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.get_by_label("Access token")).to_be_visible()
+    assert page.evaluate("sessionStorage.length + localStorage.length") == 0
+
+
+def test_a_wrong_token_leads_to_the_form(page, admin):
+    sign_in(page, Http(admin.url, "wrong"))
+    expect(page.locator("form")).to_contain_text(re.compile("ratoon console prints a link.*was refused", re.DOTALL))
+    page.get_by_label("Access token").fill(admin.token)
+    page.keyboard.press("Enter")
+    expect(rows(page, "Nodes").first).to_be_visible()
+
+
+def test_a_page_names_the_right_that_a_token_lacks(page, ratoon_cluster, collection):
+    grant = f"{collection.split('/')[0]}=read"
+    sign_in(page, new_client(ratoon_cluster, grant)[1])
+    expect(page.locator("main")).to_contain_text("lacks the grant operate")
+    open_collection(page, collection)
+    expect(page.locator("main")).to_contain_text("There are no such records")
+
+    sign_in(page, new_client(ratoon_cluster, "operate")[1])
+    expect(rows(page, "Nodes").first).to_be_visible()
+    open_collection(page, collection, listed_in="Space")
+    expect(page.locator("main")).to_contain_text(f"lacks the grant {grant}")
