@@ -1,0 +1,88 @@
+// A library for LD_PRELOAD. Each fault is a file with one number in the directory $FAULTS_DIRECTORY, so that a test
+// can begin and end it while the process runs.
+//
+//   sync_ms          fsync and fdatasync take this much longer
+//   clock_seconds    is added to the real time
+//   ballast_bytes    memory that the process keeps resident
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+enum { POLL_MS = 100, SYNC_STEP_MS = 10 };
+
+static atomic_long sync_ms, clock_seconds;
+static int (*real_clock_gettime)(clockid_t, struct timespec *);
+
+static long read_fault(const char *name) {
+    char path[4096];
+    long value = 0;
+    snprintf(path, sizeof path, "%s/%s", getenv("FAULTS_DIRECTORY"), name);
+    FILE *file = fopen(path, "re");
+    if (!file) return 0;
+    if (fscanf(file, "%ld", &value) != 1) value = 0;
+    fclose(file);
+    return value;
+}
+
+static void resize_ballast(long bytes) {
+    static void *ballast;
+    static long held_bytes;
+    if (bytes == held_bytes) return;
+    if (held_bytes) munmap(ballast, held_bytes);
+    if (bytes) ballast = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+    held_bytes = bytes;
+}
+
+static void load_faults(void) {
+    sync_ms = read_fault("sync_ms");
+    clock_seconds = read_fault("clock_seconds");
+    resize_ballast(read_fault("ballast_bytes"));
+}
+
+static void *follow_faults(void *unused) {
+    for (;;) {
+        usleep(POLL_MS * 1000);
+        load_faults();
+    }
+    return unused;
+}
+
+__attribute__((constructor)) static void begin(void) {
+    pthread_t thread;
+    real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+    load_faults();
+    pthread_create(&thread, NULL, follow_faults, NULL);
+}
+
+// Waits in steps, so that a sync that hangs ends together with the fault.
+static int delay_sync(void) {
+    for (long waited_ms = 0; waited_ms < sync_ms; waited_ms += SYNC_STEP_MS) usleep(SYNC_STEP_MS * 1000);
+    return 0;
+}
+
+// The real sync is left out. No test cuts the power, and a busy disk must not look like a fault.
+int fsync(int file) { return delay_sync(); }
+
+int fdatasync(int file) { return delay_sync(); }
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    // The allocator asks for the time before the constructor has run.
+    int result = real_clock_gettime ? real_clock_gettime(clock, time) : syscall(SYS_clock_gettime, clock, time);
+    if (result == 0 && clock == CLOCK_REALTIME) time->tv_sec += clock_seconds;
+    return result;
+}
+
+time_t time(time_t *copy) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (copy) *copy = now.tv_sec;
+    return now.tv_sec;
+}
