@@ -1,0 +1,425 @@
+"""Makes every condition of docs/operating/health.md true on real nodes, and ends it again."""
+
+import contextlib
+import os
+import random
+import re
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+from nodes import COLLECTION, DAY_SECONDS, MIB, PORTS, S3_PORT, Cluster, Faults, Lab, Node, repeating, unusable, wait_for
+from places import begins, ends, proves
+
+FOR_EVER_MS = 3_600_000
+
+
+def test_every_code_has_a_scenario(lab):
+    tests = [test for name, test in globals().items() if name.startswith("test_")]
+    markers = [marker for test in tests for marker in getattr(test, "pytestmark", [])]
+    proved = {code for marker in markers if marker.name == "proves" for code in marker.args}
+    assert proved == set(lab.cluster().nodes[0].conditions())
+
+
+# Nodes and the network
+
+
+@pytest.mark.slow
+@proves("too_few_voters", "node_unreachable", "majority_at_risk", "no_leader", "data_old")
+def test_a_cluster_grows_and_then_loses_its_nodes(lab):
+    cluster = lab.cluster()
+    begins(cluster, "too_few_voters")
+    second, third = cluster.add_voter(), cluster.add_voter()
+    ends(cluster, "too_few_voters")
+    third.kill()
+    begins(cluster, "node_unreachable", "majority_at_risk")
+    second.kill()
+    begins(cluster, "no_leader", "data_old")
+    second.start()
+    ends(cluster, "no_leader", "data_old")
+    third.start()
+    ends(cluster, "node_unreachable", "majority_at_risk")
+
+
+@pytest.mark.slow
+@proves("channel_blocked", "packs_missing", "job_failing")
+def test_a_voter_behind_a_blocked_bulk_port_gets_no_files(lab):
+    cluster = lab.cluster(3, relayed=True)
+    cluster.nodes[2].bulk_link.is_cut = True
+    begins(cluster, "channel_blocked")
+    cluster.put_file(MIB)
+    begins(cluster, "packs_missing", "job_failing")
+    cluster.nodes[2].bulk_link.is_cut = False
+    ends(cluster, "channel_blocked", "packs_missing", "job_failing")
+
+
+@proves("transfer_stalled")
+def test_a_new_node_behind_a_blocked_bulk_port_gets_no_snapshot(lab):
+    cluster = lab.cluster(relayed=True)
+    new = cluster.new_node()
+    new.bulk_link.is_cut = True
+    new.enrol()
+    new.launch()
+    begins(cluster, "transfer_stalled")
+    new.bulk_link.is_cut = False
+    ends(cluster, "transfer_stalled")
+
+
+@pytest.mark.slow
+@proves("channel_lossy", "commits_slow")
+def test_a_long_link_loses_packets(lab):
+    cluster = lab.cluster(2, relayed=True)
+    link = cluster.nodes[1].raft_link
+    with cluster.writing():
+        link.loss, link.delay_seconds = 0.1, 0.15
+        begins(cluster, "commits_slow", "channel_lossy")
+        link.loss, link.delay_seconds = 0, 0
+        ends(cluster, "commits_slow", "channel_lossy")
+
+
+# Disks, memory and load
+
+
+@proves("disk_filling", "disk_full")
+def test_another_program_fills_the_disk(lab):
+    reserve, disk = 16 * MIB, 256 * MIB
+    cluster = lab.cluster(disk_bytes=disk, settings={"storage.disk_reserve_bytes": reserve})
+    node = cluster.nodes[0]
+    node.leave_free(2 * reserve)
+    begins(cluster, "disk_filling")
+    node.leave_free(reserve // 4)
+    begins(cluster, "disk_full")
+    node.leave_free(disk)
+    ends(cluster, "disk_full", "disk_filling")
+
+
+@proves("disk_slow", "commits_stalled")
+def test_the_disk_of_the_only_follower_is_slow_and_then_hangs(lab):
+    # Otherwise the leader would step down, and the condition would be no_leader.
+    cluster = lab.cluster(2, settings={"raft.election_ticks": 6_000})
+    [follower] = cluster.followers()
+    with cluster.writing():
+        follower.faults.set(sync_ms=200)
+        begins(cluster, "disk_slow")
+        follower.faults.set(sync_ms=FOR_EVER_MS)
+        begins(cluster, "commits_stalled")
+        follower.faults.set(sync_ms=0)
+        ends(cluster, "commits_stalled", "disk_slow")
+
+
+@proves("memory_high")
+def test_a_node_uses_more_memory_than_it_may(lab):
+    cluster = lab.cluster(settings={"memory.bytes_max": 512 * MIB})
+    cluster.nodes[0].faults.set(ballast_bytes=512 * MIB)
+    begins(cluster, "memory_high")
+    cluster.nodes[0].faults.set(ballast_bytes=0)
+    ends(cluster, "memory_high")
+
+
+def send_unfinished_puts(node: Node, token: str) -> None:
+    """Together, they exceed the bytes of requests that a small node permits one client."""
+    head = f"PUT /v1/records/{COLLECTION}/large HTTP/1.1\r\nHost: {node.http}\r\n"
+    head += f"Authorization: Bearer {token}\r\nContent-Length: {4 * MIB}\r\n\r\n"
+    with contextlib.ExitStack() as connections:
+        for _ in range(16):
+            connection = connections.enter_context(socket.create_connection((node.host, PORTS["http"]), timeout=10))
+            connection.sendall(head.encode() + bytes(4 * MIB - 1))
+
+
+@proves("client_overloading")
+def test_a_client_sends_too_much_at_once(lab):
+    cluster = lab.cluster(settings={"memory.bytes_max": 512 * MIB})
+    cluster.ok("client create greedy --grant prod=write")
+    token = cluster.new_token("greedy")
+    with repeating(lambda: send_unfinished_puts(cluster.nodes[0], token), pause_seconds=2):
+        begins(cluster, "client_overloading")
+    ends(cluster, "client_overloading")
+
+
+@proves("quota_reached")
+def test_a_namespace_reaches_its_quota(lab):
+    cluster = lab.cluster()
+    cluster.put(random.randbytes(100_000))
+    cluster.ok("namespace quota prod 100KB")
+    begins(cluster, "quota_reached")
+    cluster.ok("namespace quota prod none")
+    ends(cluster, "quota_reached")
+
+
+@proves("slot_lost")
+def test_a_slot_exceeds_its_size(lab):
+    cluster = lab.cluster()
+    cluster.ok(f"collection set {COLLECTION} --history 0s")
+    cluster.ok(f"slot set {COLLECTION} reader --max-size 1")
+    with cluster.writing():
+        begins(cluster, "slot_lost")
+    cluster.ok("slot drop prod/reader")
+    ends(cluster, "slot_lost")
+
+
+# Clocks and certificates
+
+
+@proves("clock_wrong")
+def test_the_clock_of_one_machine_is_ahead(lab):
+    cluster = lab.cluster(3)
+    cluster.nodes[2].faults.set(clock_seconds=120)
+    begins(cluster, "clock_wrong")
+    cluster.nodes[2].faults.set(clock_seconds=0)
+    ends(cluster, "clock_wrong")
+
+
+@proves("clock_unconfirmed")
+def test_a_site_was_off_for_a_night(lab):
+    cluster = lab.cluster()
+    cluster.nodes[0].restart_after(DAY_SECONDS // 2)
+    begins(cluster, "clock_unconfirmed")
+    wait_for("a check that passes", lambda: cluster.ok("status --check"))
+    cluster.ok("clock confirm")
+    ends(cluster, "clock_unconfirmed")
+
+
+@pytest.mark.slow
+@proves("clock_jumped", "scrub_overdue")
+def test_a_site_was_off_for_weeks_and_scrubs_slowly(lab):
+    cluster = lab.cluster(settings={"scrub.bytes_per_second_max": MIB})
+    # The scrub that is due then takes four times the grace of the condition.
+    cluster.put_file(120 * MIB)
+    cluster.nodes[0].restart_after(20 * DAY_SECONDS)
+    begins(cluster, "clock_jumped")
+    cluster.ok("clock confirm")
+    begins(cluster, "scrub_overdue")
+    cluster.ok("scrub --now")
+    ends(cluster, "clock_jumped", "scrub_overdue")
+
+
+def issue_certificate(lab: Lab, age_days: int) -> None:
+    """Writes a certificate that is valid for 30 days. The key stays, so that the two files always match."""
+    key, new = lab.directory / "key.pem", lab.directory / "new.pem"
+    if not key.exists():
+        subprocess.run(["openssl", "genpkey", "-algorithm", "ed25519", "-out", key], check=True)
+    past = Faults(lab.directory / f"{age_days}-days-ago", lab.library)
+    past.set(clock_seconds=-age_days * DAY_SECONDS)
+    request = ["req", "-x509", "-days", "30", "-subj", "/CN=localhost", "-key", key, "-out", new]
+    subprocess.run([shutil.which("openssl"), *request], env=past.environment, check=True)
+    new.replace(lab.directory / "certificate.pem")
+
+
+@proves("certificate_expiring", "certificate_expired")
+def test_a_certificate_expires_and_is_renewed(lab):
+    issue_certificate(lab, age_days=28)
+    files = {"s3.certificate_file": lab.directory / "certificate.pem", "s3.key_file": lab.directory / "key.pem"}
+    cluster = lab.cluster(settings={"s3.listen": f"{lab.new_host()}:{S3_PORT}"} | files)
+    begins(cluster, "certificate_expiring")
+    issue_certificate(lab, age_days=31)
+    begins(cluster, "certificate_expired")
+    issue_certificate(lab, age_days=0)
+    ends(cluster, "certificate_expiring", "certificate_expired")
+
+
+# Damage
+
+
+def largest(directory: Path, pattern: str) -> Path:
+    return max((path for path in directory.rglob(pattern) if path.is_file()), key=lambda path: path.stat().st_size)
+
+
+def invert_middle(path: Path) -> None:
+    """Inverts the middle fifth of a file in place. A second call restores it."""
+    fifth = path.stat().st_size // 5
+    with path.open("r+b") as file:
+        file.seek(2 * fifth)
+        inverted = bytes(byte ^ 0xFF for byte in file.read(fifth))
+        file.seek(2 * fifth)
+        file.write(inverted)
+
+
+def fill(cluster: Cluster) -> None:
+    """Writes enough that the middle of the largest table file has only these records."""
+    for _ in range(50):
+        cluster.put(random.randbytes(20_000))
+    cluster.ok("digest")
+
+
+@proves("log_damaged")
+def test_a_table_file_of_the_raft_log_is_damaged(lab):
+    cluster = lab.cluster()
+    node = cluster.nodes[0]
+    fill(cluster)
+    # The start writes the log to a table file.
+    node.stop()
+    node.start()
+    table = largest(node.data / "raft", "*.sst")
+    invert_middle(table)
+    cluster.run("scrub --now")
+    begins(cluster, "log_damaged")
+    invert_middle(table)
+    cluster.run("scrub --now")
+    ends(cluster, "log_damaged")
+
+
+@proves("packs_damaged")
+def test_the_only_copy_of_a_pack_is_damaged(lab):
+    cluster = lab.cluster()
+    cluster.put_file(MIB)
+    pack = largest(cluster.nodes[0].data / "packs", "*")
+    invert_middle(pack)
+    cluster.run("scrub --now")
+    begins(cluster, "packs_damaged")
+    invert_middle(pack)
+    cluster.run("scrub --now")
+    ends(cluster, "packs_damaged")
+
+
+@proves("state_damaged")
+def test_a_node_has_lost_its_state_and_waits_for_the_rows_of_the_others(lab):
+    cluster = lab.cluster(3, relayed=True)
+    node = cluster.nodes[2]
+    node.stop()
+    largest(node.data / "state", "MANIFEST-*").unlink()
+    node.bulk_link.is_cut = True
+    node.launch()
+    begins(cluster, "state_damaged")
+    node.bulk_link.is_cut = False
+    ends(cluster, "state_damaged")
+    node.wait_until_ready()
+
+
+@proves("repair_failing")
+def test_two_of_three_nodes_cannot_read_the_same_rows(lab):
+    cluster = lab.cluster(3)
+    fill(cluster)
+    for node in cluster.nodes[1:]:
+        # A node that stops writes its state to table files.
+        node.stop()
+        node.start()
+    for node in cluster.nodes[1:]:
+        invert_middle(largest(node.data / "state", "*.sst"))
+    cluster.run("scrub --now")
+    begins(cluster, "repair_failing")
+    cluster.ok("scrub --trust 1")
+    ends(cluster, "repair_failing")
+
+
+def used_heap(process: Path) -> list[range]:
+    """The addresses of the anonymous mappings that are writable, and at least partly resident."""
+    mapping = r"^(\w+)-(\w+) rw-p 0+ 00:00 0 .*\n(?:.*\n)*?Rss: +(\d+)"
+    mappings = re.findall(mapping, (process / "smaps").read_text(), re.MULTILINE)
+    return [range(int(start, 16), int(end, 16)) for start, end, resident in mappings if int(resident)]
+
+
+def replace_in_memory(node: Node, old: bytes, new: bytes) -> None:
+    """Changes rows that are still in a memtable, where no checksum protects them."""
+    process = Path(f"/proc/{node.process.pid}")
+    with (process / "mem").open("r+b", buffering=0) as memory:
+        for offset in (offset for addresses in used_heap(process) for offset in addresses[::MIB]):
+            # The node may unmap a region meanwhile.
+            with contextlib.suppress(OSError):
+                for found in re.finditer(old, os.pread(memory.fileno(), MIB + len(old), offset)):
+                    os.pwrite(memory.fileno(), new, offset + found.start())
+
+
+@proves("replicas_disputed")
+def test_a_bit_flips_in_the_memory_of_one_of_two_nodes(lab):
+    cluster = lab.cluster(2)
+    second = cluster.nodes[1]
+    cluster.put(b"the balance is 100")
+    wait_for("the record on node 2", lambda: cluster.ok(f"get {COLLECTION} key-0 --stale --endpoint {second.api}"))
+    replace_in_memory(second, b"the balance is 100", b"the balance is 900")
+    cluster.run("scrub --now")
+    begins(cluster, "replicas_disputed")
+    cluster.ok("scrub --trust 1")
+    ends(cluster, "replicas_disputed")
+
+
+# Backups
+
+
+@proves("backup_failing")
+def test_the_store_of_the_backups_disappears(lab):
+    cluster = lab.cluster()
+    store = cluster.schedule_backups()
+    with cluster.writing(pause_seconds=1):
+        with unusable(store):
+            begins(cluster, "backup_failing")
+        ends(cluster, "backup_failing")
+
+
+@proves("backup_late")
+def test_the_first_backup_is_too_slow(lab):
+    cluster = lab.cluster()
+    cluster.put_file(8 * MIB)
+    cluster.ok("backup key backup.key")
+    store = lab.directory / "backups"
+    store.mkdir()
+    cluster.begin("backup schedule --key-file", cluster.directory / "backup.key", "--rate=20KB", store)
+    begins(cluster, "backup_late")
+    cluster.ok("backup forget", store)
+    ends(cluster, "backup_late")
+
+
+# Mirrors
+
+
+@pytest.mark.slow
+@proves("mirror_disconnected", "follower_behind")
+def test_a_site_is_cut_off(lab):
+    centre, site, relay = lab.centre_and_site()
+    site.ok("mirror create centre:prod copy")
+    centre.wait_for_report_of_mirror()
+    relay.is_cut = True
+    begins(site, "mirror_disconnected")
+    begins(centre, "follower_behind")
+    relay.is_cut = False
+    ends(site, "mirror_disconnected")
+    ends(centre, "follower_behind")
+
+
+@pytest.mark.slow
+@proves("mirror_lagging")
+def test_a_mirror_is_too_slow_for_the_changes(lab):
+    centre, site, _ = lab.centre_and_site()
+    site.ok("mirror create centre:prod copy --rate 20KB")
+    centre.put_file(8 * MIB)
+    begins(site, "mirror_lagging")
+    site.ok("mirror create centre:prod copy --rate 100MB")
+    ends(site, "mirror_lagging")
+
+
+@proves("mirror_empty", "mirror_failing", "mirror_diverged")
+def test_a_mirror_begins_slowly_loses_its_grant_and_then_its_source(lab):
+    centre, site, _ = lab.centre_and_site()
+    centre.put_file(4 * MIB)
+    site.ok("mirror create centre:prod copy --rate 20KB --no-wait")
+    begins(site, "mirror_empty")
+    site.ok("mirror create centre:prod copy --rate 100MB")
+    ends(site, "mirror_empty")
+
+    centre.ok("client set site --grant other=read")
+    begins(site, "mirror_failing")
+    centre.ok("client set site --grant admin")
+    ends(site, "mirror_failing")
+
+    centre.ok(f"collection drop {COLLECTION}")
+    centre.ok("namespace drop prod")
+    centre.ok("namespace create prod")
+    begins(site, "mirror_diverged")
+    site.ok("mirror drop copy --force")
+    ends(site, "mirror_diverged")
+
+
+@proves("source_unfenced", "source_fenced")
+def test_a_mirror_is_promoted_by_force_and_its_source_returns(lab):
+    centre, site, relay = lab.centre_and_site()
+    site.ok("mirror create centre:prod copy")
+    relay.is_cut = True
+    site.ok("mirror promote copy --force")
+    begins(site, "source_unfenced")
+    relay.is_cut = False
+    ends(site, "source_unfenced")
+    begins(centre, "source_fenced")
+    centre.connect_to(site)
+    centre.ok("mirror create site:copy prod")
+    ends(centre, "source_fenced")

@@ -1,0 +1,94 @@
+"""What an operator sees of a healthy cluster, of a slow disk, of the sites, and of lists and counts."""
+
+import re
+import time
+
+from nodes import COLLECTION, Cluster, wait_for
+from places import begins, console_data
+
+MEASURED_SECONDS = 4
+LONGEST_GRACE_SECONDS = 30
+
+
+def assert_stays_healthy(cluster: Cluster) -> bool:
+    log_lengths = [len(node.log.read_text()) for node in cluster.nodes]
+    time.sleep(LONGEST_GRACE_SECONDS + 5)
+    cluster.ok("status --check")
+    assert cluster.json("status")["conditions"] == console_data(cluster)["conditions"] == []
+    for node, length in zip(cluster.nodes, log_lengths):
+        assert not any(node.conditions().values())
+        assert "condition: " not in node.log.read_text()[length:]
+    return True
+
+
+def test_a_healthy_cluster_under_light_load_has_no_condition(lab):
+    cluster = lab.cluster(3)
+    wait_for("the end of the joins", lambda: not any(any(node.conditions().values()) for node in cluster.nodes))
+    with cluster.writing():
+        # While the other tests overload the machine, commits_slow can be true. A false condition would come back.
+        wait_for("a time without conditions", lambda: assert_stays_healthy(cluster))
+
+
+def puts_per_second(cluster: Cluster) -> float:
+    """Of one client, which waits for each answer."""
+    began, puts = time.monotonic(), 0
+    while (elapsed := time.monotonic() - began) < MEASURED_SECONDS:
+        cluster.put()
+        puts += 1
+    return puts / elapsed
+
+
+def test_a_leader_with_a_slow_disk_reports_it_and_hands_over(lab):
+    cluster = lab.cluster(3, settings={"log.slow_request_ms": 400})
+    slow = cluster.leader()
+    slow.faults.set(sync_ms=500)
+    wait_for("the slow disk", lambda: cluster.try_put("key") and "a slow request" in slow.log.read_text())
+    before = puts_per_second(cluster)
+    with cluster.writing():
+        wait_for("another leader", lambda: cluster.leader() is not slow)
+        begins(cluster, "disk_slow")
+    log = slow.log.read_text()
+    assert "the disk is slow: handing the leadership over" in log
+    assert re.search(r"a slow request, .*client: admin, .*stages_ms: .*sync=\d{3}", log)
+    lab.measurements.append(f"puts/s: {before:.1f} before the handover, {puts_per_second(cluster):.1f} after it")
+
+
+def test_an_operator_of_the_centre_sees_its_sites(lab):
+    centre, site, _ = lab.centre_and_site()
+    centre.ok("client create operator --grant operate")
+    site.ok("mirror create centre:prod copy")
+    table = r"MIRROR OF CLIENT +FOLLOWS +LAG +LAST PROGRESS +LAST REPORT\nsite +prod +\d\w+ +\d\w+ ago +\d\w+ ago"
+    wait_for("the site in the list", lambda: re.search(table, centre.ok("mirror list --profile operator")))
+
+
+def test_a_list_that_is_empty_for_lack_of_grants_says_so(lab):
+    cluster = lab.cluster()
+    cluster.ok("client create operator --grant operate")
+    cluster.ok("client create guest")
+    lists = {
+        ("operator", "operate"): ["namespace list", "collection list", "collection list --dropped", "lease list"],
+        ("guest", "none"): ["slot list", "mirror list", "du"],
+    }
+    for (client, grants), commands in lists.items():
+        for command in commands:
+            done = cluster.run(f"{command} --profile {client}")
+            assert done.returncode == 0 and "prod" not in done.stdout, done
+            assert f"only what the client {client} may see; its grants: {grants}" in done.stderr, done
+    assert "its grants" not in cluster.run("lease list").stderr, "an administrator sees everything"
+
+
+def counts(cluster: Cluster) -> list[int]:
+    [listed] = cluster.json("collection list")["collections"]
+    scanned, described = cluster.json(f"scan {COLLECTION} --count"), cluster.json(f"collection describe {COLLECTION}")
+    return [found["records"] for found in (scanned, listed, described)]
+
+
+def test_all_counts_agree_after_records_have_expired(lab):
+    cluster = lab.cluster()
+    for key in ["key-lasting", "other-1", "other-2"]:
+        cluster.ok(f"put {COLLECTION} {key} 1")
+    for _ in range(50):
+        cluster.put(query="?ttl=2s")
+    wait_for("equal counts without the expired records", lambda: counts(cluster) == [3, 3, 3])
+    cluster.ok(f"delete {COLLECTION} --prefix key-")
+    assert counts(cluster) == [2, 2, 2]
