@@ -190,3 +190,10 @@ applications: wheel ## Test the HTTP API, the console, the Python package, `rato
 applications-long: wheel ## The same with 20 faults, and ten minutes of schemathesis.
 	@.ci/prepare --browser
 	LONG=1 $(WITH_WHEEL) tests/applications/requirements-long.txt $(PYTEST) -s $(ARGS)
+
+.PHONY: health
+health: prepare ## Cause every health condition on real nodes, and test the alerts and the dashboard. Arguments: ARGS='-k mirror -rP'.
+	$(BUILD) --bin ratoon
+	@.ci/prepare --health
+	venv=$$(.ci/venv tests/health/requirements.txt); RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 \
+	  "$$venv/bin/python" -m pytest -q -p no:cacheprovider tests/health $(ARGS)
