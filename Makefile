@@ -120,6 +120,11 @@ bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'
 bench-python: wheel ## Compare the Python package with grpcio.
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/package.py
 
+.PHONY: bench-resources
+bench-resources: wheel ## Compare `ratoon du` with 5 GB on disk, and the memory of nodes with their setting.
+	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/usage.py
+	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/memory.py
+
 .PHONY: bench-minio
 bench-minio: wheel ## Compare the S3 endpoint with MinIO. Arguments: ARGS=PATH/TO/minio.
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/s3.py $(or $(ARGS),minio)

@@ -8,6 +8,9 @@ use super::Config;
 
 /// With this much memory, all buffers have their full size. More goes to the caches.
 const FULL_BYTES: usize = GIB;
+/// What raft and the program need under load, whatever the setting is. While flushes wait for a slow disk, the
+/// memtables of the state and the log take up to six times their size, and must fit into half of the rest.
+const FIXED_BYTES: usize = 256 * MIB;
 const MEMTABLE_BYTES_MIN: usize = 4 * MIB;
 /// Larger ones would only make flushes and restarts take longer.
 const MEMTABLE_BYTES_MAX: usize = 512 * MIB;
@@ -26,19 +29,25 @@ pub struct MemoryPlan {
     pub upload_bytes: usize,
 }
 
+impl MemoryPlan {
+    /// Whether freed memory must return to the kernel at once, although that costs time.
+    pub fn is_tight(&self) -> bool {
+        self.bytes_max < FULL_BYTES as u64
+    }
+}
+
 impl Config {
     pub fn memory_plan(&self) -> MemoryPlan {
         let total = self.memory.bytes_max as usize;
         let buffer =
             |full_bytes: usize| full_bytes * (total.min(FULL_BYTES) / MIB) / (FULL_BYTES / MIB);
         let set_or = |setting: usize, share: usize| if setting == 0 { share } else { setting };
+        let memtable_share =
+            (total / 16).min(total.saturating_sub(FIXED_BYTES) / 12).min(MEMTABLE_BYTES_MAX);
         MemoryPlan {
             bytes_max: self.memory.bytes_max,
-            memtable_bytes: set_or(
-                self.storage.memtable_bytes,
-                (total / 16).min(MEMTABLE_BYTES_MAX),
-            )
-            .max(MEMTABLE_BYTES_MIN),
+            memtable_bytes: set_or(self.storage.memtable_bytes, memtable_share)
+                .max(MEMTABLE_BYTES_MIN),
             block_cache_bytes: set_or(
                 self.storage.block_cache_bytes,
                 total / 16 + total.saturating_sub(FULL_BYTES) / 2,

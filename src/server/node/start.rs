@@ -573,6 +573,9 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
     if data.is_removed() {
         return Err(NodeError::Removed);
     }
+    if options.memory.is_tight() {
+        super::process::return_large_blocks();
+    }
     let databases = storage::Shared::new(&options.storage, logger.clone());
     let reserve_bytes = options.snapshots.disk_reserve_bytes / 2;
     databases.set_reserve(storage::Reserve::new(data.path(), reserve_bytes));
