@@ -54,15 +54,31 @@ fn delay(environment: &Environment) -> impl Future<Output = ()> + use<> {
 }
 
 impl FaultyObjects {
+    fn is_unmounted(&self) -> bool {
+        let environment = &self.host.environment;
+        matches!(self.location, Location::Volume(_))
+            && environment.lock().unmounted_until_us > environment.executor.now_us()
+    }
+
+    /// Executes a request that its sender no longer awaits. On a volume, it has opened its file long ago, and
+    /// so cannot reach the directory that an unmount has uncovered since.
+    fn execute_late<T>(&self, was_unmounted: bool, effect: impl Fn(&MemoryObjects, Conduct) -> T) {
+        let (objects, conduct) = self.open();
+        if was_unmounted || !self.is_unmounted() {
+            effect(&objects, conduct);
+        }
+    }
+
     /// The objects at the time when a request takes effect.
     fn open(&self) -> (Arc<MemoryObjects>, Conduct) {
         let environment = &self.host.environment;
-        let is_unmounted = environment.lock().unmounted_until_us > environment.executor.now_us();
         let store = match &self.location {
             Location::Nodes(nodes) => {
                 return (environment.packs(self.host.owner.site, nodes[0]), Conduct::Right);
             }
-            Location::Volume(url) if is_unmounted => environment.store(&format!("below {url}")),
+            Location::Volume(url) if self.is_unmounted() => {
+                environment.store(&format!("below {url}"))
+            }
             Location::Store(url) | Location::Volume(url) => environment.store(url),
         };
         let is_wrong = environment.has_fault();
@@ -96,8 +112,9 @@ impl FaultyObjects {
                 let _unheard = sender.send(execute());
             }
             if environment.has_fault() {
+                let was_unmounted = target.is_unmounted();
                 environment.delay(1, LATE_MS_MAX).await;
-                let _unheard = execute();
+                target.execute_late(was_unmounted, &effect);
             }
             environment.lock().requests_under_way -= 1;
         });
@@ -116,9 +133,9 @@ impl FaultyObjects {
         let target = FaultyObjects { host: self.host.clone(), location: self.location.clone() };
         self.host.environment.lock().requests_under_way += 1;
         self.host.environment.spawn(async move {
+            let was_unmounted = target.is_unmounted();
             target.host.environment.delay(50, 2_000).await;
-            let (objects, conduct) = target.open();
-            let _unheard = effect(&objects, conduct);
+            target.execute_late(was_unmounted, effect);
             target.host.environment.lock().requests_under_way -= 1;
         });
     }
