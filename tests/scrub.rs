@@ -282,7 +282,7 @@ fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator
         cluster.launch(number);
     }
     cluster.wait_for("the alarm", |it| {
-        it.script("ratoon status").stdout.contains("ALARM").then_some(())
+        it.script("ratoon status").stdout.contains("CRITICAL repair_failing").then_some(())
     });
     assert_eq!(cluster.ok(&["status"])["nodes"].as_array().unwrap().len(), 3);
     assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());
