@@ -1,6 +1,8 @@
 //! The status from which a simulated node derives its health conditions, and the conditions that must end.
 
 #[cfg(test)]
+mod stalls;
+#[cfg(test)]
 mod tests;
 
 use ratoon_core::host::Host;

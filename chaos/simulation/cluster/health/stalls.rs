@@ -1,0 +1,208 @@
+//! Whatever faults a seed has at some moment stay for more than a minute. An observer that knows nothing of
+//! the rules notes what has not progressed meanwhile, and demands a condition that names it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use ratoon_core::host::Priority;
+use ratoon_core::proto::v1::{HealthCondition, LinkState};
+use ratoon_core::state::{backups, links, read};
+use ratoon_core::types::{Command, Index, NodeId, Severity};
+
+use crate::cluster::{Cluster, Event};
+use crate::random::Random;
+use crate::trace::Listener;
+use crate::workloads::{Features, Workloads};
+use crate::world::{Site, World};
+
+const SEEDS: u64 = 60;
+/// What was under way when the faults were frozen ends within this time.
+const SETTLE_SECONDS: u64 = 10;
+/// A minute, and the interval of the slowest report.
+const STALL_SECONDS: u64 = 80;
+
+/// Something that progresses in a healthy cluster.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Activity {
+    Writes,
+    Replica(NodeId),
+    /// By scope.
+    Mirror(String),
+    /// By URL.
+    Backup(String),
+}
+
+impl Activity {
+    fn kind(&self) -> &'static str {
+        match self {
+            Activity::Writes => "writes",
+            Activity::Replica(_) => "replica",
+            Activity::Mirror(_) => "mirror",
+            Activity::Backup(_) => "backup",
+        }
+    }
+
+    fn is_named_by(&self, condition: &HealthCondition) -> bool {
+        let subject = match self {
+            Activity::Writes => return condition.severity() == Severity::Critical,
+            Activity::Replica(node) => &format!("node {node}"),
+            Activity::Mirror(subject) | Activity::Backup(subject) => subject,
+        };
+        condition.subject == *subject && condition.severity() > Severity::Notice
+    }
+}
+
+impl Cluster {
+    /// No fault begins or ends for this time.
+    fn freeze_faults(&mut self, length_us: u64) {
+        let is_fault = |event: &Event| matches!(event, Event::Fault(_) | Event::Boot(_));
+        let faults: Vec<_> = self.queue.extract_if(.., |_, event| is_fault(event)).collect();
+        for ((at_us, _), event) in faults {
+            self.push_at(at_us + length_us, event);
+        }
+        for machine in self.machines.values_mut() {
+            for until_us in [&mut machine.paused_until_us, &mut machine.slow_until_us] {
+                extend(until_us, self.now_us, length_us);
+            }
+        }
+    }
+
+    /// The nodes that an operator can ask.
+    fn responsive_nodes(&self) -> Vec<NodeId> {
+        let is_paused = |node| self.machine(node).paused_until(self.now_us).is_some();
+        let members = self.members().into_iter();
+        members.filter(|node| self.is_running(*node) && !is_paused(*node)).collect()
+    }
+
+    /// A number that changes while the node applies entries, or receives a snapshot.
+    fn replica_progress(&self, node: NodeId) -> u64 {
+        let Some(process) = &self.machine(node).process else { return 0 };
+        let transfers = self.node_status(node).transfers;
+        process.core.applied_index() + transfers.iter().map(|pull| pull.done_bytes).sum::<u64>()
+    }
+}
+
+/// Prolongs a fault that has not ended yet.
+fn extend(until_us: &mut u64, now_us: u64, length_us: u64) {
+    if *until_us > now_us {
+        *until_us += length_us;
+    }
+}
+
+struct Run {
+    world: World,
+    workloads: Workloads,
+    /// For each site, the number of acknowledged writes of the observer.
+    acknowledged: [Arc<AtomicU64>; 2],
+}
+
+impl Run {
+    fn with_frozen_faults(seed: u64) -> Run {
+        let mut random = Random::new(seed);
+        let features = Features { damage: false, ..Features::ALL };
+        let mut world = World::new(features.settings(&mut random), random, &Listener::default());
+        let mut workloads = Workloads::begin(&mut world, features).unwrap();
+        while world.steps() < 15_000 {
+            workloads.step(&mut world).unwrap();
+        }
+        let (now_us, length_us) =
+            (world.now_us(), (SETTLE_SECONDS + STALL_SECONDS + 1) * 1_000_000);
+        world.clusters.iter_mut().for_each(|cluster| cluster.freeze_faults(length_us));
+        // These two faults are too short to be met by chance.
+        let (is_cut, is_unmounted) = (world.random.chance(400), world.random.chance(400));
+        let mut environment = world.environment.lock();
+        if is_cut {
+            environment.cut_until_us = now_us + length_us;
+        }
+        if is_unmounted {
+            environment.unmounted_until_us = now_us + length_us;
+        }
+        drop(environment);
+        Run { world, workloads, acknowledged: Default::default() }
+    }
+
+    /// Tries one write at each site in each second.
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for (cluster, count) in self.world.clusters.iter_mut().zip(&self.acknowledged) {
+                let Some(host) = cluster.some_host() else { continue };
+                let (writer, count) = (host.clone(), count.clone());
+                let write = async move {
+                    let reply = writer.propose(Command::step_clock(0, false)).await;
+                    count.fetch_add(reply.is_ok().into(), Relaxed);
+                };
+                host.start(Priority::Normal, Box::pin(write));
+            }
+            let until_us = self.world.now_us() + 1_000_000;
+            while self.world.now_us() < until_us {
+                self.workloads.step_and_check(&mut self.world).unwrap();
+            }
+        }
+    }
+
+    /// For each activity that should go on, a number that changes when it does.
+    fn progress(&self, site: Site) -> BTreeMap<Activity, u64> {
+        let cluster = &self.world.clusters[site];
+        let view = cluster.reference().newest();
+        let now = read::time(&*view).unwrap();
+        let mut progress =
+            BTreeMap::from([(Activity::Writes, self.acknowledged[site].load(Relaxed))]);
+        for node in cluster.members() {
+            progress.insert(Activity::Replica(node), cluster.replica_progress(node));
+        }
+        for (_, link) in links::list_links(&*view, now).unwrap() {
+            let follows = !matches!(link.state(), LinkState::Promoted | LinkState::Fenced);
+            if link.is_mirror && follows {
+                let received = link.received.unwrap_or_default().wire_bytes;
+                progress.insert(Activity::Mirror(link.scope), link.source_index + received);
+            }
+        }
+        for backup in backups::list(&*view, now).unwrap() {
+            if backup.every_ms > 0 {
+                let index: Index = backup.progress.unwrap_or_default().index;
+                progress.insert(Activity::Backup(backup.url), index);
+            }
+        }
+        progress
+    }
+
+    /// What has not progressed since `before`. Without writes nothing does, and they are the cause to name.
+    fn stalled(&self, site: Site, before: &BTreeMap<Activity, u64>) -> Vec<Activity> {
+        let mut progress = self.progress(site);
+        progress.retain(|activity, now| before.get(activity) == Some(now));
+        if progress.contains_key(&Activity::Writes) {
+            return vec![Activity::Writes];
+        }
+        progress.into_keys().collect()
+    }
+}
+
+#[test]
+fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
+    let (mut seen, mut unnamed) = (BTreeSet::new(), Vec::new());
+    for seed in 1..=SEEDS {
+        let mut run = Run::with_frozen_faults(seed);
+        run.pass(SETTLE_SECONDS);
+        let before = [0, 1].map(|site| run.progress(site));
+        run.pass(STALL_SECONDS);
+        for (site, cluster) in run.world.clusters.iter().enumerate() {
+            let nodes = cluster.responsive_nodes();
+            // The status reports by itself that no node answers.
+            if nodes.is_empty() {
+                continue;
+            }
+            let conditions: Vec<_> =
+                nodes.into_iter().flat_map(|node| cluster.conditions(node)).collect();
+            for activity in run.stalled(site, &before[site]) {
+                seen.insert(activity.kind());
+                if !conditions.iter().any(|condition| activity.is_named_by(condition)) {
+                    let messages: Vec<_> = conditions.iter().map(|found| &found.message).collect();
+                    unnamed.push(format!("seed {seed}, site {site}: {activity:?}; {messages:?}"));
+                }
+            }
+        }
+    }
+    assert!(unnamed.is_empty(), "no condition names:\n{}", unnamed.join("\n"));
+    assert_eq!(seen, ["backup", "mirror", "replica", "writes"].into());
+}
