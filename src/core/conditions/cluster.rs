@@ -4,7 +4,7 @@ use super::{Finding, Observation, node_name, seconds};
 use crate::kv::View;
 use crate::proto::v1::{self, LinkState};
 use crate::state::{StateError, backups, files, links, read, scrub};
-use crate::types::{ConditionCode as Code, NodeId, ShownSize};
+use crate::types::{ConditionCode as Code, Node, NodeId, ShownSize};
 
 const LAG_MS_MAX: u64 = 60_000;
 const QUOTA_PERCENT_MAX: u64 = 95;
@@ -17,6 +17,7 @@ pub(super) fn findings(
 ) -> Result<Vec<Finding>, StateError> {
     let now = observation.now;
     let mut found = packs(&files::storage(view)?, NodeId(observation.status.id));
+    found.extend(outsiders(view)?);
     found.extend(scrubs(&scrub::status(view)?, read::created_unix_ms(view)?, observation));
     found.extend(backups::list(view, now)?.iter().filter_map(backup));
     found.extend(links::list_links(view, now)?.iter().filter_map(|(_, status)| link(status)));
@@ -27,6 +28,17 @@ pub(super) fn findings(
         found.push(Finding::new(Code::QuotaReached, namespace, message));
     }
     Ok(found)
+}
+
+/// Raft knows nothing of a node that has enrolled and then stays away, so no rule about voters sees it.
+fn outsiders(view: &dyn View) -> Result<Vec<Finding>, StateError> {
+    let members = read::conf_state(view)?;
+    let outside = read::nodes(view)?.into_iter().filter(|node| !members.contains(node.id));
+    let finding = |Node { id, .. }| {
+        let message = format!("node {id} has enrolled, but has not reached the leader since");
+        Finding::new(Code::TransferStalled, node_name(id.0), message)
+    };
+    Ok(outside.map(finding).collect())
 }
 
 fn packs(storage: &v1::FileStorage, own: NodeId) -> Vec<Finding> {
@@ -133,8 +145,11 @@ fn link(link: &v1::Link) -> Option<Finding> {
 fn slot(slot: &v1::Slot) -> Option<Finding> {
     let name = format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
     let behind = slot.mirror.and_then(|mirror| follower_behind(slot, &name, mirror));
-    let lost = || {
-        format!("the slot {name} of the client {} has lost changes of {}", slot.client, slot.scope)
+    let lost = || match &*slot.client {
+        "" => format!("the slot {name} has lost changes of {}", slot.scope),
+        client => {
+            format!("the slot {name} of the client {client} has lost changes of {}", slot.scope)
+        }
     };
     behind.or_else(|| slot.lost.then(|| Finding::new(Code::SlotLost, &name, lost())))
 }

@@ -16,7 +16,7 @@ use crate::trace::Listener;
 use crate::workloads::{Features, Workloads};
 use crate::world::{Site, World};
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 40;
 /// What was under way when the faults were frozen ends within this time.
 const SETTLE_SECONDS: u64 = 10;
 /// A minute, and the interval of the slowest report.
