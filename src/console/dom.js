@@ -103,7 +103,7 @@ export function section(title, ...content) {
     return h("section", { "data-key": title }, h("h2", title), content);
 }
 
-/** Messages of the nodes put commands in backticks. */
+/** Messages of the nodes put commands in backticks. They can begin with a name, so they get no capital letter. */
 export function prose(text) {
     return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", part) : part));
 }
@@ -117,14 +117,20 @@ export function badge(tone, text) {
     return h("span.badge", { "data-tone": tone }, text);
 }
 
-export function note(tone, title, text) {
-    return h("div.note", { "data-tone": tone, "data-key": title }, h("strong", title), text && h("p", prose(text)));
+export function note(tone, title, text, advice) {
+    return h("div.note", { "data-tone": tone, "data-key": title },
+        h("strong", title),
+        h("p", prose(text)),
+        toDo(advice));
 }
 
-export function failureNote(failure) {
-    const text = [failure.message, failure.hint].filter(Boolean).map((part) => `${format.sentence(part)}.`).join(" ");
-    if (failure.code === "permission_denied") return note("notice", "Your token may not read this", text);
-    return note("warning", "This could not be loaded", text);
+export function toDo(advice) {
+    return advice && h("p.muted", h("b", "To do: "), prose(advice));
+}
+
+export function failureNote({ code, message, hint }) {
+    if (code === "permission_denied") return note("notice", "Your token may not read this", message, hint);
+    return note("warning", "This could not be loaded", message, hint);
 }
 
 export function staleNote({ isStale }) {

@@ -61,10 +61,6 @@ export function words(name) {
     return name.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
 }
 
-export function sentence(text) {
-    return text.charAt(0).toUpperCase() + text.slice(1);
-}
-
 export function shortened(text, lengthMax) {
     return text.length > lengthMax ? `${text.slice(0, lengthMax)}…` : text;
 }

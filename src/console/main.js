@@ -109,8 +109,8 @@ function showHealth() {
 
     main.classList.toggle("outdated", isOutdated());
     patch(byId("alarm"), isOutdated() && [
-        h("strong", "The console gets no status from its node. "),
-        `${format.sentence(failure.message)}. `,
+        h("strong", "The console gets no status from its node: "),
+        `${failure.message}. `,
         status && `The last status is from ${format.clock(statusUnixMs)}. `,
         "The console keeps trying.",
     ]);

@@ -229,6 +229,12 @@ def test_records_are_paged_searched_and_read_at_a_tag(page, admin, collection):
     expect(page.locator("pre")).to_have_text("old")
 
 
+def test_a_failure_does_not_change_the_name_that_it_begins_with(page, admin, collection):
+    sign_in(page, admin)
+    page.goto(f"{admin.url}/console/#/collection?name={collection}&tab=diff")
+    expect(page.locator("main .note")).to_contain_text(f"{collection} is not a clone")
+
+
 def test_every_page_loads_and_fits_a_narrow_screen(page, admin):
     page.set_viewport_size({"width": 360, "height": 700})
     sign_in(page, admin)

@@ -88,7 +88,7 @@ function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, p
     if (problem) state = badge("warning", "needs attention");
     return h("article.card", { "data-key": url },
         h("div.controls", h("h3.data", url), state),
-        problem && note("warning", format.sentence(problem), failure?.hint),
+        problem && note("warning", "Problem", problem, failure?.hint),
         facts([
             ["Has all writes until", format.time(current_unix_ms)],
             ["Newest restore point", format.time(unix_ms)],

@@ -1,6 +1,6 @@
 // What is wrong, and the nodes with their channels. The nodes judge the health; this page knows no condition by name.
 
-import { badge, bar, detail, empty, facts, h, heading, prose, section, table } from "../dom.js";
+import { badge, bar, detail, empty, facts, h, heading, prose, section, table, toDo } from "../dom.js";
 import * as format from "../format.js";
 
 const VERDICTS = {
@@ -42,7 +42,7 @@ function condition({ code, severity, subject, message, advice, age_ms }) {
             h("span.muted", subject),
             h("span.muted.end", age_ms >= 1000 ? `for ${format.duration(age_ms)}` : "")),
         h("p", prose(message)),
-        h("p.muted", h("b", "To do: "), prose(advice)));
+        toDo(advice));
 }
 
 function nodeTable({ nodes, leader }) {

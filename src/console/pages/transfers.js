@@ -68,7 +68,7 @@ function runningTransfer({ transfer, isReported, rates }) {
             stall ? badge("warning", "stalled") : badge("notice", format.words(transfer.state)),
             h("span.end", h("b", format.percent(share)), ` · ${amount}`)),
         h("progress", { value: share, "aria-label": `Progress of node ${receiver}` }),
-        stall && note("warning", "No progress", `${format.sentence(stall)}.`),
+        stall && note("warning", "No progress", stall),
         facts([
             ["Rate", format.rate(isReported ? transfer.bytes_per_second : null)],
             ["Time left", format.duration(stall ? null : transfer.eta_ms)],
