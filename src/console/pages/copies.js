@@ -1,7 +1,7 @@
 // Copies of the data outside of this cluster: mirrors and backups.
 
 import { evenIfStale, get } from "../api.js";
-import { badge, detail, empty, facts, h, heading, note, prose, section, staleNote, table } from "../dom.js";
+import { badge, detail, empty, facts, h, heading, prose, section, staleNote, table, toDo } from "../dom.js";
 import * as format from "../format.js";
 
 const LINK_TONES = {
@@ -13,7 +13,7 @@ const LINK_TONES = {
     diverged: "critical",
 };
 
-export async function mirrorsPage() {
+export async function mirrorsPage({ status }) {
     const mirrors = await evenIfStale((stale) => get("mirrors", { stale }));
     const { links, followers } = mirrors;
     return [
@@ -23,7 +23,7 @@ export async function mirrorsPage() {
             ? linkTable(links)
             : empty("This cluster mirrors nothing. `ratoon mirror create` follows another one.")),
         section("Followers of this cluster", followers.length > 0
-            ? followerTable(followers)
+            ? followerTable(followers, status?.conditions ?? [])
             : empty("No other cluster mirrors this one.")),
     ];
 }
@@ -32,7 +32,7 @@ export function backupsPage({ status }) {
     return [
         heading("Backups", "The destinations to which the leader writes backups."),
         status.backups.length > 0
-            ? status.backups.map(backupCard)
+            ? status.backups.map((backup) => backupCard(backup, status.conditions))
             : empty("This cluster has no backups. `ratoon backup schedule` begins them."),
     ];
 }
@@ -53,42 +53,55 @@ function linkTable(links) {
         ["Lag", (link) => (link.is_mirror ? lag(link.lag_ms) : format.UNKNOWN), "number"],
         ["Content from", (link) => format.time(link.source_unix_ms), "number"],
         ["Received", received, "number"],
-        ["Notes", (link) => linkNotes(link).map((text) => h("div", prose(text))), "text"],
+        ["Notes", linkNotes, "text"],
     ]);
 }
 
 function linkNotes({ failure, awaited, fencing, verifying, lost }) {
-    return [
+    const notes = [
         failure?.message,
-        failure?.hint && `To do: ${failure.hint}`,
         awaited && `${format.size(awaited.arrived_bytes)} of the next ${format.size(awaited.bytes)} have arrived`,
         fencing && "the source is not fenced yet",
         verifying && "a comparison with the source is running",
         lost && `replaced writes are in ${lost}`,
-    ].filter(Boolean);
+    ];
+    return [notes.filter(Boolean).map((text) => h("p", prose(text))), toDo(failure?.hint)];
 }
 
-function followerTable(followers) {
+function followerTable(followers, conditions) {
     const ago = (ms) => `${format.duration(ms)} ago`;
     const client = (slot) => [h("b", slot.client), slot.lost && detail(badge("warning", "must copy everything again"))];
+    // The nodes decide which lag is too much. A token without the grant `operate` sees no conditions.
+    const isBehind = (slot) => conditions.some((it) => it.code === "follower_behind" && it.subject === slotName(slot));
+    const markedLag = (slot) => [isBehind(slot) && [badge("warning", "behind"), " "], lag(slot.mirror.lag_ms)];
     return table("Followers", followers, [
         ["Client", client],
         ["Follows", (slot) => slot.scope],
-        ["Lag", (slot) => lag(slot.mirror.lag_ms), "number"],
+        ["Slot", slotName, "text"],
+        ["Lag", markedLag, "number"],
         ["Last progress", (slot) => ago(slot.mirror.progress_age_ms), "number"],
         ["Last report", (slot) => ago(slot.mirror.report_age_ms), "number"],
     ]);
 }
 
-function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, progress }) {
+/** The name that conditions and `ratoon slot drop` use. */
+function slotName({ scope, slot }) {
+    const [namespace] = scope.split("/");
+    return `${namespace}/${slot}`;
+}
+
+function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, progress }, conditions) {
     const { unix_ms, current_unix_ms, proved_unix_ms, written_bytes, failure } = progress ?? {};
     const timeOrNever = (unixMs) => (unixMs ? format.time(unixMs) : "never");
     const problem = warning || failure?.message;
+    const advice = failure?.hint || conditions.find((it) => it.subject === url)?.advice;
     let state = unix_ms ? badge("ok", "no problems") : badge("unknown", "no backup yet");
     if (problem) state = badge("warning", "needs attention");
     return h("article.card", { "data-key": url },
         h("div.controls", h("h3.data", url), state),
-        problem && note("warning", "Problem", problem, failure?.hint),
+        problem && h("div.note", { "data-tone": "warning", "data-key": "problem" },
+            h("p", prose(problem)),
+            toDo(advice)),
         facts([
             ["Has all writes until", format.time(current_unix_ms)],
             ["Newest restore point", format.time(unix_ms)],
