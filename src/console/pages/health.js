@@ -108,12 +108,13 @@ function maintenance({ scrub, files }) {
 
 function jobTable(nodes) {
     const jobs = nodes.flatMap((node) => node.jobs.map((job) => ({ ...job, node: node.id })));
-    const failing = jobs.filter((job) => job.state === "failing").length;
+    const failing = jobs.filter((job) => job.state === "failing");
+    const others = jobs.filter((job) => job.state !== "failing");
+    const failures = failing.length === 0 ? "none failing" : badge("warning", `${failing.length} failing`);
     return h("details",
-        h("summary", `${format.count(jobs.length, "job")}, ${failing === 0 ? "none" : failing} failing`),
-        table("Jobs", jobs, [
-            ["Node", (job) => `node ${job.node}`],
-            ["Job", (job) => [job.name, detail(job.subject)]],
+        h("summary", `${format.count(jobs.length, "job")}, `, failures),
+        table("Jobs", [...failing, ...others], [
+            ["Job", (job) => [h("b", job.name), ` on node ${job.node}`, detail(job.subject)]],
             ["State", (job) => (job.state in JOB_TONES ? badge(JOB_TONES[job.state], job.state) : job.state)],
             ["For", (job) => format.duration(job.state_ms), "number"],
             ["Last failure", (job) => prose(job.failure?.message ?? ""), "text"],
