@@ -246,6 +246,17 @@ def test_every_page_loads_and_fits_a_narrow_screen(page, admin):
     expect(page.locator("canvas")).to_have_count(4)
 
 
+def test_a_tree_with_long_names_fits_a_narrow_screen(page, admin, collection):
+    clone = f"{collection}-before-the-migration-of-the-orders"
+    admin.ok(f"POST /v1/clone/{collection}?to={clone}")
+    page.set_viewport_size({"width": 360, "height": 700})
+    sign_in(page, admin)
+    follow(page, "Collections")
+    page.get_by_label("Filter by name").fill(clone)
+    expect(rows(page, "Collections")).to_have_count(2)
+    assert page.get_by_role("group", name="Collections").evaluate("it => it.scrollWidth - it.clientWidth") == 0
+
+
 def test_the_token_leaves_the_address_and_stays_in_the_tab(page, admin):
     urls = []
     page.on("request", lambda request: urls.append(request.url.partition("#")[0]))

@@ -75,8 +75,8 @@ function treeTable(rows) {
     return table("Collections", rows, [
         ["Collection", name, "tree"],
         ["Records", (row) => format.number(row.records), "number"],
-        ["Clone of", (row) => row.source],
-        ["History", (row) => (row.history_ms === 0 ? "none" : format.duration(row.history_ms)), "number"],
-        ["Created", (row) => format.time(row.created_unix_ms), "number"],
+        ["Clone of", (row) => row.source, "wide-only"],
+        ["History", (row) => (row.history_ms === 0 ? "none" : format.duration(row.history_ms)), "number wide-only"],
+        ["Created", (row) => format.time(row.created_unix_ms), "number wide-only"],
     ]);
 }

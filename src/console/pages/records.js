@@ -35,6 +35,7 @@ export async function collectionPage({ parameters }) {
     return [
         heading(name, described && [
             described.records !== null && `${format.count(described.records, "record")} · `,
+            described.history_ms > 0 && `${format.duration(described.history_ms)} of history · `,
             `created ${format.time(described.created_unix_ms)}`,
             described.source && [" · clone of ", collectionLink(described.source)],
         ]),
@@ -146,7 +147,7 @@ async function historyTable(path, { name, key, at, cursor }) {
     return [
         h("div.controls", pager("record", { name, key, at }, cursor, page.cursor)),
         page.versions.length === 0 ? empty("No versions are kept.") : table("History", page.versions, [
-            ["Version", ({ version }) => version],
+            ["Version", ({ version }) => version, "labelled"],
             ["Time", ({ unix_ms }) => format.time(unix_ms)],
             ["Value", ({ record }) => (record ? [expandable(record), expiry(record)] : h("i", "deleted")), "text"],
         ]),
