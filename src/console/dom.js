@@ -108,6 +108,12 @@ export function prose(text) {
     return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", part) : part));
 }
 
+/** Short phrases with dots between them. A line breaks between two phrases rather than within one. */
+export function dotted(phrases) {
+    const present = phrases.filter(isPresent);
+    return present.map((phrase, index) => [h("span.phrase", phrase, index < present.length - 1 && " ·"), " "]);
+}
+
 export function empty(text) {
     return h("p.empty", prose(text));
 }

@@ -1,6 +1,6 @@
 // What is wrong, and the nodes with their channels. The nodes judge the health; this page knows no condition by name.
 
-import { badge, bar, detail, empty, facts, h, heading, prose, section, table, toDo } from "../dom.js";
+import { badge, bar, detail, dotted, empty, facts, h, heading, prose, section, table, toDo } from "../dom.js";
 import * as format from "../format.js";
 
 const VERDICTS = {
@@ -28,10 +28,10 @@ function verdict({ nodes, leader, conditions }, health) {
         `${answering} of ${format.count(nodes.length, "node")} ${answering === 1 ? "answers" : "answer"}`,
         leader === 0 ? "no leader is known" : `node ${leader} leads`,
         conditions.length === 0 ? "no conditions" : format.count(conditions.length, "condition"),
-    ].join(" · ");
+    ];
     return h("div.note.verdict", { "data-tone": health, "data-key": "verdict" },
         h("strong", VERDICTS[health] ?? health),
-        h("p", health === "unknown" ? `Last known: ${summary}` : summary));
+        h("p", health === "unknown" && "Last known: ", dotted(summary)));
 }
 
 function condition({ code, severity, subject, message, advice, age_ms }) {
@@ -39,8 +39,9 @@ function condition({ code, severity, subject, message, advice, age_ms }) {
         h("div.controls",
             badge(severity, severity),
             h("code", code),
-            h("span.muted", subject),
-            h("span.muted.end", age_ms >= 1000 ? `for ${format.duration(age_ms)}` : "")),
+            h("div.about.muted",
+                h("span", subject),
+                h("span.age", age_ms >= 1000 && `for ${format.duration(age_ms)}`))),
         h("p", prose(message)),
         toDo(advice));
 }

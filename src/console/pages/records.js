@@ -3,8 +3,8 @@
 
 import { Failure, collectionPath, evenIfStale, get, getContent } from "../api.js";
 import {
-    address, badge, collectionLink, detail, empty, facts, failureNote, h, heading, link, note, section, staleNote,
-    table,
+    address, badge, collectionLink, detail, dotted, empty, facts, failureNote, h, heading, link, note, section,
+    staleNote, table,
 } from "../dom.js";
 import * as format from "../format.js";
 
@@ -33,12 +33,7 @@ export async function collectionPage({ parameters }) {
     ]);
     const offered = [...TABS].filter(([id]) => id !== "diff" || described?.source || tab === "diff");
     return [
-        heading(name, described && [
-            described.records !== null && `${format.count(described.records, "record")} · `,
-            described.history_ms > 0 && `${format.duration(described.history_ms)} of history · `,
-            `created ${format.time(described.created_unix_ms)}`,
-            described.source && [" · clone of ", collectionLink(described.source)],
-        ]),
+        heading(name, described && description(described)),
         h("nav.tabs", { "aria-label": "Views of the collection" }, offered.map(([id, { title }]) => {
             const href = address("collection", { name, tab: id });
             return h("a", { id: `tab-${id}`, href, "aria-current": id === tab && "page" }, title);
@@ -58,6 +53,15 @@ export async function recordPage({ parameters }) {
     const path = `${collectionPath(name)}/${encodeKey(key)}`;
     const [value, history] = await Promise.all([valueCard(path, at), historyTable(path, parameters)].map(orFailure));
     return [head, section("Value", value), section("History", history)];
+}
+
+function description({ records, history_ms, created_unix_ms, source }) {
+    return dotted([
+        records !== null && format.count(records, "record"),
+        history_ms > 0 && `${format.duration(history_ms)} of history`,
+        `created ${format.time(created_unix_ms)}`,
+        source && ["clone of ", collectionLink(source)],
+    ]);
 }
 
 /** One part of a page can fail while the others are shown. */
