@@ -186,13 +186,14 @@ export function filteredTable({ select, draw }) {
     const label = "Filter by name";
     const input = h("input", { type: "search", placeholder: label, "aria-label": label, oninput: () => show(false) });
     const summary = h("span.muted", { role: "status" });
-    const more = h("button", { onclick: showAll }, "Show all");
+    const more = h("button.more", { onclick: showAll });
     const result = h("div");
 
     function show(isComplete) {
         const rows = select(input.value.trim().toLowerCase());
         const shown = isComplete ? rows : rows.slice(0, ROWS_AT_FIRST);
         more.hidden = shown.length === rows.length;
+        more.textContent = `Show all ${format.count(rows.length, "row")}`;
         summary.textContent = (more.hidden ? "" : `${shown.length} of `) + format.count(rows.length, "row");
         result.replaceChildren(rows.length > 0 ? draw(shown) : empty("No name contains this text."));
     }
@@ -204,5 +205,5 @@ export function filteredTable({ select, draw }) {
     }
 
     show(false);
-    return [h("div.controls", input, summary, more), result];
+    return [h("div.controls", input, summary), result, more];
 }
