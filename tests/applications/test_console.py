@@ -283,7 +283,7 @@ def test_a_page_names_the_right_that_a_token_lacks(page, ratoon_cluster, collect
     sign_in(page, new_client(ratoon_cluster, grant)[1])
     expect(page.locator("main")).to_contain_text("lacks the grant operate")
     open_collection(page, collection)
-    expect(page.locator("main")).to_contain_text("There are no such records")
+    expect(page.locator("main")).to_contain_text("The collection has no records")
 
     sign_in(page, new_client(ratoon_cluster, "operate")[1])
     expect(rows(page, "Nodes").first).to_be_visible()

@@ -76,7 +76,7 @@ function treeTable(rows) {
         ["Collection", name, "tree"],
         ["Records", (row) => format.number(row.records), "number"],
         ["Clone of", (row) => row.source, "wide-only"],
-        ["History", (row) => (row.history_ms === 0 ? "none" : format.duration(row.history_ms)), "number wide-only"],
+        ["History kept for", (row) => (row.history_ms === 0 ? "not kept" : format.duration(row.history_ms)), "number wide-only"],
         ["Created", (row) => format.time(row.created_unix_ms), "number wide-only"],
     ]);
 }

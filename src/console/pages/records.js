@@ -83,7 +83,9 @@ async function recordsTab({ name, prefix, at, cursor }) {
         event.preventDefault();
         location.hash = address("collection", { name, at, prefix: input.value });
     };
-    const none = page.cursor ? "This page has no records, but the next one may." : "There are no such records.";
+    let none = prefix ? "No key begins with this prefix." : "The collection has no records.";
+    if (cursor) none = "There are no more records.";
+    if (page.cursor) none = "This page has no records, but the next one may.";
     return [
         staleNote(page),
         h("form.controls", { onsubmit: search }, input, h("button", { id: "search" }, "Search"),

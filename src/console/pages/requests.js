@@ -4,7 +4,7 @@ import { chart } from "../chart.js";
 import { badge, empty, h, heading, section, table } from "../dom.js";
 import * as format from "../format.js";
 
-// A latency of 0 means that there were no requests, so it is a gap.
+// A latency of 0 means that no request was timed, so it is a gap.
 const milliseconds = (us) => (us > 0 ? us / 1000 : null);
 
 const CHARTS = [
@@ -22,8 +22,10 @@ export function requestsPage({ status, statusUnixMs }) {
         const lines = nodes.map((node) => ({ label: `node ${node.id}`, points: node.requests.map(point) }));
         return h("div.card", chart({ title, unit, lines }));
     };
+    const subtitle = "All protocols, over five minutes. A missing record or grant does not count as a failure. " +
+        "The latencies omit uploads and other requests that may take long.";
     return [
-        heading("Requests", "All protocols, over five minutes. A missing record or right does not count as a failure."),
+        heading("Requests", subtitle),
         nodes.some((node) => node.requests.length > 0)
             ? h("div.columns", CHARTS.map(draw))
             : empty("The nodes have no samples yet. They take one every five seconds."),
@@ -40,7 +42,7 @@ function clientTable(nodes) {
         ["Client", (load) => h("b", load.client)],
         ["Node", (load) => `node ${load.node}`],
         ["Requests per second", (load) => format.number(load.requests_per_second), "number"],
-        ["In progress", (load) => format.number(load.in_progress), "number"],
+        ["In progress, on average", (load) => format.number(load.in_progress), "number"],
         ["Refused", ({ overloaded }) => (overloaded > 0 ? badge("warning", format.number(overloaded)) : 0), "number"],
     ]);
 }

@@ -2,7 +2,7 @@
 
 import { evenIfStale, get } from "../api.js";
 import {
-    bar, collectionLink, detail, empty, filteredTable, h, heading, section, staleNote, swatch, table,
+    bar, collectionLink, detail, dotted, empty, filteredTable, h, heading, section, staleNote, swatch, table,
 } from "../dom.js";
 import * as format from "../format.js";
 
@@ -15,7 +15,8 @@ const PARTS = [
 
 export async function spacePage({ reload }) {
     const usage = await evenIfStale((stale) => get("usage", { stale }));
-    const subtitle = `Bytes on one node, after compression and deduplication. Measured at ${format.clock(Date.now())}.`;
+    const subtitle = "Estimated bytes on one node, after compression and deduplication. " +
+        `Measured at ${format.clock(Date.now())}.`;
     return [
         heading("Space", subtitle, h("button", { id: "reload", onclick: reload }, "Refresh")),
         staleNote(usage),
@@ -33,7 +34,7 @@ function sizeColumns(rows) {
     const total = (row) => [h("b", row.is_estimate && "≈ ", format.size(row.own_bytes)), elsewhere(row)];
     return [
         ["Total", total, "number"],
-        ["Share", (row) => bar(PARTS.map(([, field, kind]) => [kind, row[field]]), largest), "picture"],
+        ["Relative size", (row) => bar(PARTS.map(([, field, kind]) => [kind, row[field]]), largest), "picture"],
         ...PARTS.map(([title, field, kind]) =>
             [swatch(kind, title), (row) => format.size(row[field]), `number part ${kind}`]),
     ];
@@ -65,7 +66,7 @@ function collectionTable({ collections, omitted_collections }) {
     const columns = [
         ["Collection", name],
         ...sizeColumns(collections),
-        ["History is kept by", (row) => detail(row.held_by.join(", ")), "text"],
+        ["History is kept by", (row) => detail(row.held_by.length > 0 && dotted(row.held_by)), "text"],
     ];
     return [
         filteredTable({
