@@ -26,6 +26,7 @@ export const token = {
     forget: () => sessionStorage.removeItem(TOKEN_ITEM),
 };
 
+/** From the last status. It saves `evenIfStale` the wait for a read that would fail. */
 let isLeaderMissing = false;
 
 export async function getStatus() {

@@ -69,8 +69,10 @@ function isSameThing(node, other) {
     return node.nodeName === other.nodeName && node.dataset?.key === other.dataset?.key;
 }
 
+/** Keeps `end`. If that is null, it removes all siblings from `first` on. */
 function removeRange(first, end) {
-    for (let node = first; node !== end; ) {
+    let node = first;
+    while (node !== end) {
         const removed = node;
         node = node.nextSibling;
         removed.remove();

@@ -9,6 +9,8 @@ const THREE_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 }
 const HEX_LINE_BYTES = 16;
 // Without a limit, deeply nested JSON would grow with the square of its size.
 const INDENT_LEVELS_MAX = 20;
+// Strings and empty containers are single tokens, so that no line breaks within them.
+const JSON_TOKENS = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g;
 
 export function number(value) {
     if (value == null) return UNKNOWN;
@@ -38,7 +40,8 @@ export function duration(ms) {
     if (ms < 1000) return `${number(ms)} ms`;
     if (ms < 10_000) return `${number(Math.round(ms / 100) / 10)} s`;
     const largest = TIME_UNITS.findIndex(([, unitMs]) => ms >= unitMs);
-    const [[unit, unitMs], [smallUnit, smallMs] = []] = TIME_UNITS.slice(largest);
+    const [unit, unitMs] = TIME_UNITS[largest];
+    const [smallUnit, smallMs] = TIME_UNITS[largest + 1] ?? [];
     const rest = smallUnit ? Math.floor((ms % unitMs) / smallMs) : 0;
     return `${Math.floor(ms / unitMs)} ${unit}${rest > 0 ? ` ${rest} ${smallUnit}` : ""}`;
 }
@@ -106,8 +109,11 @@ export function indented(text) {
         return text;
     }
     let depth = 0;
-    const lineBreak = (change) => `\n${"  ".repeat(Math.min((depth += change), INDENT_LEVELS_MAX))}`;
-    return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    const lineBreak = (depthChange) => {
+        depth += depthChange;
+        return `\n${"  ".repeat(Math.min(depth, INDENT_LEVELS_MAX))}`;
+    };
+    return text.replace(JSON_TOKENS, (token) => {
         if (token === "{" || token === "[") return token + lineBreak(1);
         if (token === "}" || token === "]") return lineBreak(-1) + token;
         if (token === ",") return token + lineBreak(0);

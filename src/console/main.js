@@ -40,25 +40,27 @@ let session = null;
 let view = null;
 
 function handleAddress() {
-    const given = new URLSearchParams(location.hash.slice(1)).get("token");
-    if (given !== null) {
+    const linkToken = new URLSearchParams(location.hash.slice(1)).get("token");
+    if (linkToken !== null) {
         // The token must not stay in the address bar, where it would be copied or bookmarked.
         history.replaceState(null, "", address("health"));
-        token.set(given);
+        token.set(linkToken);
     }
-    if (!token.get()) signOut();
-    else if (given !== null || !session) signIn();
+    if (!token.get()) return signOut();
+    if (linkToken !== null || !session) return signIn();
     // Until the first poll has ended, there is no view. That poll reads the address.
-    else if (view) navigate();
+    if (view) navigate();
 }
 
 async function signIn() {
-    const own = (session = { status: null, statusUnixMs: 0, failure: null });
+    const ownSession = { status: null, statusUnixMs: 0, failure: null };
+    session = ownSession;
     view = null;
     setSignedIn(true);
     main.replaceChildren(empty("Loading…"));
-    while (session === own) {
-        await poll(own);
+    // Signing out, or in with another token, replaces the session, and so ends this loop.
+    while (session === ownSession) {
+        await poll(ownSession);
         await new Promise((resolve) => setTimeout(resolve, POLL_MS));
     }
 }
@@ -78,17 +80,19 @@ function setSignedIn(isSignedIn) {
     byId("sign-in").hidden = isSignedIn;
 }
 
-async function poll(own) {
+async function poll(ownSession) {
     try {
         const status = await getStatus();
-        Object.assign(own, { status, statusUnixMs: Date.now(), failure: null });
+        Object.assign(ownSession, { status, statusUnixMs: Date.now(), failure: null });
     } catch (failure) {
-        own.failure = failure;
+        ownSession.failure = failure;
     }
-    if (session !== own) return;
-    if (own.failure?.code === "unauthenticated") return signOut(own.failure);
-    if (own.failure?.code === "permission_denied") own.status = null;
-    if (!own.failure) observeTransfers(own.status);
+    if (session !== ownSession) return;
+
+    const { status, failure } = session;
+    if (failure?.code === "unauthenticated") return signOut(failure);
+    if (failure?.code === "permission_denied") session.status = null;
+    if (!failure) observeTransfers(status);
     if (!view) return navigate();
     showHealth();
     if (view.page.isLive && !view.isLoading) render(view, (content) => patch(main, content));
@@ -105,7 +109,9 @@ function showHealth() {
     if (isOutdated()) [tone, text] = ["critical", "no answer"];
     else if (status) [tone, text] = [status.health, status.health === "ok" ? "healthy" : status.health];
     patch(byId("health"), badge(tone, text));
-    document.title = `${tone === "ok" || tone === "unknown" ? "" : `(${text}) `}${view.page.title} · ratoon`;
+    // The title is all that a tab in the background shows.
+    const prefix = tone === "ok" || tone === "unknown" ? "" : `(${text}) `;
+    document.title = `${prefix}${view.page.title} · ratoon`;
 
     main.classList.toggle("outdated", isOutdated());
     patch(byId("alarm"), isOutdated() && [
@@ -116,40 +122,46 @@ function showHealth() {
     ]);
 }
 
+function showNavigation(currentName) {
+    const listed = [...PAGES].filter(([, page]) => !page.parent);
+    patch(nav, listed.map(([name, { title }]) =>
+        h("a", { href: address(name), "aria-current": name === currentName && "page" }, title)));
+}
+
 async function navigate() {
     const [, wanted, query] = location.hash.match(/^#\/(\w+)\??(.*)$/) ?? [];
     const name = PAGES.has(wanted) ? wanted : "health";
     const page = PAGES.get(name);
-    const [previous, focusedId] = [view, document.activeElement.id];
+    const isFirstView = view === null;
+    const focusedId = document.activeElement.id;
     view = { page, parameters: Object.fromEntries(new URLSearchParams(query)), isLoading: false };
 
-    patch(nav, [...PAGES].filter(([, { parent }]) => !parent).map(([entry, { title }]) =>
-        h("a", { href: address(entry), "aria-current": entry === (page.parent ?? name) && "page" }, title)));
+    showNavigation(page.parent ?? name);
     showHealth();
     main.replaceChildren(empty("Loading…"));
     await render(view, (content) => {
         main.replaceChildren(...h("div", content).childNodes);
         // A control that has caused the navigation keeps the focus. Otherwise the keyboard continues in the page.
-        if (previous) (byId(focusedId) ?? main).focus({ preventScroll: true });
+        if (!isFirstView) (byId(focusedId) ?? main).focus({ preventScroll: true });
     });
 }
 
-async function render(own, show) {
-    const { page, parameters } = own;
+async function render(ownView, show) {
+    const { page, parameters } = ownView;
     const { status, statusUnixMs, failure } = session;
     let content;
-    own.isLoading = true;
+    ownView.isLoading = true;
     try {
         if (page.needsStatus && !status) throw failure;
         content = await page.render({ parameters, status, statusUnixMs, isOutdated: isOutdated(), reload: navigate });
     } catch (error) {
-        // Anything else is a bug of the console. The page shows it, too, and does not keep its old content.
+        // Any other error is a bug of the console. The page shows it, too, because old content would look current.
         if (!(error instanceof Failure)) console.error(error);
         const retry = page.isLive ? [] : [h("button", { id: "reload", onclick: navigate }, "Try again")];
         content = [heading(page.title, null, ...retry), failureNote(error)];
     }
-    own.isLoading = false;
-    if (view === own) show(content);
+    ownView.isLoading = false;
+    if (view === ownView) show(content);
 }
 
 byId("sign-in").addEventListener("submit", (event) => {

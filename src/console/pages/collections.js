@@ -4,7 +4,7 @@ import { get } from "../api.js";
 import { collectionLink, empty, failureNote, filteredTable, h, heading, link, table } from "../dom.js";
 import * as format from "../format.js";
 
-// Deeper clones are not indented further. Their source is still in its column.
+// Deeper clones are not indented further. The column "Clone of" still names their source.
 const INDENT_LEVELS_MAX = 16;
 
 export async function collectionsPage({ reload }) {
@@ -40,13 +40,20 @@ async function listAll() {
 function withSources(collections, text) {
     const byName = new Map(collections.map((it) => [it.collection, it]));
     const selected = new Set();
-    for (let it of collections.filter(({ collection }) => collection.toLowerCase().includes(text))) {
-        for (; it && !selected.has(it); it = byName.get(it.source)) selected.add(it);
+    for (const match of collections.filter((it) => it.collection.toLowerCase().includes(text))) {
+        let ancestor = match;
+        while (ancestor && !selected.has(ancestor)) {
+            selected.add(ancestor);
+            ancestor = byName.get(ancestor.source);
+        }
     }
     return collections.filter((it) => selected.has(it));
 }
 
-/** In depth-first order. `guides` has the class of each piece of line to the left of a name. */
+/**
+ * In depth-first order. `guides` has the class of each piece of line to the left of a name:
+ * `branch` is ├, `last` is └, `line` is │, and `blank` only indents.
+ */
 function treeRows(collections) {
     const clones = new Map(collections.map((it) => [it.collection, []]));
     const roots = [];
@@ -61,10 +68,10 @@ function treeRows(collections) {
     while (stack.length > 0) {
         const row = stack.pop();
         rows.push(row);
-        const above = row.guides.slice(0, INDENT_LEVELS_MAX - 1)
+        const inherited = row.guides.slice(0, INDENT_LEVELS_MAX - 1)
             .map((guide) => (guide === "branch" || guide === "line" ? "line" : "blank"));
         for (const [fromEnd, clone] of clones.get(row.collection).reverse().entries()) {
-            stack.push({ ...clone, guides: [...above, fromEnd === 0 ? "last" : "branch"] });
+            stack.push({ ...clone, guides: [...inherited, fromEnd === 0 ? "last" : "branch"] });
         }
     }
     return rows;

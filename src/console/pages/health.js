@@ -77,7 +77,7 @@ function nodeTable({ nodes, leader }) {
     ]);
 }
 
-/** A row for each node and a column for each peer. A list would be too long to compare. */
+/** A row for each node and a column for each peer. In a list, the two directions would be hard to compare. */
 function channelTable(nodes) {
     const reporting = nodes.filter((node) => node.channels.length > 0);
     if (reporting.length === 0) return empty("There are no channels to other nodes.");

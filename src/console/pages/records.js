@@ -10,7 +10,7 @@ import * as format from "../format.js";
 
 const PAGE_RECORDS = 50;
 const PAGE_VERSIONS = 20;
-// A page of a diff has no parameter for its length, and can have more rows than a browser draws quickly.
+// The API has no limit for a page of a diff, and a browser draws many rows slowly. So `skip` selects a part of a page.
 const PAGE_DIFFERENCES = 200;
 const PREVIEW_LENGTH_MAX = 120;
 const TYPE_LENGTH_MAX = 40;
@@ -27,7 +27,7 @@ export async function collectionPage({ parameters }) {
     const { name = "" } = parameters;
     const tab = TABS.has(parameters.tab) ? parameters.tab : "records";
     const [described, content] = await Promise.all([
-        // The description needs a leader, but the records do not. The tab reports any failure that they share.
+        // The records need no leader, so they are shown even if this fails. The tab reports a failure of both.
         get(`collections/${collectionPath(name)}`).catch(() => null),
         orFailure(TABS.get(tab).render({ ...parameters, name })),
     ]);
@@ -90,7 +90,7 @@ async function recordsTab({ name, prefix, at, cursor }) {
         staleNote(page),
         h("form.controls", { onsubmit: search }, input, h("button", { id: "search" }, "Search"),
             at && badge("notice", `at ${at}`),
-            pager("collection", { name, prefix, at }, cursor, page.cursor)),
+            pager("collection", { name, prefix, at }, { isFirst: !cursor, next: nextPage(page) })),
         page.records.length === 0 ? empty(none) : table("Records", page.records, [
             ["Key", (record) => keyLink(record, { name, at }), "text"],
             ["Value", preview, "text"],
@@ -114,15 +114,15 @@ async function diffTab({ name, cursor, skip }) {
     const page = await get(`diff/${collectionPath(name)}`, { cursor });
     const start = Number(skip) || 0;
     const end = start + PAGE_DIFFERENCES;
-    const next = end < page.differences.length ? { cursor, skip: end } : page.cursor && { cursor: page.cursor };
+    const next = end < page.differences.length ? { cursor, skip: end } : nextPage(page);
     const differences = page.differences.slice(start, end);
-    const change = ({ from, to, conflict }) =>
-        [from && to ? "changed" : to ? "added" : "deleted", conflict && detail(badge("warning", "conflict"))];
+    const change = (difference) =>
+        [changeName(difference), difference.conflict && detail(badge("warning", "conflict"))];
     const none = next ? "This page has no changes, but the next one may." : "A merge would change nothing.";
     return [
         h("div.controls",
             h("span.muted", "What a merge of this clone would change in its source."),
-            pageLinks("collection", { name, tab: "diff" }, Boolean(cursor || start), next)),
+            pager("collection", { name, tab: "diff" }, { isFirst: !cursor && start === 0, next })),
         differences.length === 0 ? empty(none) : table("Differences", differences, [
             ["Key", (difference) => keyLink(difference, { name }), "text"],
             ["Change", change],
@@ -151,7 +151,7 @@ async function valueCard(path, at) {
 async function historyTable(path, { name, key, at, cursor }) {
     const page = await get(`history/${path}`, { cursor, limit: PAGE_VERSIONS });
     return [
-        h("div.controls", pager("record", { name, key, at }, cursor, page.cursor)),
+        h("div.controls", pager("record", { name, key, at }, { isFirst: !cursor, next: nextPage(page) })),
         page.versions.length === 0 ? empty("No versions are kept.") : table("History", page.versions, [
             ["Version", ({ version }) => version, "labelled"],
             ["Time", ({ unix_ms }) => format.time(unix_ms)],
@@ -160,15 +160,23 @@ async function historyTable(path, { name, key, at, cursor }) {
     ];
 }
 
-function pager(page, parameters, cursor, nextCursor) {
-    return pageLinks(page, parameters, Boolean(cursor), nextCursor && { cursor: nextCursor });
+/**
+ * `next` has the parameters that select the next page, if there is one. Cursors only lead forward.
+ * They are in the address, so the browser's Back leads to the previous page.
+ */
+function pager(page, parameters, { isFirst, next }) {
+    return h("span.controls.end",
+        !isFirst && h("a.button", { href: address(page, parameters) }, "First page"),
+        next && h("a.button", { id: "next", href: address(page, { ...parameters, ...next }) }, "Next page"));
 }
 
-/** Cursors only lead forward. They are in the address, so the browser's Back leads to the previous page. */
-function pageLinks(page, parameters, hasPrevious, next) {
-    return h("span.controls.end",
-        hasPrevious && h("a.button", { href: address(page, parameters) }, "First page"),
-        next && h("a.button", { id: "next", href: address(page, { ...parameters, ...next }) }, "Next page"));
+function nextPage({ cursor }) {
+    return cursor && { cursor };
+}
+
+function changeName({ from, to }) {
+    if (!from) return "added";
+    return to ? "changed" : "deleted";
 }
 
 function expiry({ expires_unix_ms }) {
@@ -189,7 +197,8 @@ function encodeKey(bytes) {
 /** `decodeURIComponent` would refuse bytes that are not UTF-8. */
 function decodeKey(encoded) {
     const pieces = encoded.match(/%[0-9a-f]{2}|./gis) ?? [];
-    return Uint8Array.from(pieces, (piece) => (piece.length > 1 ? parseInt(piece.slice(1), 16) : piece.charCodeAt(0)));
+    const byteOf = (piece) => (piece.length > 1 ? parseInt(piece.slice(1), 16) : piece.charCodeAt(0));
+    return Uint8Array.from(pieces, byteOf);
 }
 
 function keyText(bytes) {
