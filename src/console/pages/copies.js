@@ -77,10 +77,10 @@ function followerTable(followers, conditions) {
     return table("Followers", followers, [
         ["Client", client],
         ["Follows", (slot) => slot.scope],
-        ["Slot", slotName, "text"],
         ["Lag", markedLag, "number"],
         ["Last progress", (slot) => ago(slot.mirror.progress_age_ms), "number"],
         ["Last report", (slot) => ago(slot.mirror.report_age_ms), "number"],
+        ["Slot", slotName, "text"],
     ]);
 }
 

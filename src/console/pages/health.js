@@ -41,7 +41,7 @@ function condition({ code, severity, subject, message, advice, age_ms }) {
             h("code", code),
             h("div.about.muted",
                 h("span", subject),
-                h("span.age", age_ms >= 1000 && `for ${format.duration(age_ms)}`))),
+                h("span.end", age_ms >= 1000 && `for ${format.duration(age_ms)}`))),
         h("p", prose(message)),
         toDo(advice));
 }
