@@ -79,11 +79,12 @@ function treeRows(collections) {
 
 function treeTable(rows) {
     const name = (row) => h("div", row.guides.map((guide) => h(`span.guide.${guide}`)), collectionLink(row.collection));
+    const history = (row) => (row.history_ms === 0 ? "not kept" : format.duration(row.history_ms));
     return table("Collections", rows, [
         ["Collection", name, "tree"],
         ["Records", (row) => format.number(row.records), "number"],
         ["Clone of", (row) => row.source, "wide-only"],
-        ["History kept for", (row) => (row.history_ms === 0 ? "not kept" : format.duration(row.history_ms)), "number wide-only"],
+        ["History kept for", history, "number wide-only"],
         ["Created", (row) => format.time(row.created_unix_ms), "number wide-only"],
     ]);
 }

@@ -58,7 +58,7 @@ export async function recordPage({ parameters }) {
 function description({ records, history_ms, created_unix_ms, source }) {
     return dotted([
         records !== null && format.count(records, "record"),
-        history_ms > 0 && `${format.duration(history_ms)} of history`,
+        history_ms > 0 && `history kept for ${format.duration(history_ms)}`,
         `created ${format.time(created_unix_ms)}`,
         source && ["clone of ", collectionLink(source)],
     ]);
