@@ -225,8 +225,22 @@ def test_records_are_paged_searched_and_read_at_a_tag(page, admin, collection):
     page.keyboard.press("Enter")
     expect(rows(page, "Records")).to_have_text([re.compile("key-00new")])
     expect(page.get_by_label("Key prefix")).to_be_focused()
+    page.get_by_label("Key prefix").fill("other")
+    page.keyboard.press("Enter")
+    expect(page.locator("main")).to_contain_text("No key begins with this prefix")
     follow(page, "Tags", "before", "key-00")
     expect(page.locator("pre")).to_have_text("old")
+
+
+def test_the_end_of_a_long_list_offers_the_other_rows(page, admin, collection):
+    for number in range(100):
+        admin.ok(f"PUT /v1/collections/{collection}-{number}")
+    sign_in(page, admin)
+    follow(page, "Collections")
+    page.get_by_label("Filter by name").fill(collection)
+    expect(rows(page, "Collections")).to_have_count(100)
+    page.get_by_role("button", name="Show all 101 rows").click()
+    expect(rows(page, "Collections")).to_have_count(101)
 
 
 def test_a_failure_does_not_change_the_name_that_it_begins_with(page, admin, collection):
