@@ -73,7 +73,7 @@ function followerTable(followers, conditions) {
     const client = (slot) => [h("b", slot.client), slot.lost && detail(badge("warning", "must copy everything again"))];
     // The nodes decide which lag is too much. A token without the grant `operate` sees no conditions.
     const isBehind = (slot) => conditions.some((it) => it.code === "follower_behind" && it.subject === slotName(slot));
-    const markedLag = (slot) => [isBehind(slot) && [badge("warning", "behind"), " "], lag(slot.mirror.lag_ms)];
+    const markedLag = (slot) => [lag(slot.mirror.lag_ms), isBehind(slot) && detail(badge("warning", "behind"))];
     return table("Followers", followers, [
         ["Client", client],
         ["Follows", (slot) => slot.scope],
