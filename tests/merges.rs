@@ -65,3 +65,15 @@ fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
     assert_eq!(seen.lines().collect::<BTreeSet<_>>(), ["45000 new", "45000 old"].into());
     assert_eq!(cluster.ok(&["collection", "list"])["collections"].as_array().unwrap().len(), 1);
 }
+
+#[test]
+fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys() {
+    let cluster = Cluster::of_one(&[]);
+    let steps = "
+        lines old 1 1 25000 >old; write c old; ratoon tag create default/c old >/dev/null
+        ratoon delete default/c --prefix 01 >/dev/null
+        lines new 9990 1 9999 >new; lines new 20000 1 20009 >>new; write c new
+        ratoon collection reset default/c@old --prefix 01; expect old new";
+    let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
+    assert_eq!(printed, "reset default/c: 10000 records changed\n");
+}

@@ -9,7 +9,7 @@ use super::describe;
 use super::failure::CliError;
 use super::materialize;
 use super::settings_flags::SettingsFlags;
-use super::{parse, text};
+use super::{diff, parse, text};
 use ratoon_api::types::{Code, Dependants, Name};
 
 #[derive(Debug, Subcommand)]
@@ -28,13 +28,8 @@ pub enum Verb {
     Rename(RenameArguments),
     /// Delete all records of a collection at once. Its history and its clones keep them.
     Truncate(Target),
-    /// Give a collection the records that it had at an earlier moment, all at once.
-    #[command(after_help = RESET_EXAMPLES)]
-    Reset {
-        /// The collection and the moment.
-        #[arg(value_name = "NS/NAME@MOMENT", value_parser = address::collection_with_moment)]
-        target: Address,
-    },
+    /// Give a collection, or a range of its keys, the records of an earlier moment, all at once.
+    Reset(diff::ResetArguments),
     /// Copy into a clone all records that it reads through its source.
     Materialize(materialize::Arguments),
     /// Drop a collection with all its records.
@@ -50,14 +45,6 @@ Examples:
   ratoon collection create prod/users
   ratoon collection create prod/users --history 7d --content-type text/plain
   ratoon collection create prod/users --if-not-exists   for repeated scripts";
-
-const RESET_EXAMPLES: &str = "\
-The records that differ get new versions, so watches and mirrors follow, and another reset can undo this
-one. Tags, clones and settings stay. Records that have expired stay expired.
-
-Examples:
-  ratoon diff prod/users prod/users@-10m      what it would change
-  ratoon collection reset prod/users@-10m";
 
 const DROP_EXAMPLES: &str = "\
 Fails if the collection has clones, unless a flag determines what happens to them. `ratoon
@@ -201,7 +188,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let index = client.truncate_collection(&target.collection).await?;
             changed(context, &target, index, "truncated collection")
         }
-        Verb::Reset { target } => super::diff::reset(context, &target).await,
+        Verb::Reset(arguments) => diff::reset(context, arguments).await,
         Verb::Materialize(arguments) => materialize::run(context, arguments).await,
         Verb::Drop(arguments) => drop_one(context, arguments).await,
         Verb::Undrop(UndropArguments { target, id }) => {

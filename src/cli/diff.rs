@@ -7,6 +7,7 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
+use super::range_flags::RangeFlags;
 use super::{fetch, record_json, text};
 use ratoon_api::types::{
     CloneCollection, Code, CollectionName, Failure, LinkAction, Moment, Name, OnConflict,
@@ -41,6 +42,16 @@ Examples:
   ratoon merge lab/users
   ratoon merge lab/users --theirs";
 
+const RESET_EXAMPLES: &str = "\
+The records that differ get new versions, so watches and mirrors follow, and another reset can undo this
+one. Tags, clones and settings stay. Records that have expired stay expired. With a range, all keys
+outside of it stay as they are.
+
+Examples:
+  ratoon diff prod/users prod/users@-10m                what it would change
+  ratoon collection reset prod/users@-10m
+  ratoon collection reset prod/users@4711 --prefix eu/  undo a wrong delete";
+
 #[derive(Debug, Args)]
 #[command(after_help = DIFF_EXAMPLES)]
 pub struct Arguments {
@@ -67,6 +78,27 @@ pub struct MergeArguments {
     /// In a conflict, take the record of the clone.
     #[arg(long)]
     theirs: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = RESET_EXAMPLES)]
+pub struct ResetArguments {
+    /// The collection and the moment.
+    #[arg(value_name = "NS/NAME@MOMENT", value_parser = address::collection_with_moment)]
+    target: Address,
+    #[command(flatten)]
+    pub range: RangeFlags,
+}
+
+impl ResetArguments {
+    /// Fails unless the address has a moment.
+    pub fn target(&self) -> Result<&Address, CliError> {
+        if self.target.moment != Moment::Now {
+            return Ok(&self.target);
+        }
+        let hint = format!("write for example {}@-10m", self.target.collection);
+        Err(CliError::usage("a reset needs an earlier moment", hint))
+    }
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
@@ -220,15 +252,14 @@ pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<(), C
     report(context, "merged", name, &merged)
 }
 
-pub async fn reset(context: &Context, target: &Address) -> Result<(), CliError> {
+pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
+    let (target, bounds) = (arguments.target()?, arguments.range.bounds()?);
     let Address { collection, moment, .. } = target;
-    if *moment == Moment::Now {
-        return Err(CliError::usage(
-            "a reset needs an earlier moment",
-            format!("write for example {collection}@-10m"),
-        ));
-    }
-    let reset = context.patient(&context.client(target)?).reset(collection, moment).await?;
+    let client = context.patient(&context.client(target)?);
+    let reset = match bounds {
+        Some(bounds) => client.reset_range(collection, moment, &bounds).await?,
+        None => client.reset(collection, moment).await?,
+    };
     report(context, "reset", collection, &reset)
 }
 

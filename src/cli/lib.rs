@@ -56,6 +56,7 @@ mod patch;
 mod profile;
 pub mod progress;
 mod put;
+mod range_flags;
 mod record;
 mod record_json;
 #[cfg(test)]

@@ -194,12 +194,7 @@ pub fn milliseconds(duration: Duration) -> u64 {
 
 /// The first key after all keys with `prefix`; empty if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let kept = prefix.iter().rposition(|byte| *byte != 0xff).map_or(0, |at| at + 1);
-    let mut end = prefix[..kept].to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end.into()
+    ratoon_api::types::KeyBounds::of_prefix(prefix.to_vec()).end
 }
 
 #[cfg(test)]

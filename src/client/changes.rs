@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, Moment, Name, OnConflict, Retry, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, Moment, Name, OnConflict, Retry, Scope,
 };
 use tonic::Streaming;
 
@@ -96,6 +96,14 @@ pub struct Diff {
 }
 
 impl Diff {
+    /// Limits the diff to a range of keys. Call it before the first page.
+    pub fn within(mut self, bounds: &KeyBounds) -> Diff {
+        if let Some(request) = &mut self.request {
+            (request.start, request.end) = (bounds.start.clone(), bounds.end.clone());
+        }
+        self
+    }
+
     /// The next page, which may be empty; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<v1::DiffResponse>, Failure> {
         let Some(request) = &mut self.request else { return Ok(None) };
@@ -177,9 +185,9 @@ impl Client {
             from_moment: from.and_then(|(_, moment)| moment.into()),
             to: Some(to.0.into()),
             to_moment: to.1.into(),
-            cursor: Bytes::new(),
             keys_only,
             consistency: Some(self.consistency.into()),
+            ..Default::default()
         };
         Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
     }
@@ -214,6 +222,21 @@ impl Client {
         let (collection, moment) = (Some(name.into()), moment.into());
         let request = v1::ResetRequest { collection, moment, ..Default::default() };
         let began = self.write_in_session(request, method!(changes.reset)).await?;
+        self.await_merge(Some(name.into()), began).await
+    }
+
+    /// Like [`reset`](Client::reset), for the keys within `bounds`. All other keys stay as they are.
+    pub async fn reset_range(
+        &self,
+        name: &CollectionName,
+        moment: &Moment,
+        bounds: &KeyBounds,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let (collection, moment) = (Some(name.into()), moment.into());
+        let KeyBounds { start, end } = bounds.clone();
+        let request =
+            v1::ResetRangeRequest { collection, moment, start, end, ..Default::default() };
+        let began = self.write_in_session(request, method!(changes.reset_range)).await?;
         self.await_merge(Some(name.into()), began).await
     }
 

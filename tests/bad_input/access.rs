@@ -74,6 +74,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Diff(Read): DiffRequest { from: of("none"), to: name("a", "records"), ..Default::default() };
             Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
+            ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
             DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
         }
         "Files": {

@@ -15,5 +15,5 @@ pub use common::{
 };
 pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};
-pub use records::keys_from;
+pub use records::{bounds_from, keys_from};
 pub use requests::WriteRequest;

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::common::{collection_from, invalid};
 use super::{DecodeError, v1};
 use crate::limits;
-use crate::types::{Action, Code, Condition, DeleteRange, Expiry, Failure, Write, WriteBatch};
+use crate::types::{
+    Action, Code, Condition, DeleteRange, Expiry, Failure, KeyBounds, Write, WriteBatch,
+};
 
 pub fn keys_from(keys: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
     if keys.is_empty() {
@@ -19,6 +21,21 @@ pub fn keys_from(keys: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
         );
     }
     Ok(keys)
+}
+
+pub fn bounds_from(start: Bytes, end: Bytes) -> Result<KeyBounds, Failure> {
+    for (name, bound) in [("start", &start), ("end", &end)] {
+        let (bytes, limit) = (bound.len(), limits::KEY_BYTES_MAX);
+        if bytes > limit {
+            let problem = format!("{name} has {bytes} bytes, the limit is {limit}");
+            return Err(Failure::new(Code::KeyTooLarge, problem));
+        }
+    }
+    if !end.is_empty() && start >= end {
+        return Err(invalid("the range is empty: end is not after start")
+            .hint("end is exclusive; leave it empty to include all keys from start on"));
+    }
+    Ok(KeyBounds { start, end })
 }
 
 fn expiry_from(message: Option<v1::Expiry>) -> Result<Expiry, DecodeError> {
@@ -167,18 +184,7 @@ impl TryFrom<v1::DeleteRangeRequest> for DeleteRange {
 
     fn try_from(request: v1::DeleteRangeRequest) -> Result<Self, DecodeError> {
         let v1::DeleteRangeRequest { collection, start, end, session: _ } = request;
-        for (name, bound) in [("start", &start), ("end", &end)] {
-            let (bytes, limit) = (bound.len(), limits::KEY_BYTES_MAX);
-            if bytes > limit {
-                let problem = format!("{name} has {bytes} bytes, the limit is {limit}");
-                return Err(Failure::new(Code::KeyTooLarge, problem).into());
-            }
-        }
-        if !end.is_empty() && start >= end {
-            return Err(invalid("the range is empty: end is not after start")
-                .hint("end is exclusive; leave it empty to include all keys from start on")
-                .into());
-        }
+        let KeyBounds { start, end } = bounds_from(start, end)?;
         Ok(DeleteRange { collection: collection_from(collection)?, start, end })
     }
 }

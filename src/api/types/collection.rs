@@ -44,6 +44,34 @@ pub struct DeleteRange {
     pub end: Bytes,
 }
 
+/// The keys from `start` up to `end`, exclusive. The default contains all keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyBounds {
+    /// The first key; empty: no lower bound.
+    pub start: Bytes,
+    /// The key after the last one; empty: no upper bound.
+    pub end: Bytes,
+}
+
+impl KeyBounds {
+    /// The keys that begin with `prefix`.
+    pub fn of_prefix(prefix: impl Into<Bytes>) -> KeyBounds {
+        let start = prefix.into();
+        // 0xff has no successor, so the byte before it is increased.
+        let kept = start.iter().rposition(|byte| *byte != 0xff).map_or(0, |at| at + 1);
+        let mut end = start[..kept].to_vec();
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
+        KeyBounds { start, end: end.into() }
+    }
+
+    /// Whether `key` is within the bounds.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && (self.end.is_empty() || *key < *self.end)
+    }
+}
+
 /// Names a moment of a collection, and keeps it readable until the tag is dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateTag {

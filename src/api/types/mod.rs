@@ -25,8 +25,8 @@ mod fuzz;
 pub use crate::v1::SessionSequence;
 pub use bearer::BearerToken;
 pub use collection::{
-    CloneCollection, CreateTag, DeleteRange, Dependants, LinkAction, OnConflict, OpenLease,
-    SettingsChange,
+    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, OnConflict,
+    OpenLease, SettingsChange,
 };
 pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};

@@ -63,6 +63,7 @@ const CHANGES: &[Row] = &[
     ("Diff", Client, Nothing),
     ("Merge", Client, Administration),
     ("Reset", Client, Administration),
+    ("ResetRange", Client, Administration),
     ("DescribeMerge", Client, Nothing),
 ];
 

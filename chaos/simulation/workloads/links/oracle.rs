@@ -504,8 +504,14 @@ impl Oracle {
         let [(from, from_index, old), (to, to_index, new)] = &sides[..] else { return Ok(()) };
         let (from, to) =
             ((from.clone(), Moment::Index(*from_index)), (to.clone(), Moment::Index(*to_index)));
-        let options =
-            DiffOptions { from, to, is_merge: false, cursor: Bytes::new(), keys_only: false };
+        let options = DiffOptions {
+            from,
+            to,
+            is_merge: false,
+            bounds: Default::default(),
+            cursor: Bytes::new(),
+            keys_only: false,
+        };
         let mut patched = old.clone();
         for v1::Difference { key, from, to, .. } in read::diff(view, &options)?.differences {
             let [from, to] = [from, to].map(|record| record.map(|it| entry_of(it).1));

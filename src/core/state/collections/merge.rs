@@ -1,5 +1,5 @@
-//! Merges a clone into the collection that it was cloned from, and resets a collection to an
-//! earlier moment.
+//! Merges a clone into the collection that it was cloned from, and resets a collection, or a range
+//! of its keys, to an earlier moment.
 //!
 //! Both write the difference between two contents into the *target*. Every replica computes that
 //! difference itself, so the log contains no records. The sides are named as in git:
@@ -25,7 +25,9 @@ use crate::kv::View;
 use crate::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX};
 use crate::proto::internal::v1::{AdvanceLayer, LayerAt, Merge};
 use crate::proto::{failure_to_proto, v1};
-use crate::types::{Code, CollectionName, Failure, LayerId, Moment, OnConflict, Reply, Right};
+use crate::types::{
+    Code, CollectionName, Failure, KeyBounds, LayerId, Moment, OnConflict, Reply, Right,
+};
 
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
@@ -99,15 +101,18 @@ impl Execution<'_> {
         self.begin_merge(&target, merge, &theirs, Some(&base))
     }
 
-    /// Gives a collection the content that it had at an earlier moment.
+    /// Gives the keys within `bounds` the content that they had at an earlier moment.
     pub fn reset(
         &mut self,
         name: &CollectionName,
         moment: &Moment,
+        bounds: KeyBounds,
         step_rows: u32,
     ) -> Result<Reply, RequestError> {
         let (_, theirs) = self.own_moment(name, moment)?;
-        self.begin_merge(name, Merge { step_rows, ..Merge::default() }, &theirs, None)
+        let KeyBounds { start: next_key, end: end_key } = bounds;
+        let merge = Merge { step_rows, next_key, end_key, ..Merge::default() };
+        self.begin_merge(name, merge, &theirs, None)
     }
 
     /// Writes the whole difference if it fits this entry. Otherwise it freezes the target for the
@@ -169,7 +174,8 @@ impl Execution<'_> {
         // Even a merge that is refused may have read this much.
         self.work_bytes.update(|bytes| bytes + budget.bytes as usize);
         let comparison = Comparison { ours, theirs, base };
-        let (differences, next) = comparison.page(&self.transaction, &merge.next_key, budget)?;
+        let remaining = KeyBounds { start: merge.next_key.clone(), end: merge.end_key.clone() };
+        let (differences, next) = comparison.page(&self.transaction, &remaining, budget)?;
         let mut values = Values::new();
         for Difference { key, theirs, is_conflict, .. } in differences {
             match merge.on_conflict() {

@@ -1,11 +1,12 @@
 //! Commands on slots and merges. `changes.proto` explains their fields.
 
+use super::records::shown_range;
 use super::{Plan, Rules, enumerated};
 use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::proto::internal::v1 as internal;
-use crate::proto::{DecodeError, collection_from, moment_from, namespace_from, v1};
+use crate::proto::{DecodeError, bounds_from, collection_from, moment_from, namespace_from, v1};
 use crate::state::audit::Audit;
-use crate::types::{CollectionName, Name, OnConflict, Right, SetSlot};
+use crate::types::{CollectionName, KeyBounds, Name, OnConflict, Right, SetSlot};
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
@@ -47,5 +48,19 @@ pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
         .stores_data()
         .metered()
         .audit(Audit::data("reset collection", &collection))
-        .call(move |execution| execution.reset(&collection, &moment, step_rows)))
+        .call(move |execution| {
+            execution.reset(&collection, &moment, KeyBounds::default(), step_rows)
+        }))
+}
+
+pub fn reset_range(request: v1::ResetRangeRequest) -> Result<Plan, DecodeError> {
+    let collection = collection_from(request.collection)?;
+    let moment = moment_from(request.moment)?;
+    let bounds = bounds_from(request.start, request.end)?;
+    let step_rows = request.step_rows;
+    Ok(Rules::needs(Right::Own, &collection.namespace)
+        .stores_data()
+        .metered()
+        .audit(Audit::data("reset range", shown_range(&collection, &bounds.start, &bounds.end)))
+        .call(move |execution| execution.reset(&collection, &moment, bounds, step_rows)))
 }

@@ -78,6 +78,7 @@ commands! {
     DropSlot(v1::DropSlotRequest) => changes::drop_slot;
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
+    ResetRange(v1::ResetRangeRequest) => changes::reset_range;
 
     SetRemote(v1::SetRemoteRequest) => links::set_remote;
     StartLink(v1::StartLinkRequest) => links::start_link;

@@ -3,7 +3,7 @@
 use super::{Effect, Plan, Rules};
 use crate::proto::{DecodeError, v1};
 use crate::state::audit::Audit;
-use crate::types::{DeleteRange, Right, escape};
+use crate::types::{CollectionName, DeleteRange, Right, escape};
 
 pub fn write(request: v1::BatchRequest) -> Result<Plan, DecodeError> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
@@ -20,8 +20,7 @@ pub fn stores_values(request: &v1::BatchRequest) -> bool {
 
 pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError> {
     let range = DeleteRange::try_from(request)?;
-    let (start, end) = (shortened(&range.start), shortened(&range.end));
-    let object = format!("{} from {start:?} to {end:?}", range.collection);
+    let object = shown_range(&range.collection, &range.start, &range.end);
     Ok(Rules::needs(Right::Own, &range.collection.namespace)
         .audit(Audit::data("delete range", object))
         .call(move |execution| execution.delete_range(&range)))
@@ -29,6 +28,11 @@ pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError
 
 pub fn open_session(_: v1::OpenSessionRequest) -> Result<Plan, DecodeError> {
     Ok(Rules::any_client().call(|execution| Ok(execution.open_session())))
+}
+
+/// A range of keys as the audit names it.
+pub fn shown_range(collection: &CollectionName, start: &[u8], end: &[u8]) -> String {
+    format!("{collection} from {:?} to {:?}", shortened(start), shortened(end))
 }
 
 fn shortened(key: &[u8]) -> String {

@@ -99,6 +99,7 @@ fn changes_and_links() -> Vec<Row> {
         (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop slot <a/s>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
         (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
+        (v1::ResetRangeRequest { collection: Some((&named("a/c")).into()), start: "k".into(), ..Default::default() }.into(), r#"a=own, stores, metered, Data of clients: reset range <a/c from "k" to "">"#),
         (Command::set_remote(remote("r:1"), false), "admin, Access of all: set remote <r>"),
         (Command::set_remote(remote(""), false), "admin, Access of all: drop remote <r>"),
         (Command::resume_remote(name("r")), "admin, Access of all: resume remote <r>"),

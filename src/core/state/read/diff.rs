@@ -21,7 +21,7 @@ use crate::codec::stored::{Commit, Layer, RunningTime, Tag};
 use crate::kv::View;
 use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use crate::proto::v1;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Moment, Name};
+use crate::types::{Code, CollectionId, CollectionName, Failure, KeyBounds, Moment, Name};
 
 use super::diff_candidates::Candidates;
 use super::lookup::{Lookup, Value};
@@ -52,21 +52,24 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Returns the differences from `start` on that fit the budget, and the key at which to
+    /// Returns the first differences within `bounds` that fit the budget, and the key at which to
     /// continue. That key is None after the last page.
     pub fn page(
         &self,
         view: &dyn View,
-        start: &Bytes,
+        bounds: &KeyBounds,
         budget: ScanBudget,
     ) -> Result<(Vec<Difference>, Option<Bytes>), StateError> {
         let earlier = self.base.as_ref().unwrap_or(&self.ours);
         let Candidates { keys, end } =
-            Candidates::find(view, [earlier, &self.theirs], start, budget)?;
+            Candidates::find(view, [earlier, &self.theirs], &bounds.start, budget)?;
+        let end = end.filter(|end| bounds.contains(end));
         let mut lookup = Lookup::with_cursors(view, self.theirs.layers.len());
         let mut differences = Vec::new();
         let mut bytes = 0;
-        let keys = keys.into_iter().take_while(|key| end.as_ref().is_none_or(|end| key < end));
+        let is_in_page =
+            |key: &Bytes| bounds.contains(key) && end.as_ref().is_none_or(|end| key < end);
+        let keys = keys.into_iter().take_while(is_in_page);
         for (position, key) in keys.enumerate() {
             let ours = lookup.value(&self.ours, &key)?;
             let theirs = lookup.value(&self.theirs, &key)?;
@@ -159,6 +162,7 @@ pub struct DiffOptions {
     pub to: (CollectionName, Moment),
     /// Only what a merge of `to` would change.
     pub is_merge: bool,
+    pub bounds: KeyBounds,
     pub cursor: Bytes,
     pub keys_only: bool,
 }
@@ -224,7 +228,9 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
     let base = base.map(|base| ReadView { time: theirs.time, ..base });
     let comparison = Comparison { ours, theirs, base };
     let budget = ScanBudget { rows: SCAN_PAGE_RECORDS_MAX, bytes: SCAN_PAGE_BYTES_MAX as u64 };
-    let (differences, next) = comparison.page(view, &start, budget)?;
+    let KeyBounds { start: first, end } = options.bounds.clone();
+    let remaining = KeyBounds { start: start.max(first), end };
+    let (differences, next) = comparison.page(view, &remaining, budget)?;
     let Comparison { ours, theirs, .. } = comparison;
     let differences = differences.into_iter().map(|difference| {
         let record = |value: Option<Value>, time| {

@@ -9,6 +9,7 @@ use crate::state::testing::*;
 
 fn between(from: (&str, Moment), to: (&str, Moment)) -> DiffOptions {
     DiffOptions {
+        bounds: KeyBounds::default(),
         from: (collection(from.0), from.1),
         to: (collection(to.0), to.1),
         is_merge: false,

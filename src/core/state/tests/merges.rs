@@ -2,6 +2,7 @@
 
 use crate::kv::Family;
 use crate::proto::internal::v1::AdvanceLayer;
+use crate::proto::v1;
 use crate::state::read;
 use crate::state::testing::*;
 
@@ -102,4 +103,41 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
         advance(&mut replica, 10);
         replica.assert_shows("c", "a=1 b=1");
     }
+}
+
+fn reset_range(moment: &Moment, bounds: KeyBounds, step_rows: u32) -> v1::ResetRangeRequest {
+    let (collection, moment) = (Some((&collection("c")).into()), moment.into());
+    let KeyBounds { start, end } = bounds;
+    v1::ResetRangeRequest { collection, moment, start, end, step_rows, session: None }
+}
+
+#[test]
+fn a_reset_of_a_range_leaves_all_other_keys_as_they_are() {
+    let mut replica = Replica::with_history(60_000);
+    replica.edit("c", "a=1 b=1 b1=1 b2=1 c=1 d=1");
+    let moment = Moment::Index(replica.state.applied());
+    replica.run(delete_range("c", "a", "b2")).unwrap();
+    replica.edit("c", "b2=2 b3=2 c=2 d-");
+    let between =
+        |start: &'static str, end: &'static str| KeyBounds { start: start.into(), end: end.into() };
+    for (bounds, expected) in [
+        (KeyBounds::of_prefix("b"), "b=1 b1=1 b2=1 c=2"),
+        (between("", "b1"), "a=1 b=1 b2=2 b3=2 c=2"),
+        (between("b3", ""), "b2=2 c=1 d=1"),
+        (between("x", "y"), "b2=2 b3=2 c=2"),
+    ] {
+        for step_rows in [0, 1] {
+            let mut replica = replica.fork();
+            replica.run(reset_range(&moment, bounds.clone(), step_rows)).unwrap();
+            advance(&mut replica, 20);
+            replica.assert_shows("c", expected);
+        }
+    }
+}
+
+#[test]
+fn a_reset_of_a_reversed_range_is_refused() {
+    let bounds = KeyBounds { start: "b".into(), end: "a".into() };
+    let reset = reset_range(&Moment::Now, bounds, 0);
+    assert_refused(Replica::with_collection().run(reset), Code::InvalidArgument);
 }

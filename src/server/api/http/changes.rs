@@ -59,6 +59,8 @@ pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<D
         (None, None) => None,
     };
     let request = v1::DiffRequest {
+        start: bytes::Bytes::new(),
+        end: bytes::Bytes::new(),
         from,
         from_moment: call.moment(query.from_at.as_deref()).await?,
         to: call.collection()?,

@@ -5,7 +5,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, cursor_from, moment_from};
+use ratoon_core::proto::{bounds_from, collection_from, cursor_from, moment_from};
 use ratoon_core::state::admit;
 use ratoon_core::state::read::{self, DiffOptions};
 use ratoon_core::types::{self, Command, Failure, Index, Reply, Right};
@@ -118,6 +118,7 @@ impl Changes for ChangesService {
                     from: (from, state.resolve(moment_from(request.from_moment)?)),
                     to: (to, state.resolve(moment_from(request.to_moment)?)),
                     is_merge,
+                    bounds: bounds_from(request.start, request.end)?,
                     cursor: cursor_from(request.cursor)?,
                     keys_only: request.keys_only,
                 };
@@ -136,6 +137,13 @@ impl Changes for ChangesService {
     async fn reset(
         &self,
         request: Request<ResetRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        execute(&self.handle, request, merged).await
+    }
+
+    async fn reset_range(
+        &self,
+        request: Request<ResetRangeRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
         execute(&self.handle, request, merged).await
     }

@@ -1,0 +1,88 @@
+//! Flags that select a range of keys, in the spellings of both `scan` and `delete`.
+
+use std::ffi::OsString;
+
+use clap::{ArgAction, Args};
+
+use super::failure::CliError;
+use super::parse;
+use ratoon_api::types::KeyBounds;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Range of keys")]
+pub struct RangeFlags {
+    /// Only keys with this prefix.
+    #[arg(long, conflicts_with_all = ["from", "to", "range"])]
+    prefix: Option<OsString>,
+    /// First key.
+    #[arg(long, value_name = "KEY", conflicts_with = "range")]
+    from: Option<OsString>,
+    /// Last key, exclusive.
+    #[arg(long, value_name = "KEY", conflicts_with = "range")]
+    to: Option<OsString>,
+    /// The same as --from and --to; either may be empty.
+    #[arg(long, num_args = 2, value_names = ["FROM", "TO"], action = ArgAction::Set)]
+    range: Vec<OsString>,
+    /// Keys are hexadecimal digits.
+    #[arg(long)]
+    key_hex: bool,
+}
+
+impl RangeFlags {
+    /// None: no flag names a range.
+    pub fn bounds(&self) -> Result<Option<KeyBounds>, CliError> {
+        let bound = |text: Option<&OsString>| {
+            parse::key_bound(&text.cloned().unwrap_or_default(), self.key_hex)
+        };
+        let from = self.from.as_ref().or(self.range.first());
+        let to = self.to.as_ref().or(self.range.last());
+        let bounds = match (self.prefix.as_ref(), from, to) {
+            (None, None, None) => return Ok(None),
+            (None, from, to) => KeyBounds { start: bound(from)?, end: bound(to)? },
+            (prefix, _, _) => KeyBounds::of_prefix(bound(prefix)?),
+        };
+        // A variable that a script has not set must not widen the range to everything.
+        if bounds == KeyBounds::default() {
+            return Err(CliError::usage(
+                "this range selects every key of the collection",
+                "name a range, or omit the flag if you mean all keys",
+            ));
+        }
+        Ok(Some(bounds))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: RangeFlags,
+    }
+
+    fn bounds(flags: &[&str]) -> Result<Option<KeyBounds>, CliError> {
+        Line::try_parse_from([&["x"], flags].concat()).unwrap().flags.bounds()
+    }
+
+    #[test]
+    fn all_spellings_of_a_range_select_the_same_keys() {
+        let expected = Ok(Some(KeyBounds { start: "a".into(), end: "b".into() }));
+        assert_eq!(bounds(&["--prefix", "a"]), expected);
+        assert_eq!(bounds(&["--prefix", "61", "--key-hex"]), expected);
+        assert_eq!(bounds(&["--from", "a", "--to", "b"]), expected);
+        assert_eq!(bounds(&["--range", "a", "b"]), expected);
+    }
+
+    #[test]
+    fn all_keys_are_selected_only_by_omitting_the_flags() {
+        assert_eq!(bounds(&[]), Ok(None));
+        for flags in [&["--prefix", ""][..], &["--from", ""], &["--range", "", ""]] {
+            assert!(bounds(flags).is_err(), "{flags:?}");
+        }
+    }
+}
