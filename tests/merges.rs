@@ -77,3 +77,15 @@ fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys(
     let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
     assert_eq!(printed, "reset default/c: 10000 records changed\n");
 }
+
+#[test]
+fn a_writer_replaces_more_than_a_batch_atomically_and_leaves_no_draft() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["client", "create", "app", "--grant", "default=write"]);
+    let steps = "
+        lines old 1 1 12000 >old; lines new 101 1 12100 >new; write c old
+        ratoon import new default/c --key id --replace --profile app --json; expect new";
+    let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
+    assert!(printed.contains(r#""atomic":true"#), "{printed}");
+    assert_eq!(cluster.ok(&["collection", "list"])["collections"].as_array().unwrap().len(), 1);
+}

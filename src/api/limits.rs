@@ -63,6 +63,14 @@ pub const RETENTIONS_PER_LAYER_MAX: u64 = 10_000;
 pub const LEASES_OPEN_MAX: u64 = 1_000;
 /// Leases of one client, so that it cannot take all.
 pub const LEASES_OF_CLIENT_MAX: u64 = LEASES_OPEN_MAX / 2;
+/// Drafts of one client in one namespace.
+pub const DRAFTS_OPEN_MAX: usize = 16;
+/// Dropped drafts of one client in one namespace, which retain their sources until they are collected.
+pub const DRAFTS_DROPPED_MAX: usize = 256;
+/// The history of a temporary clone. It suffices for a scan, and the space is freed soon after a drop.
+pub const TEMPORARY_HISTORY_MS: u64 = 60_000;
+/// A draft of this age was left behind by a client that has crashed.
+pub const DRAFT_AGE_MS_MAX: u64 = 24 * 3_600_000;
 pub const LEASE_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;

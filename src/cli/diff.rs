@@ -9,6 +9,7 @@ use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
 use super::range_flags::RangeFlags;
 use super::{fetch, record_json, text};
+use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
     CloneCollection, Code, CollectionName, Failure, LinkAction, Moment, Name, OnConflict,
     SettingsChange,
@@ -168,12 +169,13 @@ async fn with_copy(
 }
 
 /// Creates a clone that takes no space after it is dropped. Returns its id.
-pub async fn temporary_clone(
+async fn temporary_clone(
     client: &Client,
     of: &Address,
     target: &CollectionName,
 ) -> Result<u64, Failure> {
-    let settings = SettingsChange { history_ms: Some(60_000), ..SettingsChange::default() };
+    let settings =
+        SettingsChange { history_ms: Some(TEMPORARY_HISTORY_MS), ..SettingsChange::default() };
     let (source, moment, target) = (of.collection.clone(), of.moment.clone(), target.clone());
     Ok(client
         .clone_collection(&CloneCollection { source, moment, target, settings })

@@ -192,6 +192,20 @@ impl Client {
         Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
     }
 
+    /// Creates a draft of a collection, and returns its name. A draft is a temporary clone for changes that
+    /// exceed a batch but must be atomic: write to it, [`merge`](Client::merge) it, and
+    /// [drop](Client::drop_collection) it. All of that needs only the right `write`.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::LimitReached`] if this client has 16 drafts in the namespace. Those that are older than a
+    /// day are dropped first.
+    pub async fn create_draft(&self, of: &CollectionName) -> Result<CollectionName, Failure> {
+        let request = v1::CreateDraftRequest { collection: Some(of.into()), session: None };
+        let created = self.write_in_session(request, method!(changes.create_draft)).await?;
+        ratoon_api::proto::collection_from(created.draft)
+    }
+
     /// Writes to its source what a clone has changed since it was created or last merged. Readers see all
     /// changes or none. Waits until the merge has ended, however long that takes. Beyond 5,000 changes,
     /// other writes to the source wait, too.

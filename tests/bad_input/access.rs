@@ -72,6 +72,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
             ListSlots(Nothing): ListSlotsRequest::default();
             Diff(Read): DiffRequest { from: of("none"), to: name("a", "records"), ..Default::default() };
+            CreateDraft(Write): CreateDraftRequest { collection: of("none"), session: None };
             Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };

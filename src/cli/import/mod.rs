@@ -35,7 +35,6 @@ use self::lines::KeyPath;
 use self::write::{Checked, Clock, Counts, Importer};
 use super::address::{self, Address};
 use super::context::Context;
-use super::diff::temporary_clone;
 use super::end::interrupted;
 use super::failure::CliError;
 use super::format::Format;
@@ -43,7 +42,7 @@ use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
 use super::{content, parse, text};
-use ratoon_api::types::{Code, CollectionName, Failure, Name, OnConflict, Retry};
+use ratoon_api::types::{Code, CollectionName, Failure, OnConflict};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -65,7 +64,7 @@ skipped and counted.
 
 Other records of the collection remain, except with --replace. It writes all changes in one atomic
 step, so that no reader sees a part of them; only an empty collection is filled in several steps if
-necessary. With --prefix, it removes only records with this prefix.
+necessary. With --prefix, it removes only records with this prefix. The grant NS=write suffices.
 
 Exit code 6: some files could not be read, for example because they had vanished. They are listed,
 and the others were imported. --replace then removes nothing.
@@ -108,7 +107,7 @@ pub struct Arguments {
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::share)]
     max_removed: Option<Share>,
     /// Let --replace write directly, in several steps, if the changes exceed one batch (10,000 records,
-    /// 8 MiB). Otherwise it merges a temporary clone, which needs the right `own`.
+    /// 8 MiB). Otherwise it merges a temporary clone, which takes space until then.
     #[arg(long, requires = "replace")]
     non_atomic: bool,
     /// In directories, import what symbolic links lead to instead of skipping them.
@@ -297,30 +296,30 @@ async fn replace(
     }
     let removed = removes.then_some(prefix);
     match needs_steps && !arguments.non_atomic {
-        true => write_by_merge(context, importer, checked, removed, &arguments.target).await,
+        true => write_by_merge(context, importer, checked, removed).await,
         false => write_in_steps(importer, checked, removed).await,
     }
 }
 
-/// Writes to a temporary clone, and merges it.
+/// Writes to a draft, and merges it.
 async fn write_by_merge(
     context: &Context,
     importer: &mut Importer,
     checked: Checked,
     removed: Option<&[u8]>,
-    target: &Address,
 ) -> Result<(Counts, Listing), CliError> {
-    importer.collection.name = Name::temporary(rand::random());
+    importer.collection =
+        importer.client.create_draft(&importer.collection).await.map_err(|failure| {
+            if failure.code != Code::DepthExceeded {
+                return failure.into();
+            }
+            let message =
+                format!("the changes exceed one batch, and need a clone: {}", failure.message);
+            let hint =
+                "--non-atomic writes them in several steps, between which readers see a mixture";
+            CliError::refused("too_many_changes", message, hint)
+        })?;
     let Importer { client, collection: clone, .. } = &*importer;
-    temporary_clone(client, target, clone).await.map_err(|failure| {
-        let message =
-            format!("the changes exceed one batch, and need a clone: {}", failure.message);
-        let hint = "--non-atomic writes them in several steps, between which readers see a mixture";
-        match failure.retry {
-            Retry::Never => CliError::refused("too_many_changes", message, hint),
-            _ => failure.into(),
-        }
-    })?;
     let merging = async {
         let (counts, unread) = write_in_steps(importer, checked, removed).await?;
         client.merge(clone, OnConflict::Theirs).await?;

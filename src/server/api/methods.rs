@@ -61,6 +61,7 @@ const CHANGES: &[Row] = &[
     ("DropSlot", Client, Administration),
     ("ListSlots", Client, Nothing),
     ("Diff", Client, Nothing),
+    ("CreateDraft", Client, Administration),
     ("Merge", Client, Administration),
     ("Reset", Client, Administration),
     ("ResetRange", Client, Administration),

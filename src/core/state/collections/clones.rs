@@ -245,10 +245,8 @@ impl Execution<'_> {
                     clones.into_iter().filter(|(_, clone)| seen.insert(clone.collection_id)),
                 ),
             }
-            if let Some(client) = &self.client {
-                // A clone may be in a namespace in which the client has fewer rights.
-                client.require(&name.namespace, Right::Own)?;
-            }
+            // A clone may be in a namespace in which the client has fewer rights.
+            self.require_may_finish(&name, &name.namespace)?;
             require_thawed(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;
             count += 1;

@@ -29,6 +29,7 @@ use crate::types::{
     Code, CollectionName, Failure, KeyBounds, LayerId, Moment, OnConflict, Reply, Right,
 };
 
+use super::right_to_finish;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
@@ -90,14 +91,16 @@ impl Execution<'_> {
         on_conflict: OnConflict,
         step_rows: u32,
     ) -> Result<Reply, RequestError> {
+        self.require_may_finish(clone, &clone.namespace)?;
         let target = merge_target(&self.transaction, clone)?;
-        if let Some(client) = &self.client {
-            client.require(&target.namespace, Right::Own)?;
-        }
+        self.require_may_finish(clone, &target.namespace)?;
         let id = self.collection(clone)?.collection_id;
         let theirs = self.current_read_view(id)?;
         let base = merge_base(&self.transaction, clone, id)?;
-        let merge = Merge { on_conflict: on_conflict.into(), step_rows, ..Merge::default() };
+        // An owner's merge may overdraw the quota once it has begun. A writer could abuse that.
+        let is_bound_by_quota = right_to_finish(clone) < Right::Own;
+        let on_conflict = on_conflict.into();
+        let merge = Merge { on_conflict, step_rows, is_bound_by_quota, ..Merge::default() };
         self.begin_merge(&target, merge, &theirs, Some(&base))
     }
 
@@ -218,10 +221,19 @@ impl Execution<'_> {
         } else {
             self.merge_page(id, &layer, &merge)
         };
+        let staged = page.and_then(|(values, next)| {
+            let written = self.write_values(id, &mut layer, &values, u64::MAX)?;
+            if merge.is_bound_by_quota {
+                // A new count of the namespace reads the layer's row.
+                self.put_layer(id, &layer)?;
+                self.charge_growth(false)?;
+            }
+            Ok((written.rows as u64, next))
+        });
         let status = merge.status.get_or_insert_default();
-        let outcome = match page {
-            Ok((values, next)) => {
-                status.changed += self.write_values(id, &mut layer, &values, u64::MAX)?.rows as u64;
+        let outcome = match staged {
+            Ok((changed, next)) => {
+                status.changed += changed;
                 merge.next_key = next.unwrap_or_default();
                 if merge.next_key.is_empty() {
                     self.thaw(id, &mut layer);

@@ -8,6 +8,7 @@
 //! Decoding has already checked lengths and names in commands.
 
 mod clones;
+mod drafts;
 mod materialize;
 mod merge;
 mod retention;
@@ -33,6 +34,7 @@ use super::key::Key;
 use super::rows;
 use super::write::change_bytes;
 
+pub use drafts::{draft_name, right_to_finish};
 pub use materialize::next_step;
 pub use merge::describe_merge;
 

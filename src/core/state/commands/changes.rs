@@ -6,6 +6,7 @@ use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::proto::internal::v1 as internal;
 use crate::proto::{DecodeError, bounds_from, collection_from, moment_from, namespace_from, v1};
 use crate::state::audit::Audit;
+use crate::state::collections::right_to_finish;
 use crate::types::{CollectionName, KeyBounds, Name, OnConflict, Right, SetSlot};
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
@@ -29,11 +30,21 @@ pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.drop_slot(CollectionName { namespace, name })))
 }
 
+pub fn create_draft(request: v1::CreateDraftRequest) -> Result<Plan, DecodeError> {
+    let source = collection_from(request.collection)?;
+    Ok(Rules::needs(Right::Write, &source.namespace)
+        .stores_data()
+        .metered()
+        .audit(Audit::data("create draft", &source))
+        .call(move |execution| execution.create_draft(&source)))
+}
+
+/// The effect checks the right in the target, and whose draft the clone is.
 pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
     let clone = collection_from(request.clone)?;
     let on_conflict: OnConflict = enumerated("on_conflict", request.on_conflict)?;
     let step_rows = request.step_rows;
-    Ok(Rules::needs(Right::Own, &clone.namespace)
+    Ok(Rules::needs(right_to_finish(&clone), &clone.namespace)
         .stores_data()
         .metered()
         .audit(Audit::data("merge clone", &clone))

@@ -5,6 +5,7 @@ use crate::proto::{
     DecodeError, collection_from, invalid, moment_from, namespace_from, settings_from, v1,
 };
 use crate::state::audit::Audit;
+use crate::state::collections::right_to_finish;
 use crate::types::{CloneCollection, Dependants, Right, SettingsChange, ShownSize};
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
@@ -73,7 +74,9 @@ pub fn rename_collection(request: v1::RenameCollectionRequest) -> Result<Plan, D
 pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let dependants: Dependants = enumerated("dependants", request.dependants)?;
-    Ok(Rules::needs(Right::Own, &name.namespace)
+    // Only an owner decides what happens to clones. The effect checks whose draft it is.
+    let right = if dependants == Dependants::Refuse { right_to_finish(&name) } else { Right::Own };
+    Ok(Rules::needs(right, &name.namespace)
         .stores_data_if(dependants == Dependants::Materialize)
         .audit(Audit::data("drop collection", &name))
         .call(move |execution| execution.drop_collection(&name, dependants)))

@@ -76,6 +76,7 @@ commands! {
 
     SetSlot(internal::SetSlot) => changes::set_slot;
     DropSlot(v1::DropSlotRequest) => changes::drop_slot;
+    CreateDraft(v1::CreateDraftRequest) => changes::create_draft;
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
     ResetRange(v1::ResetRangeRequest) => changes::reset_range;

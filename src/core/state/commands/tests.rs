@@ -97,6 +97,8 @@ fn changes_and_links() -> Vec<Row> {
         (Command::set_slot(SetSlot { lag_ms_max: 1, ..slot.clone() }), "a=own, metered"),
         (Command::set_slot(SetSlot { bytes_max: SLOT_BYTES_DEFAULT + 1, ..slot }), "a=own, metered"),
         (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop slot <a/s>"),
+        (v1::CreateDraftRequest { collection: Some((&named("a/c")).into()), session: None }.into(), "a=write, stores, metered, Data of clients: create draft <a/c>"),
+        (Command::merge_clone(named("a/ratoon-tmp-draft-1"), OnConflict::Refuse, 0), "a=write, stores, metered, Data of clients: merge clone <a/ratoon-tmp-draft-1>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
         (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
         (v1::ResetRangeRequest { collection: Some((&named("a/c")).into()), start: "k".into(), ..Default::default() }.into(), r#"a=own, stores, metered, Data of clients: reset range <a/c from "k" to "">"#),

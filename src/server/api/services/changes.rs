@@ -6,8 +6,8 @@ use futures::stream::{self, BoxStream};
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{bounds_from, collection_from, cursor_from, moment_from};
-use ratoon_core::state::admit;
 use ratoon_core::state::read::{self, DiffOptions};
+use ratoon_core::state::{admit, draft_name};
 use ratoon_core::types::{self, Command, Failure, Index, Reply, Right};
 use tonic::{Request, Response, Status};
 
@@ -125,6 +125,22 @@ impl Changes for ChangesService {
                 Ok(read::diff(&*state.view, &options)?)
             })
             .await
+    }
+
+    async fn create_draft(
+        &self,
+        request: Request<CreateDraftRequest>,
+    ) -> Result<Response<CreateDraftResponse>, Status> {
+        let client = client_of(&request)?;
+        let source = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::CollectionCreated { collection_id, .. } => {
+                let draft = draft_name(&source, client.name.as_str(), collection_id);
+                Ok(CreateDraftResponse { draft: Some((&draft).into()), index })
+            }
+            other => Err(other),
+        })
+        .await
     }
 
     async fn merge(
