@@ -254,6 +254,21 @@ impl Client {
         self.await_merge(Some(name.into()), began).await
     }
 
+    /// The failure with which a command would be refused now; `None` if it would succeed. Changes nothing.
+    /// Of work that continues in the background, such as a large merge, only the beginning is tried.
+    pub async fn rehearse(
+        &self,
+        command: v1::rehearse_request::Command,
+    ) -> Result<Option<Failure>, Failure> {
+        let request = v1::RehearseRequest { command: Some(command) };
+        match self.call(Kind::Read, request, method!(changes.rehearse)).await {
+            Ok(answer) => Ok(answer.refusal.map(failure_from_proto)),
+            // A rehearsal needs the same rights as its command.
+            Err(failure) if failure.code == Code::PermissionDenied => Ok(Some(failure)),
+            Err(failure) => Err(failure),
+        }
+    }
+
     async fn await_merge(
         &self,
         collection: Option<v1::CollectionName>,

@@ -76,6 +76,9 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
+            Rehearse(Own): RehearseRequest {
+                command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), session: None })),
+            };
             DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
         }
         "Files": {

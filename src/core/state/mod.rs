@@ -9,6 +9,7 @@
 //! |---|---|
 //! | apply an entry | `State::apply`, `apply.rs` |
 //! | find what a command needs and does | `commands/` |
+//! | try a command without changing anything | `rehearsal.rs` |
 //! | write records | `write/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, merge, materialize, retain and drop collections | `collections/` |
@@ -42,6 +43,7 @@ pub mod links;
 mod membership;
 mod quotas;
 pub mod read;
+mod rehearsal;
 mod rows;
 pub mod scrub;
 mod sessions;
@@ -75,6 +77,7 @@ pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
+pub use rehearsal::rehearse;
 pub use transaction::chained;
 
 use self::key::Key;

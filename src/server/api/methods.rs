@@ -66,6 +66,7 @@ const CHANGES: &[Row] = &[
     ("Reset", Client, Administration),
     ("ResetRange", Client, Administration),
     ("DescribeMerge", Client, Nothing),
+    ("Rehearse", Client, Nothing),
 ];
 
 const CLIENTS: &[Row] = &[

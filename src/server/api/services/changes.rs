@@ -5,9 +5,11 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{bounds_from, collection_from, cursor_from, moment_from};
+use ratoon_core::proto::{
+    bounds_from, collection_from, cursor_from, failure_to_proto, invalid, moment_from,
+};
 use ratoon_core::state::read::{self, DiffOptions};
-use ratoon_core::state::{admit, draft_name};
+use ratoon_core::state::{admit, draft_name, rehearse};
 use ratoon_core::types::{self, Command, Failure, Index, Reply, Right};
 use tonic::{Request, Response, Status};
 
@@ -162,6 +164,21 @@ impl Changes for ChangesService {
         request: Request<ResetRangeRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
         execute(&self.handle, request, merged).await
+    }
+
+    async fn rehearse(
+        &self,
+        request: Request<RehearseRequest>,
+    ) -> Result<Response<RehearseResponse>, Status> {
+        self.reads
+            .answer(request, None, |request, state, client| {
+                let command =
+                    request.command.ok_or_else(|| invalid("the request has no command"))?;
+                let refusal = rehearse(&*state.view, state.now, client, command)?;
+                let refusal = refusal.as_ref().map(failure_to_proto);
+                Ok(RehearseResponse { refusal, index: state.index })
+            })
+            .await
     }
 
     async fn describe_merge(
