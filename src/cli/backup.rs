@@ -87,6 +87,29 @@ pub struct Destination {
     rate: Option<u64>,
 }
 
+impl Destination {
+    pub fn request(
+        &self,
+        action: BackupAction,
+        every: Option<Duration>,
+    ) -> Result<SetBackupRequest, CliError> {
+        let key = self.key_file.as_deref().map(read_key).transpose()?.unwrap_or_default();
+        let [every_ms, keep_ms] = [every, self.keep].map(|time| time.map(parse::milliseconds));
+        Ok(SetBackupRequest {
+            key,
+            every_ms,
+            keep_ms,
+            rate: self.rate,
+            ..command(&self.url, action)
+        })
+    }
+}
+
+/// Every change of a schedule begins with a backup, except its end.
+pub fn action_of_schedule(every: Option<Duration>) -> BackupAction {
+    if every == Some(Duration::ZERO) { BackupAction::Unspecified } else { BackupAction::Create }
+}
+
 pub fn read_key(file: &Path) -> Result<Bytes, CliError> {
     let text = std::fs::read_to_string(file)
         .map_err(CliError::file(format!("could not read the key from {}", file.display())))?;
@@ -119,9 +142,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         Verb::Prune(destination) => request(context, destination, BackupAction::Prune, None).await,
         Verb::Schedule { destination, every } => {
-            let action =
-                if every.is_zero() { BackupAction::Unspecified } else { BackupAction::Create };
-            request(context, destination, action, Some(every)).await
+            request(context, destination, action_of_schedule(Some(every)), Some(every)).await
         }
         Verb::List { url: Some(url), key_file: Some(key_file) } => {
             context.run(NodeCommand::ListRestorePoints { url, key_file }).await
@@ -153,17 +174,13 @@ async fn request(
     action: BackupAction,
     every: Option<Duration>,
 ) -> Result<(), CliError> {
-    let (Destination { url, key_file, keep, rate }, client) =
-        (destination, context.default_client()?);
-    let key = key_file.as_deref().map(read_key).transpose()?.unwrap_or_default();
+    let (client, request) = (context.default_client()?, destination.request(action, every)?);
+    let url = destination.url;
     let find = |all: Vec<Backup>| {
         all.into_iter().find(|it| it.url == url).map(|it| it.progress.unwrap_or_default())
     };
     let before = find(client.list_backups().await?);
-    let [every_ms, keep_ms] = [every, keep].map(|it| it.map(parse::milliseconds));
-    let index = client
-        .set_backup(SetBackupRequest { key, every_ms, keep_ms, rate, ..command(&url, action) })
-        .await?;
+    let index = client.set_backup(request).await?;
     if action == BackupAction::Unspecified {
         return context.output.result(
             json!({"url": url, "index": index}),

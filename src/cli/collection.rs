@@ -10,7 +10,7 @@ use super::failure::CliError;
 use super::materialize;
 use super::settings_flags::SettingsFlags;
 use super::{diff, parse, text};
-use ratoon_api::types::{Code, Dependants, Name};
+use ratoon_api::types::{Code, Dependants, Name, SettingsChange};
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -64,7 +64,7 @@ name, the one dropped last is restored, unless --id selects another.";
 pub struct Target {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
 }
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ pub struct CreateArguments {
 pub struct SetArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
     #[command(flatten)]
     settings: SettingsFlags,
 }
@@ -123,7 +123,7 @@ pub struct RenameArguments {
 pub struct DropArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
     /// Keep its clones, which continue to read its records.
     #[arg(long, group = "clones")]
     detach: bool,
@@ -143,6 +143,34 @@ pub struct UndropArguments {
     /// The id, if several dropped collections had the name.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
+}
+
+impl SetArguments {
+    /// Fails if no flag names a setting.
+    pub fn change(&self) -> Result<SettingsChange, CliError> {
+        if self.settings == SettingsFlags::default() {
+            return Err(CliError::usage(
+                "no setting given",
+                "`ratoon collection set --help` lists the settings, and `ratoon collection describe` \
+                 shows their values",
+            ));
+        }
+        Ok(self.settings.change())
+    }
+}
+
+impl DropArguments {
+    pub fn dependants(&self) -> Dependants {
+        if self.detach {
+            Dependants::Detach
+        } else if self.materialize {
+            Dependants::Materialize
+        } else if self.cascade {
+            Dependants::Cascade
+        } else {
+            Dependants::Refuse
+        }
+    }
 }
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
@@ -226,16 +254,9 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
 }
 
 async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
-    let SetArguments { target, settings } = arguments;
-    if settings == SettingsFlags::default() {
-        return Err(CliError::usage(
-            "no setting given",
-            "`ratoon collection set --help` lists the settings, and `ratoon collection describe` \
-             shows their values",
-        ));
-    }
+    let (settings, target) = (arguments.change()?, arguments.target);
     let client = context.client(&target)?;
-    let index = client.configure_collection(&target.collection, &settings.change()).await?;
+    let index = client.configure_collection(&target.collection, &settings).await?;
     changed(context, &target, index, "changed collection")
 }
 
@@ -255,16 +276,7 @@ async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
-    let DropArguments { target, detach, materialize, cascade } = arguments;
-    let dependants = if detach {
-        Dependants::Detach
-    } else if materialize {
-        Dependants::Materialize
-    } else if cascade {
-        Dependants::Cascade
-    } else {
-        Dependants::Refuse
-    };
+    let (dependants, target) = (arguments.dependants(), arguments.target);
     let client = context.client(&target)?;
     let dropped = client.drop_collection_with(&target.collection, dependants).await?;
     let name = target.collection.to_string();

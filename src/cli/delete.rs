@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 
-use bytes::Bytes;
 use clap::{ArgAction, ArgGroup, Args};
 use serde_json::json;
 
@@ -10,13 +9,14 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
-use ratoon_api::types::{DeleteRange, Write};
+use ratoon_api::types::{Condition, DeleteRange, KeyBounds, Write};
 
 const EXAMPLES: &str = "\
 Examples:
   ratoon delete prod/users alice
   ratoon delete prod/users alice --if-version 41
   ratoon delete prod/users --prefix test/          all keys with this prefix
+  ratoon delete prod/users --prefix t --dry-run    only count and list them
   ratoon delete prod/users --range alice bob       from alice to before bob
   ratoon delete prod/users --range zoe ''          zoe and all after it
 
@@ -32,7 +32,7 @@ succeeds.";
 pub struct Arguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
     /// The key.
     key: Option<OsString>,
     /// Delete all keys with this prefix.
@@ -49,51 +49,49 @@ pub struct Arguments {
     if_version: Option<u64>,
 }
 
+pub enum Deletion {
+    One(Write),
+    Range(DeleteRange),
+}
+
+impl Arguments {
+    pub fn deletion(&self) -> Result<Deletion, CliError> {
+        let collection = self.target.collection.clone();
+        let bound = |text| parse::key_bound(text, self.key_hex);
+        let KeyBounds { start, end } = match (&self.key, &self.prefix, &self.range[..]) {
+            (Some(key), _, _) => {
+                let write = Write::delete(&collection, parse::key(key, self.key_hex)?);
+                let condition = self.if_version.map_or(Condition::Always, Condition::Version);
+                return Ok(Deletion::One(Write { condition, ..write }));
+            }
+            (None, Some(prefix), _) => KeyBounds::of_prefix(bound(prefix)?),
+            (None, None, [from, to]) => KeyBounds { start: bound(from)?, end: bound(to)? },
+            (None, None, _) => unreachable!("clap requires a key, a prefix or a range of two"),
+        };
+        if start.is_empty() && end.is_empty() {
+            return Err(CliError::usage(
+                "this selects every key of the collection",
+                format!("`ratoon collection truncate {collection}` removes all"),
+            ));
+        }
+        Ok(Deletion::Range(DeleteRange { collection, start, end }))
+    }
+}
+
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let bound = |text| parse::key_bound(text, arguments.key_hex);
-    match (&arguments.key, &arguments.prefix, &arguments.range[..]) {
-        (Some(key), _, _) => {
-            let key = parse::key(key, arguments.key_hex)?;
-            delete_one(context, &arguments, key).await
+    let deletion = arguments.deletion()?;
+    let client = context.client(&arguments.target)?;
+    match deletion {
+        Deletion::One(write) => {
+            let written = client.write([write.clone()]).await?;
+            if written.existed != [true] {
+                return Err(CliError::record_not_found(&write.collection, &write.key));
+            }
+            context.output.result(json!({"existed": true, "index": written.version}), "deleted")
         }
-        (None, Some(prefix), _) => {
-            let start = bound(prefix)?;
-            let end = parse::prefix_end(&start);
-            delete_range(context, &arguments, start, end).await
+        Deletion::Range(range) => {
+            let index = client.delete_range(&range).await?;
+            context.output.result(json!({"index": index}), "deleted the range")
         }
-        (None, None, [from, to]) => {
-            delete_range(context, &arguments, bound(from)?, bound(to)?).await
-        }
-        (None, None, _) => unreachable!("clap requires a key, a prefix or a range of two"),
     }
-}
-
-async fn delete_one(context: &Context, arguments: &Arguments, key: Bytes) -> Result<(), CliError> {
-    let collection = &arguments.target.collection;
-    let mut write = Write::delete(collection, key.clone());
-    if let Some(version) = arguments.if_version {
-        write = write.if_version(version);
-    }
-    let written = context.client(&arguments.target)?.write([write]).await?;
-    if written.existed != [true] {
-        return Err(CliError::record_not_found(collection, &key));
-    }
-    context.output.result(json!({"existed": true, "index": written.version}), "deleted")
-}
-
-async fn delete_range(
-    context: &Context,
-    arguments: &Arguments,
-    start: Bytes,
-    end: Bytes,
-) -> Result<(), CliError> {
-    if start.is_empty() && end.is_empty() {
-        return Err(CliError::usage(
-            "this selects every key of the collection",
-            format!("`ratoon collection truncate {}` removes all", arguments.target.collection),
-        ));
-    }
-    let range = DeleteRange { collection: arguments.target.collection.clone(), start, end };
-    let index = context.client(&arguments.target)?.delete_range(&range).await?;
-    context.output.result(json!({"index": index}), "deleted the range")
 }

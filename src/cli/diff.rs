@@ -49,7 +49,7 @@ one. Tags, clones and settings stay. Records that have expired stay expired. Wit
 outside of it stay as they are.
 
 Examples:
-  ratoon diff prod/users prod/users@-10m                what it would change
+  ratoon collection reset prod/users@-10m --dry-run     what it would replace
   ratoon collection reset prod/users@-10m
   ratoon collection reset prod/users@4711 --prefix eu/  undo a wrong delete";
 
@@ -72,13 +72,23 @@ pub struct Arguments {
 pub struct MergeArguments {
     /// The clone.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    clone: Address,
+    pub clone: Address,
     /// In a conflict, keep the record of the source.
     #[arg(long, conflicts_with = "theirs")]
     ours: bool,
     /// In a conflict, take the record of the clone.
     #[arg(long)]
     theirs: bool,
+}
+
+impl MergeArguments {
+    pub fn on_conflict(&self) -> OnConflict {
+        match (self.ours, self.theirs) {
+            (true, _) => OnConflict::Ours,
+            (_, true) => OnConflict::Theirs,
+            _ => OnConflict::Refuse,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -235,13 +245,8 @@ impl Printer<'_> {
 }
 
 pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<(), CliError> {
-    let MergeArguments { clone, ours, theirs } = arguments;
+    let (on_conflict, clone) = (arguments.on_conflict(), arguments.clone);
     let (client, name) = (context.patient(&context.client(&clone)?), &clone.collection);
-    let on_conflict = match (ours, theirs) {
-        (true, _) => OnConflict::Ours,
-        (_, true) => OnConflict::Theirs,
-        _ => OnConflict::Refuse,
-    };
     let merged = match client.merge(name, on_conflict).await {
         Err(failure) if failure.code == Code::MergeConflict => {
             let print = Printer { context, values: false, conflicts_only: true };

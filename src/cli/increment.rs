@@ -9,6 +9,7 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
+use ratoon_api::types::Write;
 
 const EXAMPLES: &str = "\
 Prints the sum. The value is a decimal integer of 64 bits; a missing record counts as 0. The change is
@@ -34,6 +35,14 @@ pub struct Arguments {
     /// KEY is hexadecimal digits.
     #[arg(long)]
     key_hex: bool,
+}
+
+impl Arguments {
+    pub fn into_write(self) -> Result<(Address, Write), CliError> {
+        let key = parse::key(&self.key, self.key_hex)?;
+        let write = Write::increment(&self.target.collection, key, self.by);
+        Ok((self.target, write))
+    }
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {

@@ -33,13 +33,13 @@ Examples:
 pub struct Arguments {
     /// The clone.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
     /// Wait until everything is copied.
     #[arg(long, conflicts_with = "cancel")]
     wait: bool,
     /// Stop, and delete the copies.
     #[arg(long)]
-    cancel: bool,
+    pub cancel: bool,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {

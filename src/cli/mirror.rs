@@ -35,7 +35,7 @@ goes on accepting writes until it can be reached and fenced. A failback keeps th
 pub struct Target {
     /// The namespace or collection in this cluster.
     #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
-    target: Scoped,
+    pub target: Scoped,
 }
 
 #[derive(Debug, Subcommand)]
@@ -88,9 +88,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         Verb::List => return list(context).await,
         Verb::Drop { target, force } => return drop_link(context, &target.target, force).await,
-        Verb::Promote { target, force: true, .. } => (target, LinkAction::ForcePromote),
-        Verb::Promote { target, cancel: true, .. } => (target, LinkAction::CancelPromotion),
-        Verb::Promote { target, .. } => (target, LinkAction::Promote),
+        Verb::Promote { target, force, cancel } => (target, promotion(force, cancel)),
         Verb::Fence(target) => (target, LinkAction::Fence),
         Verb::Verify(target) => (target, LinkAction::Verify),
     };
@@ -146,6 +144,14 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         _ => format!("the state of {scope} is {}", link.state().name()),
     };
     context.output.result(json!(link), &shown)
+}
+
+pub fn promotion(force: bool, cancel: bool) -> LinkAction {
+    match (force, cancel) {
+        (true, _) => LinkAction::ForcePromote,
+        (_, true) => LinkAction::CancelPromotion,
+        _ => LinkAction::Promote,
+    }
 }
 
 async fn create(
@@ -273,6 +279,16 @@ fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
 async fn drop_link(context: &Context, target: &Scoped, force: bool) -> Result<(), CliError> {
     let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
     let link = client.link(scope).await?;
+    require_droppable(&link, force)?;
+    let index = client.change_link(scope, LinkAction::Drop).await?;
+    context.output.result(
+        json!({"scope": link.scope, "index": index}),
+        &format!("dropped the link of {scope}"),
+    )
+}
+
+pub fn require_droppable(link: &v1::Link, force: bool) -> Result<(), CliError> {
+    let scope = &link.scope;
     if !force && (link.is_mirror || matches!(link.state(), LinkState::Fenced | LinkState::Promoted))
     {
         return Err(CliError::refused(
@@ -283,9 +299,5 @@ async fn drop_link(context: &Context, target: &Scoped, force: bool) -> Result<()
             "`ratoon mirror promote` changes roles safely; --force separates the two",
         ));
     }
-    let index = client.change_link(scope, LinkAction::Drop).await?;
-    context.output.result(
-        json!({"scope": link.scope, "index": index}),
-        &format!("dropped the link of {scope}"),
-    )
+    Ok(())
 }

@@ -38,7 +38,7 @@ pub enum Verb {
 pub struct Target {
     /// Id of the node, as `ratoon node list` shows it.
     #[arg(value_name = "NODE", value_parser = parse::node_id)]
-    node: NodeId,
+    pub node: NodeId,
 }
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {

@@ -3,10 +3,11 @@
 use clap::Args;
 use serde_json::json;
 
+use super::address::Address;
 use super::context::Context;
 use super::failure::CliError;
 use super::record::RecordArguments;
-use ratoon_api::types::{Action, Condition};
+use ratoon_api::types::{Action, Condition, Write};
 
 const EXAMPLES: &str = "\
 Fields of the patch replace those of the record, objects are merged, and null removes a field (JSON
@@ -27,9 +28,15 @@ pub struct Arguments {
     record: RecordArguments,
 }
 
+impl Arguments {
+    pub fn into_write(self) -> Result<(Address, Write), CliError> {
+        self.record.into_write(Condition::Always, |patch| Action::Patch { patch })
+    }
+}
+
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let patch = |patch| Action::Patch { patch };
-    let written = arguments.record.write(context, Condition::Always, patch).await?;
+    let (target, write) = arguments.into_write()?;
+    let written = context.client(&target)?.write([write]).await?;
     let version = written.version;
     let document = json!({"version": version, "existed": written.existed == [true]});
     context.output.result(document, &format!("version {version}"))

@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::address;
+use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
 use super::record::RecordArguments;
-use ratoon_api::types::{Action, Condition, Expiry};
+use ratoon_api::types::{Action, Condition, Expiry, Write};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -40,18 +40,24 @@ pub struct Arguments {
     expires_at: Option<u64>,
 }
 
+impl Arguments {
+    pub fn into_write(self) -> Result<(Address, Write), CliError> {
+        let condition = match self.if_absent {
+            true => Condition::Absent,
+            false => Condition::Always,
+        };
+        let expiry = match (self.ttl, self.expires_at) {
+            (Some(ttl), _) => Expiry::AfterMs(parse::milliseconds(ttl)),
+            (None, Some(time)) => Expiry::AtUnixMs(time),
+            (None, None) => Expiry::Never,
+        };
+        let content_type = self.content_type;
+        self.record.into_write(condition, |value| Action::Put { value, content_type, expiry })
+    }
+}
+
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let condition = match arguments.if_absent {
-        true => Condition::Absent,
-        false => Condition::Always,
-    };
-    let expiry = match (arguments.ttl, arguments.expires_at) {
-        (Some(ttl), _) => Expiry::AfterMs(parse::milliseconds(ttl)),
-        (None, Some(time)) => Expiry::AtUnixMs(time),
-        (None, None) => Expiry::Never,
-    };
-    let content_type = arguments.content_type;
-    let put = |value| Action::Put { value, content_type, expiry };
-    let version = arguments.record.write(context, condition, put).await?.version;
+    let (target, write) = arguments.into_write()?;
+    let version = context.client(&target)?.write([write]).await?.version;
     context.output.result(json!({"version": version}), &format!("version {version}"))
 }

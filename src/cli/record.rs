@@ -10,12 +10,10 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args};
 
 use super::address::{self, Address};
-use super::context::Context;
 use super::failure::CliError;
 use super::parse;
 use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_api::types::{Action, Condition, Write};
-use ratoon_client::Written;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("content").required(true).args(["value", "file"])))]
@@ -39,18 +37,17 @@ pub struct RecordArguments {
 }
 
 impl RecordArguments {
-    /// Writes the record. `--if-version` replaces `condition`.
-    pub async fn write(
+    /// `--if-version` replaces `condition`.
+    pub fn into_write(
         self,
-        context: &Context,
         condition: Condition,
         action: impl FnOnce(Bytes) -> Action,
-    ) -> Result<Written, CliError> {
+    ) -> Result<(Address, Write), CliError> {
         let key = parse::key(&self.key, self.key_hex)?;
         let action = action(value(self.file, self.value)?);
         let condition = self.if_version.map_or(condition, Condition::Version);
         let write = Write { condition, ..Write::new(&self.target.collection, key, action) };
-        Ok(context.client(&self.target)?.write([write]).await?)
+        Ok((self.target, write))
     }
 }
 

@@ -31,6 +31,9 @@ use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::types::{CollectionName, Moment, ScanOptions, ScanPage, ScanShow};
 use ratoon_client::{Client, Pages};
 
+pub use self::path::unsafe_path;
+pub use self::sink::check as check_target;
+
 const EXAMPLES: &str = "\
 Formats:
   tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
@@ -59,18 +62,18 @@ Examples:
 pub struct Arguments {
     /// The collection.
     #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
-    source: Address,
+    pub source: Address,
     /// The directory or file to write; `-` is stdout.
-    path: PathBuf,
+    pub path: PathBuf,
     /// Form of the output.
     #[arg(long, default_value = "tree")]
-    format: Format,
+    pub format: Format,
     /// Only keys with this prefix, which is removed from their names.
     #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: OsString,
+    pub prefix: OsString,
     /// Write into a directory that is not empty, or replace a file.
     #[arg(long)]
-    force: bool,
+    pub force: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

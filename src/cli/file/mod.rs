@@ -17,7 +17,7 @@ use ratoon_api::types::{Name, NodeId, Record, ScanOptions, ScanShow, Write};
 use ratoon_api::v1::FileStorage;
 use ratoon_client::{Client, File};
 
-pub use transfer::print;
+pub use transfer::{GetArguments, print};
 
 /// Files of a directory that are copied, moved or deleted at a time.
 const CONCURRENT: usize = 16;
@@ -93,22 +93,46 @@ pub enum Verb {
 pub struct Relocation {
     /// The collection that has the file: NS/NAME[@MOMENT].
     #[arg(value_parser = address::collection_with_moment)]
-    from: Address,
+    pub from: Address,
     /// The key of the file or directory.
     key: OsString,
     /// The collection that gets it, which may be the same.
     #[arg(value_parser = address::collection)]
-    to: Address,
+    pub to: Address,
     /// The key there. An existing file is replaced.
     new_key: OsString,
     /// Both keys are directories.
     #[arg(long, short)]
-    recursive: bool,
+    pub recursive: bool,
 }
 
 impl Verb {
     pub fn reads(&self) -> bool {
         matches!(self, Verb::Get(_) | Verb::Stat { .. } | Verb::List { .. } | Verb::Storage)
+    }
+}
+
+impl Relocation {
+    /// The old and the new path. Fails if files cannot go from one to the other.
+    pub fn paths(&self, context: &Context, deletes: bool) -> Result<(Bytes, Bytes), CliError> {
+        let (from, to, recursive) = (&self.from, &self.to, self.recursive);
+        context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
+        let (old, new) = (path(&self.key, recursive)?, path(&self.new_key, recursive)?);
+        let is_present = from.moment == ratoon_client::Moment::Now;
+        let overlaps = old == new || recursive && (old.starts_with(&new) || new.starts_with(&old));
+        if deletes && !is_present {
+            return Err(CliError::usage(
+                "a file cannot be moved out of the past",
+                "use `ratoon file copy`",
+            ));
+        }
+        if overlaps && is_present && from.collection == to.collection {
+            return Err(CliError::usage(
+                "source and target overlap",
+                "go through another directory",
+            ));
+        }
+        Ok((old, new))
     }
 }
 
@@ -194,7 +218,7 @@ pub fn damage(storage: &FileStorage) -> Option<String> {
     (count > 0).then(|| format!("{count} packs have no intact copy, and backups may lack them: upload or restore their files again"))
 }
 
-async fn find(client: &Client, target: &Address, key: &OsStr) -> Result<Record, CliError> {
+pub async fn find(client: &Client, target: &Address, key: &OsStr) -> Result<Record, CliError> {
     let key = parse::key(key, false)?;
     let found = client.get_at(&target.collection, key.clone(), &target.moment).await?;
     found.ok_or_else(|| CliError::record_not_found(&target.collection, &key))
@@ -272,7 +296,7 @@ async fn list(
 }
 
 /// The key of a file, or the prefix of the keys in a directory.
-fn path(key: &OsStr, is_directory: bool) -> Result<Bytes, CliError> {
+pub fn path(key: &OsStr, is_directory: bool) -> Result<Bytes, CliError> {
     let key = parse::key(key, false)?;
     Ok(if is_directory && !key.ends_with(b"/") { [&key, &b"/"[..]].concat().into() } else { key })
 }
@@ -307,21 +331,9 @@ async fn relocate(
     relocation: Relocation,
     deletes: bool,
 ) -> Result<(), CliError> {
-    let Relocation { from, key, to, new_key, recursive } = relocation;
-    context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
-    let (client, old, new) =
-        (context.client(&from)?, path(&key, recursive)?, path(&new_key, recursive)?);
-    let is_present = from.moment == ratoon_client::Moment::Now;
-    let overlaps = old == new || recursive && (old.starts_with(&new) || new.starts_with(&old));
-    if deletes && !is_present {
-        return Err(CliError::usage(
-            "a file cannot be moved out of the past",
-            "use `ratoon file copy`",
-        ));
-    }
-    if overlaps && is_present && from.collection == to.collection {
-        return Err(CliError::usage("source and target overlap", "go through another directory"));
-    }
+    let (old, new) = relocation.paths(context, deletes)?;
+    let Relocation { from, to, recursive, .. } = relocation;
+    let client = context.client(&from)?;
     let work = async |key: Bytes| {
         let (action, version) =
             client.copy_of_file(&from.collection, key.clone(), &from.moment).await?;

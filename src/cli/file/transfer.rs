@@ -78,17 +78,33 @@ pub struct PutArguments {
 pub struct GetArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
-    target: Address,
+    pub target: Address,
     /// The key of the file.
-    key: OsString,
+    pub key: OsString,
     /// The local file; `-` is stdout.
-    path: PathBuf,
+    pub path: PathBuf,
     /// Skip this many bytes.
     #[arg(long, value_name = "BYTES", value_parser = parse::byte_count)]
     offset: Option<u64>,
     /// Read at most this many bytes.
     #[arg(long, value_name = "BYTES", value_parser = parse::byte_count)]
     length: Option<u64>,
+}
+
+impl PutArguments {
+    /// A write that has the conditions of the upload, but no content.
+    pub fn into_write(self) -> Result<(Address, Write), CliError> {
+        let empty = Write::put(&self.target.collection, parse::key(&self.key, false)?, Vec::new());
+        let write = Write { condition: self.condition(), ..empty };
+        Ok((self.target, write))
+    }
+
+    fn condition(&self) -> Condition {
+        match self.if_absent {
+            true => Condition::Absent,
+            false => self.if_version.map_or(Condition::Always, Condition::Version),
+        }
+    }
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
@@ -98,14 +114,10 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn put(context: &Context, arguments: PutArguments) -> Result<(), CliError> {
+    let condition = arguments.condition();
     let (target, source) = (&arguments.target, &arguments.source);
     let (client, key) = (context.client(target)?, parse::key(&arguments.key, false)?);
     let content = content::open(source, arguments.digest, context.waiting())?;
-    let condition = if arguments.if_absent {
-        Condition::Absent
-    } else {
-        arguments.if_version.map_or(Condition::Always, Condition::Version)
-    };
     let write = Write { condition, ..Write::new(&target.collection, key.clone(), Action::Check) };
     // What would be refused at the end must not be uploaded first.
     client.write([write.clone()]).await?;
