@@ -30,6 +30,9 @@ the cluster of the profile `eu`. Reads also take a moment: prod/users@4711 (log 
 @2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG. In commands that involve two clusters, the
 prefix of the other one is the name of a remote.
 
+Every command that deletes or overwrites data accepts --dry-run. It prints what would be lost, changes
+nothing, and fails as the command would if the cluster would refuse that now.
+
 Exit codes:
   0    success
   1    negative result: not found, exists, condition not met, content differs
@@ -204,6 +207,7 @@ impl Verb {
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)
+            | Verb::Import(_)
             | Verb::Export(_)
             | Verb::Ca(_)
             | Verb::Clock(_) => true,
@@ -221,7 +225,6 @@ impl Verb {
             | Verb::Scrub(_)
             | Verb::Audit(_)
             | Verb::Completions(_) => false,
-            Verb::Import(arguments) => !arguments.dry_run,
             Verb::Namespace(_)
             | Verb::Collection(_)
             | Verb::Tag(_)

@@ -319,6 +319,7 @@ mod tests {
             json: false,
             timeout: None,
             stale: false,
+            dry_run: false,
             config_dir: Some(directory.path().to_owned()),
         });
         let learnt = ["a:7402".to_owned(), "b:7402".to_owned()];

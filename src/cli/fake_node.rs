@@ -15,6 +15,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
+use self::grpc::changes_server::{Changes, ChangesServer};
 use self::grpc::collections_server::{Collections, CollectionsServer};
 use self::grpc::records_server::{Records, RecordsServer};
 use ratoon_api::types::{Code, Failure};
@@ -85,6 +86,7 @@ impl FakeNode {
             .unwrap()
             .add_service(RecordsServer::new(self.clone()).max_decoding_message_size(16 << 20))
             .add_service(CollectionsServer::new(self.clone()))
+            .add_service(ChangesServer::new(self.clone()))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(serving);
         let (certificate_pem, key_pem) = issue("client-test.ratoon");
@@ -225,6 +227,37 @@ impl Records for FakeNode {
             index: 77,
             ..Default::default()
         }))
+    }
+}
+
+#[tonic::async_trait]
+impl Changes for FakeNode {
+    type WatchStream = futures::stream::Empty<Result<v1::WatchResponse, Status>>;
+
+    unimplemented_methods! {
+        set_slot: SetSlotRequest => SetSlotResponse;
+        drop_slot: DropSlotRequest => DropSlotResponse;
+        list_slots: ListSlotsRequest => ListSlotsResponse;
+        diff: DiffRequest => DiffResponse;
+        create_draft: CreateDraftRequest => CreateDraftResponse;
+        merge: MergeRequest => MergeResponse;
+        reset: ResetRequest => MergeResponse;
+        reset_range: ResetRangeRequest => MergeResponse;
+        describe_merge: DescribeMergeRequest => MergeResponse;
+    }
+
+    async fn watch(
+        &self,
+        _: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        Err(Status::unimplemented("not part of this fake"))
+    }
+
+    async fn rehearse(
+        &self,
+        _: Request<v1::RehearseRequest>,
+    ) -> Result<Response<v1::RehearseResponse>, Status> {
+        Ok(Response::new(v1::RehearseResponse::default()))
     }
 }
 

@@ -34,6 +34,9 @@ pub struct GlobalFlags {
     /// Read the state of one node without contacting the others; it may be outdated.
     #[arg(long, global = true)]
     pub stale: bool,
+    /// For commands that delete or overwrite data: print what would be lost, and change nothing.
+    #[arg(long, global = true)]
+    pub dry_run: bool,
     /// Directory that contains profiles/NAME.toml [default: ~/.config/ratoon].
     #[arg(long, global = true, value_name = "DIR", env = "RATOON_CONFIG_DIR")]
     #[arg(hide_env_values = true, visible_alias = "profile-dir")]

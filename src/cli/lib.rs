@@ -25,6 +25,7 @@ mod delete;
 pub mod describe;
 mod diff;
 mod digest;
+mod dry_run;
 mod du;
 pub mod end;
 mod export;
@@ -147,7 +148,7 @@ fn run(arguments: impl IntoIterator<Item = OsString>, runner: Runner) -> u8 {
         Err(error) => return refuse(&arguments, &error),
     };
     let mut context = Context { runner, ..Context::new(line.global) };
-    context.output.is_confirmation = line.verb.only_confirms();
+    context.output.is_confirmation = line.verb.only_confirms() && !context.global.dry_run;
     match run_verb(&context, line.verb) {
         Ok(()) => EXIT_DONE,
         Err(error) => {
@@ -267,6 +268,9 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
+    if context.global.dry_run {
+        return dry_run::run(context, verb).await;
+    }
     match verb {
         Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).await,
         Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).await,

@@ -41,8 +41,8 @@ use super::format::Format;
 use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
-use super::{content, parse, text};
-use ratoon_api::types::{Code, CollectionName, Failure, OnConflict};
+use super::{content, dry_run, parse, text};
+use ratoon_api::types::{Code, CollectionName, Failure, OnConflict, Write};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -119,9 +119,6 @@ pub struct Arguments {
     /// Write nothing unless the file or URL has this digest: sha256:HEX or blake3:HEX.
     #[arg(long, value_parser = content::expected_digest)]
     digest: Option<content::ExpectedDigest>,
-    /// Only count what would be written and removed.
-    #[arg(long)]
-    pub dry_run: bool,
     /// Skip values over 4 MiB and keys over 4 KiB instead of refusing to start.
     #[arg(long)]
     skip_too_large: bool,
@@ -156,7 +153,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if arguments.replace && checked.plan.records == 0 {
         return Err(empty_input(collection));
     }
-    if before.is_none() && !arguments.dry_run {
+    if before.is_none() && !context.global.dry_run {
         create(&client, collection).await?;
         let created = describe(&client, collection, false).await?;
         now_unix_ms = created.map_or(0, |created| created.now_unix_ms);
@@ -169,13 +166,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         compare: before.as_ref().is_some_and(|found| found.inexact || found.records > 0),
         content_type: settings.content_type.unwrap_or_default(),
         with_keys: arguments.replace,
-        is_dry_run: arguments.dry_run,
+        is_dry_run: context.global.dry_run,
         clock: Clock::new(now_unix_ms),
         progress: Progress::bytes(context.output, "importing", checked.plan.bytes),
         interruption: interrupted("").boxed().shared(),
     };
     let plan = checked.plan.clone();
-    let (counts, unread) = match arguments.dry_run || arguments.replace {
+    let (counts, unread) = match context.global.dry_run || arguments.replace {
         true => replace(context, &mut importer, checked, &prefix, &arguments).await?,
         false => write(context, &importer, checked).await?,
     };
@@ -187,11 +184,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         unread: &unread,
         seconds: started.elapsed().as_secs_f64(),
     };
-    let text = match arguments.dry_run {
-        true => report.dry_run_text(),
-        false => report.text(),
-    };
-    context.output.result(report.document(arguments.dry_run), &text)?;
+    if context.global.dry_run {
+        let refusal = refusal(&client, &arguments, &counts, before.is_some()).await?;
+        dry_run::report(context, report.document(), &report.dry_run_text(), refusal)?;
+    } else {
+        context.output.result(report.document(), &report.text())?;
+    }
     require_all(collection, &unread)
 }
 
@@ -268,23 +266,14 @@ async fn replace(
         counts.removed_records =
             importer.unless_interrupted(replaced.add_deletions(&mut changes)).await?;
     }
-    let existing = counts.unchanged_records + counts.changed_records + counts.removed_records;
-    if let Some(max) = arguments.max_removed.map(|share| share.of(existing))
-        && counts.removed_records > max
-        && !arguments.dry_run
-    {
-        let removed = counts.removed_records;
-        return Err(CliError::refused(
-            "too_many_removed",
-            format!("{removed} of {existing} records would be removed; nothing was written"),
-            format!("check that the input is complete; --max-removed permits {max}"),
-        ));
+    if !context.global.dry_run {
+        require_few_removed(arguments, &counts)?;
     }
     let batch = changes.batch();
     counts.is_atomic = batch.is_some();
     // An empty collection has no content that readers could see a mixture of.
     let mut needs_steps = arguments.replace && batch.is_none() && importer.compare;
-    if arguments.dry_run {
+    if context.global.dry_run {
         counts.is_atomic |= needs_steps && !arguments.non_atomic;
         return Ok((counts, found.unread));
     }
@@ -299,6 +288,37 @@ async fn replace(
         true => write_by_merge(context, importer, checked, removed).await,
         false => write_in_steps(importer, checked, removed).await,
     }
+}
+
+/// Enforces `--max-removed`.
+fn require_few_removed(arguments: &Arguments, counts: &Counts) -> Result<(), CliError> {
+    let removed = counts.removed_records;
+    let existing = counts.unchanged_records + counts.changed_records + removed;
+    match arguments.max_removed.map(|share| share.of(existing)) {
+        Some(max) if removed > max => Err(CliError::refused(
+            "too_many_removed",
+            format!("{removed} of {existing} records would be removed; nothing was written"),
+            format!("check that the input is complete; --max-removed permits {max}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// What would refuse the import, apart from its input. `exists`: the collection need not be created.
+async fn refusal(
+    client: &Client,
+    arguments: &Arguments,
+    counts: &Counts,
+    exists: bool,
+) -> Result<Option<CliError>, CliError> {
+    if let Err(refusal) = require_few_removed(arguments, counts) {
+        return Ok(Some(refusal));
+    }
+    if !exists || counts.written_records() + counts.removed_records == 0 {
+        return Ok(None);
+    }
+    // Any key shows whether the collection accepts writes of this client.
+    dry_run::refusal_of_write(client, &Write::delete(&arguments.target.collection, "any")).await
 }
 
 /// Writes to a draft, and merges it.
@@ -424,11 +444,11 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn document(&self, dry_run: bool) -> Value {
+    fn document(&self) -> Value {
         let Report { collection, plan, counts, unread, seconds } = self;
         json!({
             "collection": collection.to_string(),
-            "dry_run": dry_run,
+            "dry_run": false,
             "atomic": self.counts.is_atomic,
             "records": counts.written_records() + counts.unchanged_records,
             "bytes": counts.written_bytes + counts.unchanged_bytes,

@@ -1,0 +1,171 @@
+//! Previews of commands on whole collections and namespaces, and on what keeps their history.
+
+use std::collections::BTreeSet;
+
+use super::{Loss, Preview, Rehearsed, refusal_of};
+use crate::address::Address;
+use crate::collection::{DropArguments, SetArguments};
+use crate::context::Context;
+use crate::failure::CliError;
+use crate::{describe, materialize, text};
+use ratoon_api::proto::collection_from;
+use ratoon_api::types::{Code, Dependants, Name};
+use ratoon_api::v1;
+
+impl Loss {
+    /// All records of a collection.
+    pub(super) fn of_content(
+        action: &'static str,
+        kind: &'static str,
+        of: &v1::Collection,
+    ) -> Loss {
+        let loss = Loss::new(action, kind, describe::full_name(of.name.as_ref()));
+        Loss { count: Some(of.records), bytes: Some(of.bytes), is_estimate: of.inexact, ..loss }
+    }
+}
+
+fn history_ms(collection: &v1::Collection) -> u64 {
+    collection.settings.as_ref().and_then(|settings| settings.history_ms).unwrap_or_default()
+}
+
+pub async fn truncate(context: &Context, target: &Address) -> Result<Preview, CliError> {
+    let (client, name) = (context.client(target)?, &target.collection);
+    let found = client.describe_collection(name).await?.collection.unwrap_or_default();
+    let note = format!("its history keeps them for {}", text::duration(history_ms(&found)));
+    let loss = Loss::of_content("delete", "records", &found).note(note);
+    let request = v1::TruncateCollectionRequest { collection: Some(name.into()), session: None };
+    Preview::of(&client, Rehearsed::TruncateCollection(request), vec![loss]).await
+}
+
+pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, CliError> {
+    let settings = arguments.change()?;
+    let (client, name) = (context.client(&arguments.target)?, &arguments.target.collection);
+    let found = client.describe_collection(name).await?.collection.unwrap_or_default();
+    let shorter_ms = settings.history_ms.filter(|new_ms| *new_ms < history_ms(&found));
+    let loss = shorter_ms.map(|new_ms| {
+        let [old, new] = [history_ms(&found), new_ms].map(text::duration);
+        Loss::new("delete", "history", name).note(format!(
+            "versions that were replaced more than {new} ago instead of {old}, unless a tag, a lease \
+             or a clone keeps them"
+        ))
+    });
+    let (collection, settings) = (Some(name.into()), Some(settings));
+    let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
+    Preview::of(&client, Rehearsed::ConfigureCollection(request), loss.into_iter().collect()).await
+}
+
+pub async fn materialize(
+    context: &Context,
+    arguments: materialize::Arguments,
+) -> Result<Preview, CliError> {
+    let materialize::Arguments { target, cancel, .. } = arguments;
+    let (client, name) = (context.client(&target)?, &target.collection);
+    let found = client.describe_collection(name).await?.collection.unwrap_or_default();
+    let loss = (found.depth > 0 && !cancel).then(|| {
+        let note = format!("the moments before its creation at index {}", found.created_index);
+        Loss::new("delete", "history", name).note(note)
+    });
+    let collection = Some(name.into());
+    let request = v1::MaterializeCollectionRequest { collection, cancel, session: None };
+    Preview::of(&client, Rehearsed::MaterializeCollection(request), loss.into_iter().collect())
+        .await
+}
+
+pub async fn drop_collection(
+    context: &Context,
+    arguments: DropArguments,
+) -> Result<Preview, CliError> {
+    let (client, dependants) = (context.client(&arguments.target)?, arguments.dependants());
+    let name = arguments.target.collection;
+    let request = v1::DropCollectionRequest {
+        collection: Some((&name).into()),
+        dependants: dependants.into(),
+        session: None,
+    };
+    // A clone of a clone reads the layers of both, so it may be listed twice.
+    let mut seen = BTreeSet::from([name.clone()]);
+    let (mut waiting, mut losses) = (vec![name], Vec::new());
+    while let Some(name) = waiting.pop() {
+        let described = client.describe_collection(&name).await?;
+        let found = described.collection.unwrap_or_default();
+        let mut note = format!("it can be restored for {}", text::duration(history_ms(&found)));
+        if described.tags > 0 {
+            note += &format!("; it has {}", text::counted(described.tags, "tag"));
+        }
+        losses.push(Loss::of_content("drop", "collection", &found).note(note));
+        for clone in described.clones.into_iter().filter(|_| dependants == Dependants::Cascade) {
+            let clone = collection_from(Some(clone))?;
+            if seen.insert(clone.clone()) {
+                waiting.push(clone);
+            }
+        }
+    }
+    Preview::of(&client, Rehearsed::DropCollection(request), losses).await
+}
+
+pub async fn drop_namespace(context: &Context, name: &Name) -> Result<Preview, CliError> {
+    let client = context.default_client()?;
+    let is_inside = |scope: &str| scope.split('/').next() == Some(name.as_str());
+    let mut losses = vec![Loss::new("drop", "namespace", name)];
+    for slot in client.list_slots().await?.iter().filter(|slot| is_inside(&slot.scope)) {
+        losses.push(slot_loss(name, slot));
+    }
+    for link in client.list_links().await?.iter().filter(|link| is_inside(&link.scope)) {
+        losses.push(Loss::new("drop", "link", &link.scope));
+    }
+    let request = v1::DropNamespaceRequest { name: name.to_string(), session: None };
+    Preview::of(&client, Rehearsed::DropNamespace(request), losses).await
+}
+
+pub async fn drop_tag(
+    context: &Context,
+    target: &Address,
+    tag: &Name,
+) -> Result<Preview, CliError> {
+    let (client, name) = (context.client(target)?, &target.collection);
+    let tags = client.list_tags(name).await?;
+    let loss = tags.iter().find(|found| found.name == tag.as_str()).map(|found| {
+        let note = format!("it keeps {} readable", describe::moment(found.index, found.unix_ms));
+        Loss::new("drop", "tag", format!("{name}@{tag}")).note(note)
+    });
+    let request =
+        v1::DropTagRequest { collection: Some(name.into()), tag: tag.to_string(), session: None };
+    Preview::of(&client, Rehearsed::DropTag(request), loss.into_iter().collect()).await
+}
+
+pub async fn close_lease(context: &Context, lease: u64) -> Result<Preview, CliError> {
+    let client = context.default_client()?;
+    let request = v1::CloseLeaseRequest { lease, session: None };
+    let refusal = refusal_of(&client, Rehearsed::CloseLease(request)).await?;
+    if refusal.as_ref().is_some_and(|refusal| refusal.code == Code::LeaseExpired.as_str()) {
+        // `lease close` succeeds then.
+        return Ok(Preview::default());
+    }
+    let leases = client.list_leases().await?;
+    let loss = leases.iter().find(|found| found.id == lease).map(|found| {
+        let name = describe::full_name(found.collection.as_ref());
+        let note = format!("it keeps {name} readable at index {}", found.moment_index);
+        Loss::new("drop", "lease", lease).note(note)
+    });
+    Ok(Preview { losses: loss.into_iter().collect(), refusal })
+}
+
+pub async fn drop_slot(context: &Context, slot: &Address) -> Result<Preview, CliError> {
+    let client = context.client(slot)?;
+    let (namespace, name) = (&slot.collection.namespace, slot.collection.name.to_string());
+    let slots = client.list_slots().await?;
+    let found = slots
+        .iter()
+        .find(|slot| slot.name == name && slot.scope.split('/').next() == Some(namespace.as_str()));
+    let losses = found.map(|slot| slot_loss(namespace, slot)).into_iter().collect();
+    let request = v1::DropSlotRequest { namespace: namespace.to_string(), name, session: None };
+    Preview::of(&client, Rehearsed::DropSlot(request), losses).await
+}
+
+fn slot_loss(namespace: &Name, slot: &v1::Slot) -> Loss {
+    let mut note = format!("it keeps the changes of {} after index {}", slot.scope, slot.index);
+    if slot.mirror.is_some() {
+        note += &format!(" for a mirror of the client {}", slot.client);
+    }
+    Loss::new("drop", "slot", format!("{namespace}/{}", slot.name)).note(note)
+}

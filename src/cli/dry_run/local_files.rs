@@ -1,0 +1,69 @@
+//! Previews of commands that replace files on this machine.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use futures::TryStreamExt;
+
+use super::{Loss, Preview};
+use crate::context::Context;
+use crate::export;
+use crate::failure::CliError;
+use crate::file::{self, GetArguments};
+use crate::format::Format;
+use crate::parse;
+use crate::text::{self, Listing};
+use ratoon_api::types::{ScanOptions, ScanShow};
+
+pub async fn get(context: &Context, arguments: GetArguments) -> Result<Preview, CliError> {
+    let GetArguments { target, key, path, .. } = arguments;
+    file::find(&context.client(&target)?, &target, &key).await?;
+    Ok(Preview { losses: replaced_file(&path).into_iter().collect(), refusal: None })
+}
+
+pub async fn export(context: &Context, arguments: export::Arguments) -> Result<Preview, CliError> {
+    let export::Arguments { source, path, format, prefix, force } = arguments;
+    let client = context.client(&source)?;
+    client.describe_collection(&source.collection).await?;
+    let refusal = export::check_target(&path, format, force).err();
+    if format != Format::Tree {
+        return Ok(Preview { losses: replaced_file(&path).into_iter().collect(), refusal });
+    }
+    let prefix = parse::key_bound(&prefix, false)?;
+    let options = ScanOptions {
+        prefix: prefix.clone(),
+        moment: source.moment,
+        show: ScanShow::Keys,
+        ..ScanOptions::default()
+    };
+    let mut records = std::pin::pin!(context.patient(&client).scan(&source.collection, options));
+    let (mut existing, mut bytes) = (Listing::default(), 0);
+    while let Some(record) = records.try_next().await? {
+        let relative = &record.key[prefix.len()..];
+        if let Some(problem) = export::unsafe_path(relative) {
+            let message =
+                format!("the key {} is no safe path: {problem}", text::escape(&record.key));
+            let refusal = CliError::refused("unsafe_keys", message, "use --format jsonl");
+            return Ok(Preview { losses: Vec::new(), refusal: Some(refusal) });
+        }
+        if let Some(file_bytes) = size_of_file(&path.join(OsStr::from_bytes(relative))) {
+            existing.push(|| text::escape(relative));
+            bytes += file_bytes;
+        }
+    }
+    let loss = Loss::new("overwrite", "files", path.display()).note("those that differ");
+    Ok(Preview { losses: loss.listing(existing, Some(bytes)).into_iter().collect(), refusal })
+}
+
+fn replaced_file(path: &Path) -> Option<Loss> {
+    let bytes = size_of_file(path).filter(|_| path != Path::new("-"))?;
+    Some(Loss { bytes: Some(bytes), ..Loss::new("overwrite", "file", path.display()) })
+}
+
+fn size_of_file(path: &Path) -> Option<u64> {
+    // The command could not replace a file that it cannot even look up.
+    let metadata = fs::metadata(path).ok()?;
+    metadata.is_file().then_some(metadata.len())
+}

@@ -1,0 +1,212 @@
+//! `--dry-run`: says what a command would delete or overwrite, and changes nothing.
+//!
+//! The rule: a command accepts the flag if it can destroy records, files, their history, or backups, or
+//! something that keeps history readable. `run` lists these commands. It replaces their normal code, so a
+//! command that is missing here refuses the flag and cannot ignore it.
+//!
+//! A preview counts with ordinary reads, and asks the cluster to rehearse the command for its refusal.
+
+mod collections;
+mod local_files;
+mod records;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::arguments::Verb;
+use super::context::Context;
+use super::failure::CliError;
+use super::text::{self, Listing};
+use super::{collection, file, import, lease, namespace, tag, watch};
+use ratoon_api::types::Write;
+use ratoon_api::v1::rehearse_request::Command as Rehearsed;
+use ratoon_client::Client;
+
+/// The text shows fewer names than the JSON document, so that the summary stays on the screen.
+const NAMES_SHOWN_MAX: usize = 10;
+
+/// What a command would do.
+#[derive(Default)]
+struct Preview {
+    losses: Vec<Loss>,
+    refusal: Option<CliError>,
+}
+
+/// One thing that would be lost.
+#[derive(Default, Serialize)]
+struct Loss {
+    /// `delete`, `overwrite` or `drop`.
+    action: &'static str,
+    /// For example `records`, `collection` or `tag`.
+    kind: &'static str,
+    /// The object, or the one that contains what is counted.
+    name: String,
+    /// Of records, files or keys.
+    count: Option<u64>,
+    bytes: Option<u64>,
+    is_estimate: bool,
+    /// The first keys or paths.
+    names: Vec<String>,
+    /// For people.
+    note: String,
+}
+
+pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
+    let preview = match verb {
+        // An import compares its input in any case, and stops after that.
+        Verb::Import(arguments) => return import::run(context, arguments).await,
+        Verb::Put(arguments) => records::write(context, arguments.into_write()?).await,
+        Verb::Patch(arguments) => records::write(context, arguments.into_write()?).await,
+        Verb::Increment(arguments) => records::write(context, arguments.into_write()?).await,
+        Verb::Delete(arguments) => records::delete(context, arguments).await,
+        Verb::Merge(arguments) => records::merge(context, arguments).await,
+        Verb::Export(arguments) => local_files::export(context, arguments).await,
+        Verb::File(file::Verb::Get(arguments)) => local_files::get(context, arguments).await,
+        Verb::File(file::Verb::Put(arguments)) => {
+            records::write(context, arguments.into_write()?).await
+        }
+        Verb::File(file::Verb::Copy(files)) => records::relocate(context, files, false).await,
+        Verb::File(file::Verb::Move(files)) => records::relocate(context, files, true).await,
+        Verb::File(file::Verb::Delete { target, key, recursive }) => {
+            records::delete_files(context, &target, file::path(&key, recursive)?, recursive).await
+        }
+        Verb::Collection(collection::Verb::Reset(reset)) => records::reset(context, reset).await,
+        Verb::Collection(collection::Verb::Truncate(truncated)) => {
+            collections::truncate(context, &truncated.target).await
+        }
+        Verb::Collection(collection::Verb::Set(set)) => collections::set(context, set).await,
+        Verb::Collection(collection::Verb::Materialize(arguments)) => {
+            collections::materialize(context, arguments).await
+        }
+        Verb::Collection(collection::Verb::Drop(arguments)) => {
+            collections::drop_collection(context, arguments).await
+        }
+        Verb::Namespace(namespace::Verb::Drop { name }) => {
+            collections::drop_namespace(context, &name).await
+        }
+        Verb::Tag(tag::Verb::Drop { target, tag }) => {
+            collections::drop_tag(context, &target, &tag).await
+        }
+        Verb::Lease(lease::Verb::Close { lease }) => collections::close_lease(context, lease).await,
+        Verb::Slot(watch::SlotVerb::Drop { slot }) => collections::drop_slot(context, &slot).await,
+        _ => Err(CliError::usage(
+            "--dry-run only works with commands that delete or overwrite data; nothing was done",
+            "run the command without it",
+        )),
+    }?;
+    report(context, json!({"losses": preview.losses}), &preview.text(), preview.refusal)
+}
+
+/// Prints the result of a dry run. Then fails with the refusal, so that a script gets the exit code of
+/// the real command.
+pub fn report(
+    context: &Context,
+    mut document: Value,
+    text: &str,
+    refusal: Option<CliError>,
+) -> Result<(), CliError> {
+    document["dry_run"] = true.into();
+    document["refusal"] = json!(refusal);
+    context.output.result(document, text)?;
+    refusal.map_or(Ok(()), Err)
+}
+
+pub async fn refusal_of_write(
+    client: &Client,
+    write: &Write,
+) -> Result<Option<CliError>, CliError> {
+    refusal_of(client, Rehearsed::Write(write.into())).await
+}
+
+async fn refusal_of(client: &Client, command: Rehearsed) -> Result<Option<CliError>, CliError> {
+    Ok(client.rehearse(command).await?.map(CliError::from))
+}
+
+impl Preview {
+    async fn of(
+        client: &Client,
+        command: Rehearsed,
+        losses: Vec<Loss>,
+    ) -> Result<Preview, CliError> {
+        Ok(Preview { losses, refusal: refusal_of(client, command).await? })
+    }
+
+    fn text(&self) -> String {
+        let mut lines: Vec<String> = self.losses.iter().map(Loss::text).collect();
+        lines.push(match (&self.refusal, self.losses.is_empty()) {
+            (Some(_), _) => "the command would be refused; nothing was changed".to_owned(),
+            (None, true) => "would delete or overwrite nothing; nothing was changed".to_owned(),
+            (None, false) => "nothing was changed".to_owned(),
+        });
+        lines.join("\n")
+    }
+}
+
+impl Loss {
+    fn new(action: &'static str, kind: &'static str, name: impl ToString) -> Loss {
+        Loss { action, kind, name: name.to_string(), ..Loss::default() }
+    }
+
+    fn note(self, note: impl Into<String>) -> Loss {
+        Loss { note: note.into(), ..self }
+    }
+
+    /// None if the list is empty.
+    fn listing(self, Listing { count, names }: Listing, bytes: Option<u64>) -> Option<Loss> {
+        (count > 0).then_some(Loss { count: Some(count), bytes, names, ..self })
+    }
+
+    fn text(&self) -> String {
+        let Loss { action, kind, name, .. } = self;
+        let about = if self.is_estimate { "about " } else { "" };
+        let mut shown = match (*kind, self.count) {
+            ("records" | "files", Some(count)) => {
+                let counted = text::counted(count, kind.trim_end_matches('s'));
+                format!("would {action} {about}{counted} in {name}")
+            }
+            ("history" | "restore_points" | "writes", _) => {
+                format!("would {action} {} of {name}", kind.replace('_', " "))
+            }
+            (_, Some(count)) => {
+                format!(
+                    "would {action} {kind} {name} with {about}{}",
+                    text::counted(count, "record")
+                )
+            }
+            (_, None) => format!("would {action} {kind} {name}"),
+        };
+        if let Some(bytes) = self.bytes {
+            shown += &format!(" ({})", text::size(bytes));
+        }
+        if !self.note.is_empty() {
+            shown += &format!(": {}", self.note);
+        }
+        if let (Some(count), false) = (self.count, self.names.is_empty()) {
+            let names: Vec<String> = self.names.iter().take(NAMES_SHOWN_MAX).cloned().collect();
+            shown += &format!("\n{}", Listing { count, names }.text());
+        }
+        shown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_shows_its_first_names_and_counts_the_others() {
+        let mut keys = Listing::default();
+        (0..500).for_each(|number| keys.push(|| format!("k{number}")));
+        let loss = Loss::new("delete", "records", "a/b").listing(keys, Some(2048));
+        let text = Preview { losses: loss.into_iter().collect(), refusal: None }.text();
+        assert!(text.starts_with("would delete 500 records in a/b (2.00 KiB)\n  k0\n"), "{text}");
+        assert!(text.ends_with("  k9\n  and 490 more\nnothing was changed"), "{text}");
+    }
+
+    #[test]
+    fn an_empty_list_is_no_loss() {
+        let loss = Loss::new("delete", "records", "a/b").listing(Listing::default(), None);
+        let text = Preview { losses: loss.into_iter().collect(), refusal: None }.text();
+        assert_eq!(text, "would delete or overwrite nothing; nothing was changed");
+    }
+}
