@@ -6,6 +6,7 @@
 //!
 //! A preview counts with ordinary reads, and asks the cluster to rehearse the command for its refusal.
 
+mod cluster;
 mod collections;
 mod local_files;
 mod records;
@@ -17,7 +18,7 @@ use super::arguments::Verb;
 use super::context::Context;
 use super::failure::CliError;
 use super::text::{self, Listing};
-use super::{collection, file, import, lease, namespace, tag, watch};
+use super::{backup, collection, file, import, lease, mirror, namespace, node, tag, watch};
 use ratoon_api::types::Write;
 use ratoon_api::v1::rehearse_request::Command as Rehearsed;
 use ratoon_client::Client;
@@ -89,6 +90,26 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         Verb::Lease(lease::Verb::Close { lease }) => collections::close_lease(context, lease).await,
         Verb::Slot(watch::SlotVerb::Drop { slot }) => collections::drop_slot(context, &slot).await,
+        Verb::Fetch(link) => cluster::receive(context, &link, false).await,
+        Verb::Push(link) => cluster::push(context, &link).await,
+        Verb::Mirror(mirror::Verb::Create { link, .. }) => {
+            cluster::receive(context, &link, true).await
+        }
+        Verb::Mirror(mirror::Verb::Promote { target, force, cancel }) => {
+            cluster::promote(context, &target.target, mirror::promotion(force, cancel)).await
+        }
+        Verb::Mirror(mirror::Verb::Drop { target, force }) => {
+            cluster::drop_link(context, &target.target, force).await
+        }
+        Verb::Backup(backup::Verb::Restore(restore)) => cluster::restore(context, restore).await,
+        Verb::Backup(backup::Verb::Prune(to)) => cluster::back_up(context, to, true, None).await,
+        Verb::Backup(backup::Verb::Create(to)) => cluster::back_up(context, to, false, None).await,
+        Verb::Backup(backup::Verb::Schedule { destination, every }) => {
+            cluster::back_up(context, destination, false, Some(every)).await
+        }
+        Verb::Node(node::Verb::Remove { target, force }) => {
+            cluster::remove_node(context, target.node, force).await
+        }
         _ => Err(CliError::usage(
             "--dry-run only works with commands that delete or overwrite data; nothing was done",
             "run the command without it",
