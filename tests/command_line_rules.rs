@@ -16,6 +16,7 @@ use ratoon_harness::POLL_INTERVAL;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{Cluster, DEADLINE};
+use crate::merges::script;
 
 /// Commands that call a cluster. Commas and line ends separate them.
 const CALLING: &str = "
@@ -54,6 +55,71 @@ const LOCAL: &str = "
 
 /// It replaces the process by another program, which has its own rules.
 const OTHER_PROGRAM: &str = "chaos";
+
+/// The commands that delete or overwrite data, each with a part of what its dry run prints after
+/// `DRY_RUN_SETUP`.
+const DESTRUCTIVE: &[(&str, &str)] = &[
+    ("put a/b k v", "would overwrite 1 record in a/b (2 B)\n  k\n"),
+    ("patch a/b j {}", "would overwrite 1 record in a/b"),
+    ("increment a/b k", "would overwrite 1 record in a/b"),
+    ("delete a/b k", "would delete 1 record in a/b"),
+    ("delete a/b --range j l", "would delete 2 records in a/b (5 B)\n  j\n  k\n"),
+    ("merge a/c", "would delete 1 record in a/b\n  j\n"),
+    ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
+    ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),
+    ("fetch far:a/b a/copy", "would overwrite collection a/copy with 4 records"),
+    ("push a/b far:a/pushed", "would overwrite collection far:a/pushed"),
+    ("file put a/b d/1 lines", "would overwrite 1 record in a/b"),
+    ("file get a/b d/1 tree/k", "would overwrite file tree/k (4 B)"),
+    ("file copy a/b d a/c d -r", "would overwrite 2 files in a/c"),
+    ("file move a/b d/1 a/b d/2", "would overwrite 1 file in a/b"),
+    ("file delete a/b d -r", "would delete 2 files in a/b (24 B)\n  d/1\n  d/2\n"),
+    ("backup create $PWD/backups", "would delete restore points of"),
+    ("backup schedule $PWD/backups", "those older than 30d"),
+    ("backup prune $PWD/backups --keep 1h", "those older than 1h"),
+    ("backup restore $PWD/backups a/b a/copy --key-file key", "would overwrite collection a/copy"),
+    ("node remove 2", "would drop node 2"),
+    ("namespace drop empty", "would drop namespace empty"),
+    ("collection set a/b --history 1m", "more than 1m ago instead of 1h"),
+    ("collection truncate a/b", "would delete 4 records in a/b"),
+    ("collection reset a/b@t --prefix k", "would overwrite 1 record in a/b\n  k\nnothing"),
+    ("collection materialize a/c", "would delete history of a/c"),
+    ("collection drop a/b --cascade", "would drop collection a/c with 3 records"),
+    ("tag drop a/b t", "would drop tag a/b@t"),
+    ("lease close $LEASE", "would drop lease"),
+    ("slot drop a/s", "would drop slot a/s"),
+    ("mirror create far:a/b a/copy", "would overwrite collection a/copy"),
+    ("mirror promote a/mirror --force", "would drop writes of far:a/b"),
+    ("mirror drop a/mirror --force", "would drop link a/mirror"),
+];
+
+/// All other commands. None of them destroys records, files, history or backups.
+const HARMLESS: &str = "
+    dev, init, start, join, status, du, console, digest, scrub, audit, completions
+    get, scan, history, watch, clone, diff, ca rotate, clock confirm
+    file stat, file list, file storage, file store
+    backup key, backup list, backup verify, backup forget, token create, token list, token revoke
+    node list, node promote, node transfer-leader
+    client create, client list, client set, client disable, client enable, client renew
+    client s3-key, client drop, client token create, client token list, client token revoke
+    namespace create, namespace list, namespace quota
+    collection create, collection list, collection describe, collection rename, collection undrop
+    tag create, tag list, lease open, lease renew, lease list, slot set, slot list
+    remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
+    snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
+    profile create, profile list, profile renew";
+
+/// Gives every destructive command something to destroy. The cluster is its own remote.
+const DRY_RUN_SETUP: &str = r#"
+    echo '{"id":1}' >lines; mkdir tree; echo old >tree/k
+    ratoon namespace create a; ratoon namespace create empty; ratoon collection create a/b
+    ratoon put a/b k 1; ratoon tag create a/b t; ratoon put a/b k 2; ratoon put a/b j {}
+    ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
+    ratoon clone a/b a/c; ratoon delete a/c j; ratoon slot set a s
+    ratoon lease open a/b | cut -d ' ' -f 2 >lease
+    ratoon remote add far profiles/profiles/test.toml
+    ratoon fetch far:a/b a/copy; ratoon mirror create far:a/b a/mirror
+    ratoon backup key key; ratoon backup create $PWD/backups --key-file key"#;
 
 fn examples(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|example| !example.is_empty())
@@ -185,9 +251,87 @@ fn every_command_has_an_example() {
     let mut missing: BTreeSet<String> = names(&ratoon_cli::grammar()).into_iter().collect();
     assert!(missing.contains("tag create"), "{missing:?}");
     for example in all {
-        missing.retain(|name| !format!("{example} ").starts_with(&format!("{name} ")));
+        missing.retain(|name| !is_example_of(example, name));
     }
     assert!(missing.is_empty(), "add examples for {missing:?}");
+}
+
+fn is_example_of(example: &str, name: &str) -> bool {
+    format!("{example} ").starts_with(&format!("{name} "))
+}
+
+#[test]
+fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
+    for name in names(&ratoon_cli::grammar()).iter().filter(|name| *name != OTHER_PROGRAM) {
+        let is_destructive = DESTRUCTIVE.iter().any(|(example, _)| is_example_of(example, name));
+        let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);
+        assert!(is_destructive != is_harmless, "add `{name}` to either DESTRUCTIVE or HARMLESS");
+    }
+    let setup = Setup::new("127.0.0.1:1".parse().unwrap());
+    for example in examples(CALLING).chain(examples(LOCAL)) {
+        if examples(HARMLESS).any(|name| is_example_of(example, name)) {
+            let output = setup.command(example).arg("--dry-run").output().unwrap();
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(stderr.contains("--dry-run only works with"), "{example}: {stderr}");
+            assert_eq!(output.status.code(), Some(2), "{example}");
+        }
+    }
+}
+
+#[test]
+fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
+    let mut cluster = Cluster::of_one(&[]);
+    let second = cluster.add();
+    let flags = cluster.node(second).flags().join(" ");
+    script(
+        &cluster,
+        &format!("{DRY_RUN_SETUP}; ratoon token create | ratoon join --join-file - {flags}"),
+    );
+    // The audit has all changes except those of records and leases.
+    let everything = "ratoon audit; ratoon lease list; ratoon collection list; cat tree/*
+                      for name in b c copy; do ratoon scan a/$name; done";
+    let before = script(&cluster, everything);
+    for (example, expected) in DESTRUCTIVE {
+        let command = format!("LEASE=$(cat lease); ratoon {example} --dry-run");
+        let printed = cluster.script(&command);
+        assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
+        // Only this one is refused: it lacks --overwrite.
+        assert_eq!(
+            printed.code == Some(0),
+            !example.starts_with("backup restore"),
+            "{example}: {printed:?}"
+        );
+        let json = cluster.script(&format!("{command} --json 2>/dev/null")).document().unwrap();
+        assert_eq!(json["dry_run"], true, "{example}");
+    }
+    assert_eq!(script(&cluster, everything), before);
+}
+
+#[test]
+fn a_dry_run_fails_as_its_command_does() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster, DRY_RUN_SETUP);
+    cluster.ok(&["client", "create", "reader", "--grant", "a=read"]);
+    for command in [
+        "collection drop a/b",
+        "namespace drop a",
+        "collection truncate a/mirror",
+        "collection truncate a/b --profile reader",
+        "delete a/b missing",
+        "put a/b k v --if-absent",
+        "tag drop a/b missing",
+        "mirror drop a/mirror",
+        "fetch far:a/b a/c",
+        "import lines a/b --key id --replace --max-removed 1",
+        "import lines a/mirror --key id",
+        "node remove 1",
+    ] {
+        let run = |flags: &str| {
+            let outcome = cluster.script(&format!("ratoon {command} {flags} --json >/dev/null"));
+            (outcome.code, outcome.document().unwrap()["code"].clone())
+        };
+        assert_eq!(run("--dry-run"), run(""), "{command}");
+    }
 }
 
 #[test]
