@@ -16,6 +16,7 @@ mod raft_log;
 mod reserve;
 mod rocksdb_error;
 mod salvage;
+pub mod set_aside;
 mod state_db;
 mod state_view;
 mod wal_check;

@@ -1,0 +1,234 @@
+//! Moves the files of a replaced node out of the way, and records how far its replacement has come.
+//!
+//! ```text
+//! DATA/
+//!   REPLACING                 exists only while `node replace` is unfinished
+//!   before-replacement-<id>/  the files of the old node
+//! ```
+//!
+//! Nothing here deletes or overwrites a file of the old node. Every function may be repeated after a
+//! crash. The caller holds the lock of the directory for those that change it.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use super::{DataDir, durable_file};
+use ratoon_core::codec::{frame, local};
+use ratoon_core::fault::Point;
+use ratoon_core::storage::StorageError;
+use ratoon_core::types::{ClusterId, NodeId};
+
+/// What belongs to one node. Everything else stays: the settings, the lock, the reserve, and whatever
+/// the operator keeps here. The identity is first, because no node starts without it.
+const NODE_FILES: [&str; 16] = [
+    "identity",
+    "identity.partial",
+    "raft",
+    "raft.creating",
+    "state",
+    "snapshots",
+    "incoming",
+    "packs",
+    "cache",
+    "clients",
+    "SEEDS",
+    "JOINING",
+    "CLEAN",
+    "UNFINISHED",
+    "LOST",
+    "REMOVED",
+];
+
+const RECORD_NAME: &str = "REPLACING";
+const RECORD_KEY: &[u8] = b"replacement";
+const RECORD_VERSION: u8 = 1;
+const RECORD_BYTES_MAX: usize = 64 * 1024;
+
+/// A replacement that has begun.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replacement {
+    pub cluster: ClusterId,
+    pub old: NodeId,
+    /// The cluster forgets this when it removes the node.
+    pub is_learner: bool,
+    /// From then on, the files in the directory are those of the new node.
+    pub are_files_moved: bool,
+    /// A repeated join needs the same token, or the cluster would enroll a second node.
+    pub token: Option<String>,
+}
+
+type Record<'a> = ([u8; 16], u64, bool, bool, Option<&'a str>);
+
+impl Replacement {
+    pub fn load(data: &DataDir) -> Result<Option<Replacement>, StorageError> {
+        let path = data.path().join(RECORD_NAME);
+        let Some(bytes) = durable_file::read(&path, RECORD_BYTES_MAX)? else { return Ok(None) };
+        let attempted = format!("reading {}", path.display());
+        let payload = frame::decode(RECORD_VERSION, RECORD_KEY, &bytes)
+            .map_err(|error| StorageError::corrupt(&attempted, error))?;
+        let (cluster, old, is_learner, are_files_moved, token): Record<'_> =
+            local::decode("the record of a replacement", RECORD_VERSION, payload)
+                .map_err(|error| StorageError::corrupt(&attempted, error))?;
+        let (cluster, old, token) = (ClusterId(cluster), NodeId(old), token.map(str::to_owned));
+        Ok(Some(Replacement { cluster, old, is_learner, are_files_moved, token }))
+    }
+
+    pub fn save(&self, data: &DataDir) -> Result<(), StorageError> {
+        let token = self.token.as_deref();
+        let record: Record<'_> =
+            (self.cluster.0, self.old.0, self.is_learner, self.are_files_moved, token);
+        let bytes =
+            frame::encode(RECORD_VERSION, RECORD_KEY, &local::encode(RECORD_VERSION, &record));
+        // Like the key of a join, this file exists so that the join can be repeated.
+        durable_file::replace(&data.path().join(RECORD_NAME), &bytes, Point::JoinKeyStaged)
+    }
+
+    pub fn remove(data: &DataDir) -> Result<(), StorageError> {
+        durable_file::remove(&data.path().join(RECORD_NAME))
+    }
+}
+
+/// Where the files of the node `old` are after its replacement.
+pub fn directory(data: &Path, old: NodeId) -> PathBuf {
+    data.join(format!("before-replacement-{old}"))
+}
+
+/// Moves the files of the node `old` into their `directory`. That also gets the file `settings`, which
+/// stays in place, too.
+pub fn move_node(data: &DataDir, old: NodeId, settings: &str) -> Result<(), StorageError> {
+    let aside = directory(data.path(), old);
+    create_private(&aside)?;
+    for name in NODE_FILES {
+        let (from, to) = (data.path().join(name), aside.join(name));
+        if !has_content(&from)? {
+            continue;
+        }
+        if has_content(&to)? {
+            return Err(StorageError::Exists { path: to });
+        }
+        durable_file::rename(&from, &to)?;
+        durable_file::sync_directory(data.path())?;
+    }
+    // A join replaces the settings by a rename, so the link keeps the operator's comments.
+    link(&data.path().join(settings), &aside.join(settings));
+    durable_file::sync_directory(&aside)
+}
+
+/// Gives the new node the packs of the old one, so that it need not fetch them. Packs never change, so
+/// both can share a file. A scrub finds damaged ones, as it would have on the old node.
+pub fn reuse_packs(data: &DataDir, old: NodeId) -> Result<(), StorageError> {
+    let (from, to) = (directory(data.path(), old).join("packs"), data.path().join("packs"));
+    // If there are none, or they cannot be listed, the new node fetches them.
+    let Ok(packs) = fs::read_dir(&from) else { return Ok(()) };
+    create_private(&to)?;
+    for pack in packs.map_while(Result::ok) {
+        link(&pack.path(), &to.join(pack.file_name()));
+    }
+    durable_file::sync_directory(&to)
+}
+
+fn link(original: &Path, link: &Path) {
+    // No link is necessary. It may exist from an earlier attempt, or the file system may have none.
+    let _optional = fs::hard_link(original, link);
+}
+
+fn create_private(directory: &Path) -> Result<(), StorageError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(StorageError::io_at("creating", directory))?;
+    durable_file::sync_parent(directory)
+}
+
+/// False also for an empty directory: `DataDir::open` creates those again after they were moved.
+fn has_content(path: &Path) -> Result<bool, StorageError> {
+    match fs::symlink_metadata(path) {
+        // A directory that cannot be listed is damaged, and is moved like any other.
+        Ok(found) if found.is_dir() => {
+            Ok(fs::read_dir(path).map_or(true, |mut entries| entries.next().is_some()))
+        }
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(StorageError::io_at("reading", path)(error)),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    const OLD: NodeId = NodeId(3);
+    const FILES: [&str; 5] = ["identity/key", "raft/1.log", "state/CURRENT", "packs/ab", "LOST"];
+
+    /// Each file contains its own name.
+    fn old_node() -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for name in FILES.iter().chain(&["ratoon.toml", "https.pem"]) {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, name).unwrap();
+        }
+        root
+    }
+
+    #[test]
+    fn a_move_that_was_interrupted_anywhere_ends_with_all_files_of_the_node_aside() {
+        for moved in 0..=FILES.len() {
+            let root = old_node();
+            let aside = directory(root.path(), OLD);
+            fs::create_dir(&aside).unwrap();
+            for name in FILES[..moved].iter().map(|name| name.split('/').next().unwrap()) {
+                fs::rename(root.path().join(name), aside.join(name)).unwrap();
+            }
+            move_node(&DataDir::open(root.path()).unwrap(), OLD, "ratoon.toml").unwrap();
+            for name in FILES {
+                assert_eq!(fs::read_to_string(aside.join(name)).unwrap(), name);
+                assert!(!root.path().join(name).exists(), "{name}");
+            }
+            assert!(aside.join("ratoon.toml").exists());
+            assert!(
+                root.path().join("ratoon.toml").exists() && root.path().join("https.pem").exists()
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_that_was_set_aside_is_never_overwritten() {
+        let root = old_node();
+        let data = DataDir::open(root.path()).unwrap();
+        move_node(&data, OLD, "ratoon.toml").unwrap();
+        fs::write(root.path().join("LOST"), "another").unwrap();
+        assert!(matches!(move_node(&data, OLD, "ratoon.toml"), Err(StorageError::Exists { .. })));
+        assert_eq!(fs::read(directory(root.path(), OLD).join("LOST")).unwrap(), b"LOST");
+    }
+
+    #[test]
+    fn both_nodes_share_the_file_of_a_pack() {
+        let root = old_node();
+        let data = DataDir::open(root.path()).unwrap();
+        move_node(&data, OLD, "ratoon.toml").unwrap();
+        reuse_packs(&data, OLD).unwrap();
+        reuse_packs(&data, OLD).unwrap();
+        assert_eq!(fs::metadata(root.path().join("packs/ab")).unwrap().nlink(), 2);
+    }
+
+    #[test]
+    fn the_record_has_a_fixed_format_and_its_damage_is_detected() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, path) = (DataDir::open(root.path()).unwrap(), root.path().join(RECORD_NAME));
+        let (cluster, token) = (ClusterId([7; 16]), Some("t".to_owned()));
+        let record =
+            Replacement { cluster, old: OLD, is_learner: false, are_files_moved: true, token };
+        record.save(&data).unwrap();
+        assert_eq!(Replacement::load(&data).unwrap(), Some(record));
+        let mut bytes = fs::read(&path).unwrap();
+        let golden = [&[1][..], &[7; 16], &[3, 0, 1, 1, 1, b't']].concat();
+        assert_eq!(frame::decode(1, b"replacement", &bytes).unwrap(), golden);
+        bytes[9] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        assert!(matches!(Replacement::load(&data), Err(StorageError::Corrupt { .. })));
+    }
+}
