@@ -32,6 +32,7 @@ const CALLING: &str = "
     backup restore /b a c --key-file key
     token create, token list, token revoke 0011223344556677
     node list, node promote 2, node remove 2, node transfer-leader 2
+    node replace 2 --data replaced
     client create c --grant a=read, client list, client set c --grant a=read, client disable c
     client enable c, client renew d, client s3-key c, client drop c
     client token create c, client token list c, client token revoke c 0011223344556677
@@ -99,7 +100,7 @@ const HARMLESS: &str = "
     get, scan, history, watch, clone, diff, ca rotate, clock confirm
     file stat, file list, file storage, file store
     backup key, backup list, backup verify, backup forget, token create, token list, token revoke
-    node list, node promote, node transfer-leader
+    node list, node promote, node replace, node transfer-leader
     client create, client list, client set, client disable, client enable, client renew
     client s3-key, client drop, client token create, client token list, client token revoke
     namespace create, namespace list, namespace quota

@@ -183,7 +183,7 @@ fn a_node_with_a_damaged_raft_log_does_not_start_and_can_join_with_a_new_id() {
     let exit = cluster.wait_for_exit(third);
     assert_eq!(exit.code, Some(3), "{}", exit.log);
     assert!(exit.log.contains("damaged"), "{}", exit.log);
-    assert!(exit.log.contains("remove the node"), "{}", exit.log);
+    assert!(exit.log.contains("ratoon node replace"), "{}", exit.log);
 
     let old = cluster.node(third).id;
     cluster.ok(&["node", "remove", &old.to_string()]);

@@ -24,6 +24,7 @@ mod locks;
 mod logging;
 mod merges;
 mod proxy;
+mod replacement;
 mod replication;
 mod resume;
 mod scrub;

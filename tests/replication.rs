@@ -237,6 +237,6 @@ fn a_node_that_was_restored_from_an_old_copy_exits_and_does_not_start_again() {
     cluster.launch(restored);
     let exit = cluster.wait_for_exit(restored);
     assert_eq!(exit.code, Some(3), "{}", exit.log);
-    assert!(exit.log.contains("remove this node and join it again"), "{}", exit.log);
+    assert!(exit.log.contains("ratoon node replace"), "{}", exit.log);
     assert!(!exit.log.contains("connected"), "{}", exit.log);
 }

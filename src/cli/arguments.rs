@@ -310,6 +310,8 @@ mod tests {
         "node list",
         "node promote 4",
         "node remove 4",
+        "node replace --data d",
+        "node replace 4 --data d --advertise-raft h:1",
         "node transfer-leader 2",
         "client create shop --grant prod=write --grant operate --output f",
         "client list",

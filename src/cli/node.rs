@@ -1,4 +1,4 @@
-//! `node list|promote|remove|transfer-leader`.
+//! `node list|promote|remove|replace|transfer-leader`.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::node_commands::{NodeCommand, ReplaceArguments};
 use super::{parse, text};
 use ratoon_api::types::{Name, NodeId};
 use ratoon_api::v1;
@@ -30,6 +31,8 @@ pub enum Verb {
         #[arg(long)]
         force: bool,
     },
+    /// Replace the stopped node of this machine, whose data is damaged or lost, by a new one.
+    Replace(Box<ReplaceArguments>),
     /// Transfer leadership to a voter.
     TransferLeader(Target),
 }
@@ -81,6 +84,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"node": node.0, "index": index});
             output.result(document, &format!("node {node} has left the cluster"))
         }
+        Verb::Replace(arguments) => context.run(NodeCommand::Replace(*arguments)).await,
         Verb::TransferLeader(Target { node }) => {
             let leader = client.transfer_leader(node).await?;
             output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))

@@ -196,7 +196,7 @@ fn a_removed_node_exits_and_cannot_connect_again() {
         let exit = cluster.wait_for_exit(number);
         assert_eq!(exit.code, Some(3), "{}", exit.log);
         assert!(exit.log.contains("was removed from the cluster"), "{}", exit.log);
-        assert!(exit.log.contains("join it again with a new token"), "{}", exit.log);
+        assert!(exit.log.contains("ratoon node replace"), "{}", exit.log);
     }
     let removed = identity(&cluster, running);
     let addresses = cluster.node(running).addresses;

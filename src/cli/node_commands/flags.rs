@@ -1,5 +1,5 @@
-//! The flags of `init`, `start` and `join`. Each flag sets one setting of the node's configuration;
-//! `--set` can set all of them.
+//! The flags of `init`, `start`, `join` and `node replace`. Each flag sets one setting of the node's
+//! configuration; `--set` can set all of them.
 
 use std::path::PathBuf;
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use ratoon_api::types::{Moment, Scope};
+use ratoon_api::types::{Moment, NodeId, Scope};
 
 pub use self::flags::NodeFlags;
 use crate::address::{self, Scoped};
@@ -21,6 +21,7 @@ pub enum NodeCommand {
     Init(InitArguments),
     Start(StartArguments),
     Join(JoinArguments),
+    Replace(ReplaceArguments),
     CreateProfile { data: PathBuf },
     ListRestorePoints { url: String, key_file: PathBuf },
     VerifyBackup(BackupSource),
@@ -148,6 +149,28 @@ pub struct JoinArguments {
     pub join_file: Option<PathBuf>,
     #[command(flatten)]
     pub backup: BootstrapFlags,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+const REPLACE_EXAMPLES: &str = "\
+For a node that no longer starts, for example because its raft log is damaged, or whose disk was wiped. Run
+it on the machine of the stopped node, as its user, with the profile of an administrator.
+
+Removes the old node from the cluster, moves its files to DIR/before-replacement-ID, and enrols DIR as a
+new node with the same settings. It deletes nothing. It refuses if the node runs, or if the other nodes
+are no majority. After an interruption, run it again.
+
+Examples:
+  ratoon node replace --data /var/lib/ratoon
+  ratoon node replace 3 --data /var/lib/ratoon --advertise-raft c:7400   on an empty disk";
+
+#[derive(Debug, Args)]
+#[command(after_help = REPLACE_EXAMPLES)]
+pub struct ReplaceArguments {
+    /// Id of the old node; needed only if the directory has lost its identity.
+    #[arg(value_name = "ID", value_parser = parse::node_id)]
+    pub id: Option<NodeId>,
     #[command(flatten)]
     pub node: NodeFlags,
 }

@@ -28,7 +28,7 @@ pub enum StorageError {
     Corrupt { attempted: String, cause: String },
     /// Halt permanently: this node has lost entries that it had acknowledged, and must not vote
     /// again. The operator replaces the node.
-    #[error("{}: {reason}; remove this node and join it again", path.display())]
+    #[error("{}: {reason}; this node must be replaced", path.display())]
     Lost {
         /// The file that records the loss.
         path: PathBuf,

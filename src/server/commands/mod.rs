@@ -6,6 +6,7 @@ mod init;
 mod join;
 mod logging;
 mod profile;
+mod replace;
 mod restore;
 mod settings;
 mod start;
@@ -23,6 +24,7 @@ pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result
             NodeCommand::Init(arguments) => init::run(context, arguments).await,
             NodeCommand::Start(arguments) => start::run(context, arguments).await,
             NodeCommand::Join(arguments) => join::run(context, arguments).await,
+            NodeCommand::Replace(arguments) => replace::run(context, arguments).await,
             NodeCommand::CreateProfile { data } => profile::create(context, &data).await,
             NodeCommand::ListRestorePoints { url, key_file } => {
                 restore::list_points(context, &url, &key_file).await

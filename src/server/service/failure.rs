@@ -18,9 +18,8 @@ use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Code, Failure};
 
 /// Lost or damaged data on this node.
-const REBUILD: &str = "this node's data is damaged: remove the node (`ratoon node remove ID` \
-                       while another node is up), empty its data directory, and join it again with \
-                       a new token";
+const REBUILD: &str = "this node's data is damaged: while the other nodes run, replace it with \
+                       `ratoon node replace --data DIR`, which keeps the old files";
 /// A full disk.
 const FREE_DISK_SPACE: &str = "free disk space and start again; do not delete anything inside the \
                          data directory";
@@ -58,7 +57,7 @@ pub(super) fn of_net(error: NetError) -> Failure {
         NetError::Io { cause, .. } => local_hint(cause),
         NetError::IdentityMissing { .. } | NetError::IdentityDamaged { .. } => {
             "if this machine was a node, restore its directory `identity` from a copy; without \
-             one, remove the node and join the machine as a new one"
+             one, run `ratoon node replace ID --data DIR`"
         }
         NetError::IdentityOutdated { .. } => {
             "export the collections with that build, and import them into a new cluster"
@@ -117,7 +116,7 @@ pub(super) fn of_node(error: NodeError) -> Failure {
         NodeError::Removed => failure(
             Code::MembershipRefused,
             &error,
-            "empty its data directory and join it again with a new token",
+            "to join it again as a new node, run `ratoon node replace --data DIR`",
         ),
         NodeError::AddressRefused(failure) => failure,
         other => {
@@ -214,7 +213,7 @@ mod tests {
         let marked = StorageError::Lost { path: "LOST".into(), reason: lost.to_string() };
         for failure in [of_node(NodeError::Halt(lost)), of_node(NodeError::Storage(marked))] {
             assert_eq!(failure.code, Code::Corrupt);
-            assert!(failure.hint.contains("node remove"), "{}", failure.hint);
+            assert!(failure.hint.contains("ratoon node replace"), "{}", failure.hint);
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod failure;
 mod profile;
+mod replace;
 mod restore;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::failure::{of_api, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
+pub use self::replace::{Replaced, replace};
 pub use self::restore::BackupReader;
 use crate::api;
 use crate::config::{Config, FILE_NAME, SnapshotMode};

@@ -200,7 +200,7 @@ fn a_node_that_lost_acknowledged_entries_is_refused_at_every_later_start() {
         fs::write(root.path().join("LOST"), text).unwrap();
         let error = DataDir::open(root.path()).unwrap().check_not_lost().unwrap_err();
         assert!(matches!(error, StorageError::Lost { .. }), "{error}");
-        assert!(error.to_string().contains("remove this node and join it again"), "{error}");
+        assert!(error.to_string().contains("this node must be replaced"), "{error}");
     }
 }
 
