@@ -296,12 +296,7 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
         let command = format!("LEASE=$(cat lease); ratoon {example} --dry-run");
         let printed = cluster.script(&command);
         assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
-        // Only this one is refused: it lacks --overwrite.
-        assert_eq!(
-            printed.code == Some(0),
-            !example.starts_with("backup restore"),
-            "{example}: {printed:?}"
-        );
+        assert_eq!(printed.code, Some(0), "{example}: {printed:?}");
         let json = cluster.script(&format!("{command} --json 2>/dev/null")).document().unwrap();
         assert_eq!(json["dry_run"], true, "{example}");
     }
