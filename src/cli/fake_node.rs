@@ -239,7 +239,6 @@ impl Changes for FakeNode {
         drop_slot: DropSlotRequest => DropSlotResponse;
         list_slots: ListSlotsRequest => ListSlotsResponse;
         diff: DiffRequest => DiffResponse;
-        create_draft: CreateDraftRequest => CreateDraftResponse;
         merge: MergeRequest => MergeResponse;
         reset: ResetRequest => MergeResponse;
         reset_range: ResetRangeRequest => MergeResponse;
@@ -251,6 +250,13 @@ impl Changes for FakeNode {
         _: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         Err(Status::unimplemented("not part of this fake"))
+    }
+
+    async fn create_draft(
+        &self,
+        _: Request<v1::CreateDraftRequest>,
+    ) -> Result<Response<v1::CreateDraftResponse>, Status> {
+        Err(refusal(Code::DepthExceeded))
     }
 
     async fn rehearse(
