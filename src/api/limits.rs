@@ -256,6 +256,8 @@ pub const BACKUP_KEEP_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
 /// After two intervals and this time, a scheduled backup is late, or unproved.
 pub const BACKUP_LATE_MS: u64 = 60_000;
 pub const BACKUP_PROOF_MS_MAX: u64 = 24 * 3_600_000;
+/// Notices of take-overs that a cluster keeps for the nodes of earlier epochs.
+pub const NOTICES_MAX: usize = 16;
 
 // Command line.
 

@@ -69,6 +69,20 @@ impl Client {
         })
     }
 
+    /// Stops a node whose cluster has been taken over, and returns the API addresses that it knows. Only the
+    /// nodes of the new cluster have valid notices. The profile needs no client certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::Unauthenticated`] if no notice is valid for the node.
+    pub async fn announce_take_over(
+        &self,
+        notices: Vec<v1::TakeOverNotice>,
+    ) -> Result<Vec<String>, Failure> {
+        let request = v1::AnnounceTakeOverRequest { notices };
+        Ok(self.call(Kind::Read, request, method!(enrollment.announce_take_over)).await?.endpoints)
+    }
+
     /// Registers a client of the cluster, and returns its certificates for the key of
     /// `certificate_request` (PKCS#10, DER).
     ///

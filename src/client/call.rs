@@ -521,7 +521,7 @@ fn refused_by_tls(message: &str) -> Option<Attempt> {
     let (code, hint) = if message.contains("invalid peer certificate") {
         (
             Code::WrongCluster,
-            "the endpoint is not a node of the profile's cluster; a restored cluster needs new profiles",
+            "the endpoint is not a node of the profile's cluster; a cluster that was restored without --take-over needs new profiles",
         )
     } else if message.contains("received fatal alert")
         && (message.contains("Certificate") || message.contains("UnknownCA"))

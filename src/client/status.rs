@@ -105,6 +105,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::MergeConflict
         | Code::LeaseExpired
         | Code::BelowGcHorizon
+        | Code::IndexLost
         | Code::SessionExpired
         | Code::SequenceStale
         | Code::WrongCluster
@@ -134,7 +135,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
 /// The status of a failure in the HTTP API.
 pub fn http_status(code: Code) -> u16 {
     match (code, grpc_code(code)) {
-        (Code::BelowGcHorizon, _) => 410,
+        (Code::BelowGcHorizon | Code::IndexLost, _) => 410,
         (Code::ConditionFailed, _) => 412,
         (Code::ValueTooLarge | Code::BatchTooLarge, _) => 413,
         (Code::Overloaded, _) => 429,

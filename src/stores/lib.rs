@@ -26,6 +26,9 @@ pub struct Store {
     prefix: Path,
 }
 
+/// How a file system, MinIO and Ceph say that they have no space.
+const FULL: [&str; 4] = ["No space left", "quota exceeded", "StorageFull", "QuotaExceeded"];
+
 fn failed(url: &str, error: &Error) -> Failure {
     let code = match error {
         Error::AlreadyExists { .. } | Error::Precondition { .. } => Code::AlreadyExists,
@@ -36,7 +39,13 @@ fn failed(url: &str, error: &Error) -> Failure {
     let words = text
         .split_whitespace()
         .map(|word| word.split_once('?').filter(|_| word.contains("://")).map_or(word, |it| it.0));
-    Failure::new(code, format!("{url}: {}", words.collect::<Vec<_>>().join(" ")))
+    let failure = Failure::new(code, format!("{url}: {}", words.collect::<Vec<_>>().join(" ")));
+    if FULL.iter().any(|sign| text.contains(sign)) {
+        return failure.hint(
+            "the store is full: enlarge it, or run `ratoon backup prune` with a shorter --keep",
+        );
+    }
+    failure
 }
 
 fn connect(scheme: &str, bucket: &str) -> Result<Box<dyn ObjectStore>, Error> {

@@ -241,6 +241,12 @@ points! {
     RestoreReplayed = "restore.replayed", can_fail: false;
     /// A restore has written one pack.
     RestorePackWritten = "restore.pack.written", can_fail: false;
+    /// A recovery has copied the log and the state.
+    RecoveryCheckpointed = "recovery.checkpointed", can_fail: false;
+    /// A recovery has applied the whole log to its copy.
+    RecoveryReplayed = "recovery.replayed", can_fail: false;
+    /// A recovery has moved one file of the old node aside, or one of the new node in its place.
+    RecoveryFileMoved = "recovery.file.moved", can_fail: false;
     /// An entry writes a record. With an error, it writes a wrong value, as a defect would.
     RecordApplied = "repair.record.applied", can_fail: true;
     /// The note that the state is damaged is written under a temporary name.

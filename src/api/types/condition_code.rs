@@ -49,7 +49,7 @@ conditions! {
         "start it, or repair its network; if it is lost: `ratoon node remove`, and add a new node";
     /// A node knows no leader, so it refuses writes and linearizable reads.
     NoLeader = "no_leader", Critical, after 5 s,
-        "a majority of the voters must run and reach each other; `ratoon status` shows the channels";
+        "a majority of the voters must run and reach each other; if it is lost for good, use `ratoon recover`";
     /// The loss of one more voter would stop the cluster.
     MajorityAtRisk = "majority_at_risk", Warning, after 5 s,
         "bring back or replace the missing voters, and stop no other one until then";

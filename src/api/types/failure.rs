@@ -55,6 +55,8 @@ codes! {
     TagNotFound = "tag_not_found", Never;
     /// The history of the collection no longer reaches back to the requested moment.
     BelowGcHorizon = "below_gc_horizon", Never;
+    /// The index or the cursor is from writes that a recovery or a restore of the cluster has lost.
+    IndexLost = "index_lost", Never;
     /// No such record.
     RecordNotFound = "record_not_found", Never;
     /// The name is taken.
@@ -187,6 +189,9 @@ impl Code {
             Code::BelowGcHorizon => {
                 "`ratoon collection describe NS/NAME` shows how far back its history reaches"
             }
+            Code::IndexLost => {
+                "read the present content again, and discard what you derived from later writes"
+            }
             Code::RecordNotFound => "`ratoon scan NS/NAME` shows the keys",
             Code::AlreadyExists => "choose another name, or drop the old one first",
             Code::NamespaceNotEmpty => {
@@ -258,7 +263,7 @@ impl Code {
             Code::Unavailable => "check that a majority of nodes runs, then try again",
             Code::NoMajority => {
                 "`--stale` reads still work; start the other nodes, `ratoon status` shows which are \
-                 unreachable"
+                 unreachable; if they are lost for good, use `ratoon recover`"
             }
             Code::Overloaded => "try again in a moment",
             Code::NotReady => "wait until the node has its snapshot: `ratoon status`",

@@ -606,7 +606,12 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     };
     let (code, message) = ("key_empty".to_owned(), "m".to_owned());
     let failed = Outcome::Failed { code, retry: 1, message, hint: String::new() };
-    let cluster = Cluster { id: [0xab; 16], created_unix_ms: 5, keyring: vec![1, 2] };
+    let cluster = Cluster {
+        gaps: vec![stored::Gap { committed: 6, applied: 7, epoch: 9 }],
+        id: [0xab; 16],
+        created_unix_ms: 5,
+        keyring: vec![1, 2],
+    };
     let (raft, bulk, api) = ("a:1".to_owned(), "a:2".to_owned(), "a:3".to_owned());
     let deadline = RunningTime { ms: 6, assumed_ahead_ms: -7 };
     let applied = Applied {

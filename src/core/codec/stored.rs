@@ -47,7 +47,7 @@ macro_rules! rows {
 rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
-    Cluster = "cluster row", 2;
+    Cluster = "cluster row", 3;
     Counters = "counters row", 11;
     Namespace = "namespace row", 1;
     Quota = "quota row", 1;
@@ -126,6 +126,16 @@ pub struct Cluster {
     pub created_unix_ms: u64,
     /// See `codec::keys`.
     pub keyring: Vec<u8>,
+    /// One for each restore or recovery, the oldest first.
+    pub gaps: Vec<Gap>,
+}
+
+/// Indexes that the cluster has skipped. `state/epochs.rs` explains the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Gap {
+    pub committed: u64,
+    pub applied: u64,
+    pub epoch: u64,
 }
 
 /// Numbers that would otherwise have to be counted.

@@ -18,6 +18,16 @@ where
 }
 
 #[test]
+fn the_encoding_of_the_identity_of_a_cluster_is_stable() {
+    let gaps = vec![Gap { committed: 6, applied: 7, epoch: 9 }];
+    golden(
+        &Cluster { id: [0xab; 16], created_unix_ms: 5, keyring: vec![1, 2], gaps },
+        "03abababababababababababababababab0502010201060709",
+        &mut Vec::new(),
+    );
+}
+
+#[test]
 fn the_encoding_of_cluster_rows_is_stable() {
     golden(
         &Applied {
@@ -46,11 +56,6 @@ fn the_encoding_of_cluster_rows_is_stable() {
             auto_leave: true,
         },
         "01020102010300010401",
-        &mut Vec::new(),
-    );
-    golden(
-        &Cluster { id: [0xab; 16], created_unix_ms: 5, keyring: vec![1, 2] },
-        "02abababababababababababababababab05020102",
         &mut Vec::new(),
     );
     golden(

@@ -118,6 +118,11 @@ impl Keyring {
         Keyring { nodes, last_node: node.0, ..Keyring::default() }
     }
 
+    /// The first index after the last take-over; 0 if there was none.
+    pub fn epoch(&self) -> u64 {
+        self.take_over.as_ref().map_or(0, |take_over| take_over.epoch)
+    }
+
     pub fn node(&self, node: NodeId) -> Option<&NodeKeys> {
         self.nodes.iter().find(|keys| keys.node == node.0)
     }
