@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "admin",
     "files",
     "integrity",
+    "recovery",
     "backup",
     "links",
     "jobs",

@@ -32,6 +32,7 @@ use crate::backoff::Backoff;
 use crate::fault::{self, Point};
 use crate::host::{Host, Job, JobStep, Place};
 use crate::limits::{CHUNKS_PER_CALL_MAX, MIB, PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
+use crate::objects::PutMode;
 use crate::proto::internal::v1::{AddChunks, HoldPacks, PackRow, SweepChunks};
 use crate::state::{files, read};
 use crate::types::{Code, Command, CommitTime, Failure, FileCommand, Reply};
@@ -45,6 +46,9 @@ const REPACKED_BYTES: u64 = 8 * MIB as u64;
 const REPACK_MS_MAX: u64 = 10_000;
 /// Listings of an object store cost money, so they happen once in this many grace times.
 const STORE_LISTING_GRACES: u64 = 6;
+/// The directory of the markers of take-overs, beside the packs in an object store.
+const EPOCHS: &str = "epochs";
+const LOST_PACKS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 
 pub struct Upkeep {
     packs: Packs,
@@ -129,8 +133,15 @@ impl Upkeep {
         {
             for url in files::stores(&*self.packs.host.state()?)?.used {
                 let place = self.packs.store_place(&url)?;
-                let deleted = self.delete_unused(place).await;
-                result = result.and(deleted.map(drop));
+                if let Err(failure) = self.claim_store(&place).await {
+                    // Without the claim, a cluster of an earlier epoch may delete the packs of this one.
+                    self.stores_due_ms = 0;
+                    result = Err(failure);
+                    continue;
+                }
+                if !self.keeps_lost_packs() {
+                    result = result.and(self.delete_unused(place).await.map(drop));
+                }
             }
         }
         result
@@ -138,6 +149,33 @@ impl Upkeep {
 
     async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
         Ok(self.packs.host.commit(Command::from(command)).await?.1)
+    }
+
+    /// Packs from the lost time before a take-over have no row. They stay in their stores for a while, so
+    /// that an operator can still read their files with the disk of an old node.
+    fn keeps_lost_packs(&self) -> bool {
+        let (register, now_unix_ms) =
+            (self.packs.host.live().register(), self.packs.host.now().unix_ms);
+        let take_over = register.keyring.take_over.as_ref();
+        take_over.is_some_and(|take_over| now_unix_ms < take_over.unix_ms + LOST_PACKS_KEPT_MS)
+    }
+
+    /// A cluster deletes the packs that it does not know, so only the newest epoch may delete in a store. Each
+    /// take-over leaves a marker there. Fails if there is that of a later one.
+    async fn claim_store(&self, place: &Place) -> Result<(), Failure> {
+        let objects = self.packs.host.objects(place)?;
+        let own = self.packs.host.live().register().keyring.epoch();
+        let markers = objects.list(EPOCHS).await?;
+        match markers.iter().filter_map(|name| name.parse().ok()).max().unwrap_or(0) {
+            newest if newest > own => {
+                let message = format!("the cluster of epoch {newest} has taken over the packs");
+                Err(Failure::new(Code::WrongCluster, message).hint("stop all nodes of this one"))
+            }
+            newest if newest < own => {
+                objects.put(&format!("{EPOCHS}/{own}"), Vec::new(), PutMode::Overwrite).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Deletes the packs that have no row, and whose deadline has passed. Returns all packs that it

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::kv::View;
-use crate::state::read;
+use crate::state::{epochs, read};
 use crate::types::{CommitTime, Consistency, Failure, Index, Moment};
 
 /// An immutable view of the state at one applied index.
@@ -29,6 +29,11 @@ impl StateView {
         consistency: Consistency,
     ) -> Result<StateView, Failure> {
         let index = read::applied(&*view)?;
+        if let Consistency::Stale { min_index } = consistency
+            && (1..index).contains(&min_index)
+        {
+            epochs::require_kept(&*view, min_index)?;
+        }
         let last_unix_ms = read::time(&*view)?.unix_ms;
         let quiet_until = match consistency {
             Consistency::Linearizable => now.unix_ms,

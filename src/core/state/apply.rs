@@ -40,7 +40,7 @@ pub struct Execution<'a> {
 /// Applies the entry that follows the last applied one.
 pub fn apply(
     state: &mut State,
-    mut transaction: Transaction<'_>,
+    transaction: Transaction<'_>,
     committed: &Committed,
 ) -> Result<Outcome, StateError> {
     let applied = &mut state.applied;
@@ -52,21 +52,9 @@ pub fn apply(
             applied_term: applied.term,
         });
     }
-    transaction.chain = applied.chain;
-    applied.index = committed.index;
     applied.term = committed.term;
     let counters = state.counters.clone();
-    let (pins_changed, nodes_changed, digest_due) = (false, false, false);
-    let mut execution = Execution {
-        state,
-        transaction,
-        pins_changed,
-        nodes_changed,
-        digest_due,
-        client: None,
-        work_bytes: Cell::new(0),
-        ledger: Ledger::default(),
-    };
+    let mut execution = Execution::at(state, transaction, committed.index);
     let (index, reply) = match &committed.payload {
         Payload::Empty => (committed.index, Ok(Reply::Done)),
         Payload::Command(entry) => match execution.open(entry)? {
@@ -92,7 +80,23 @@ pub fn apply(
     Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due })
 }
 
-impl Execution<'_> {
+impl<'a> Execution<'a> {
+    /// Begins the entry with this index. It must end with `close`.
+    pub fn at(state: &'a mut State, mut transaction: Transaction<'a>, index: Index) -> Self {
+        transaction.chain = state.applied.chain;
+        state.applied.index = index;
+        Execution {
+            state,
+            transaction,
+            pins_changed: false,
+            nodes_changed: false,
+            digest_due: false,
+            client: None,
+            work_bytes: Cell::new(0),
+            ledger: Ledger::default(),
+        }
+    }
+
     /// This entry's index.
     pub fn index(&self) -> Index {
         self.state.applied.index
@@ -194,7 +198,7 @@ impl Execution<'_> {
     }
 
     /// Writes the rows that every entry changes.
-    fn close(&mut self, counters_before: &stored::Counters) {
+    pub fn close(&mut self, counters_before: &stored::Counters) {
         if self.state.counters != *counters_before {
             self.transaction.put(&Key::Counters, &self.state.counters);
         }

@@ -1,4 +1,4 @@
-//! The destinations of backups, and the change that makes a restored state that of a new cluster.
+//! The destinations of backups.
 
 use bytes::Bytes;
 
@@ -6,16 +6,14 @@ use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::transaction::Transaction;
-use super::{Genesis, files, rows};
-use crate::codec::stored::Counters;
-use crate::kv::{Batch, Family, View};
+use super::rows;
+use crate::kv::{Family, View};
 use crate::limits::{
     BACKUP_EVERY_MS_MIN, BACKUP_KEEP_MS_DEFAULT, BACKUP_LATE_MS, BACKUP_PROOF_MS_MAX, BACKUPS_MAX,
     BULK_RATE_MIN, TTL_MS_MAX,
 };
 use crate::proto::internal::v1::BackupRow;
-use crate::proto::v1::{Backup, BackupAction, FileStorage, Remote, SetBackupRequest};
+use crate::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use crate::types::validate_store_url;
 use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, Reply, ShownTime};
 
@@ -42,7 +40,7 @@ fn warning(backup: &Backup, now: CommitTime) -> String {
     if let Some(failure) = progress.failure {
         format!("the last attempt failed: {}", failure.message)
     } else if !progress.missing_object.is_empty() {
-        format!("the store has lost {}; begin again with another URL", progress.missing_object)
+        format!("the store has lost {}, and the backup is being healed", progress.missing_object)
     } else if progress.index == 0 {
         "the first backup is not complete yet".to_owned()
     } else if is_older(now.monotonic_ms.saturating_sub(progress.current_ms), BACKUP_LATE_MS) {
@@ -71,64 +69,6 @@ pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
         hasher.update(&view.get(Family::Meta, &key.encode())?.unwrap_or_default());
     }
     Ok(hasher.finalize().as_bytes()[..16].to_vec().into())
-}
-
-/// The changes that give a restored state to the only node of a new cluster, which holds all packs. Unless
-/// `keeps_stores`, these include the packs that were in object stores.
-///
-/// The old cluster may still run, so the new one continues none of its backups, and calls no remote.
-pub fn refound(
-    view: &dyn View,
-    genesis: &Genesis,
-    keeps_stores: bool,
-) -> Result<Batch, StateError> {
-    let mut batch = Batch::default();
-    for table in [
-        rows::nodes().range,
-        rows::removed_nodes().range,
-        rows::pins().range,
-        rows::tokens().range,
-        rows::access_tokens().range,
-        rows::backups().range,
-    ] {
-        for row in table.rows(view) {
-            batch.delete(Family::Meta, row?.0);
-        }
-    }
-    let mut transaction = Transaction::new(view, &mut batch);
-    for (key, row) in &super::genesis(genesis).family(Family::Meta).puts {
-        if let Key::Cluster | Key::ConfState | Key::Node(_) | Key::Client(_) =
-            Key::decode(Family::Meta, key)?
-        {
-            transaction.put_bytes(Family::Meta, key.clone(), row.clone());
-        }
-    }
-    for (name, row) in rows::remotes().all(view)? {
-        let suspended = Remote { is_suspended: true, ..rows::decode_message(row)? };
-        transaction.put_message(&Key::Remote(name), &suspended);
-    }
-    // No mirror follows the new cluster, so none could ever permit its writes.
-    transaction.put(
-        &Key::Counters,
-        &Counters { lag_guards: Vec::new(), ..rows::required(view, &Key::Counters)? },
-    );
-    // An alarm concerns the old nodes, and would keep the new one from building snapshots.
-    transaction.delete(&Key::Scrub);
-    let mut totals = FileStorage::default();
-    for (id, mut row) in files::packs(view, |_, _| true)? {
-        if !keeps_stores {
-            row.store.clear();
-        }
-        row.holders =
-            Vec::from_iter((row.store.is_empty() && !row.is_damaged).then_some(genesis.node.id.0));
-        row.count_in(&mut totals, 1);
-        transaction.put_message(&Key::Pack(id), &row);
-    }
-    transaction.put_message(&Key::FileStorage, &totals);
-    if !keeps_stores {
-        transaction.delete(&Key::FileStores);
-    }
-    Ok(batch)
 }
 
 impl Execution<'_> {
@@ -192,7 +132,12 @@ impl Execution<'_> {
             (row.key, row.job) = (set.key.clone(), 0);
         }
         backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
-        backup.keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
+        let keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
+        match set.action() {
+            // A short time that frees a full store must not end all later history.
+            BackupAction::Prune => row.prune_keep_ms = keep_ms,
+            _ => backup.keep_ms = keep_ms,
+        }
         backup.rate = set.rate.unwrap_or(backup.rate);
         if (1..BACKUP_EVERY_MS_MIN).contains(&backup.every_ms)
             || (1..BULK_RATE_MIN).contains(&backup.rate)
@@ -206,6 +151,9 @@ impl Execution<'_> {
             BackupAction::Create => backup.requested = self.index(),
             BackupAction::Prune => {
                 (backup.requested, row.prune_requested) = (self.index(), self.index())
+            }
+            BackupAction::Heal => {
+                (backup.requested, row.heal_requested) = (self.index(), self.index())
             }
             BackupAction::NoteVerified => backup.verified_unix_ms = self.time().unix_ms,
             BackupAction::Forget => {

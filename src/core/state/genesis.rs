@@ -51,6 +51,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
             id: cluster.0,
             created_unix_ms: *created_unix_ms,
             keyring: encode_keyring(keyring),
+            gaps: Vec::new(),
         }),
     );
     put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));

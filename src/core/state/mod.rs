@@ -18,6 +18,7 @@
 //! | count the chunks of files, and know where they are | `files/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
+//! | continue a restored or recovered state | `epochs.rs` |
 //! | find the rows of all this | `key.rs`, `rows.rs`, `catalog.rs` |
 
 mod access_tokens;
@@ -32,6 +33,7 @@ mod commands;
 mod commits;
 mod cuts;
 mod digest;
+pub mod epochs;
 mod error;
 pub mod files;
 mod gc;

@@ -9,6 +9,7 @@
 //! of a pack is deleted with its last chunk (`packs.rs`).
 
 mod chunks;
+mod losses;
 mod packs;
 mod read;
 
@@ -28,6 +29,7 @@ use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 
+pub use losses::{hide_incomplete_files, incomplete_files};
 pub use read::*;
 
 /// In each namespace, the collection with the parts of unfinished S3 uploads.

@@ -139,6 +139,13 @@ impl Execution<'_> {
             let message = "the page does not continue the last one";
             return Err(Failure::new(Code::ConditionFailed, message).into());
         }
+        // The source was recovered, and this may be the only copy of its last writes. The sender of a
+        // push may lack the right to create a clone, and replaces the content on purpose.
+        let has_lost_writes = page.lost_after.is_some_and(|kept| link.changed_index > kept);
+        if has_lost_writes && self.client.is_none() {
+            link.lost = self.clone_lost(scope)?.to_string();
+            link.changed_index = 0;
+        }
         self.apply_page(scope, link, &page, age_ms)
     }
 

@@ -46,7 +46,7 @@ use crate::state::read::ScanBudget;
 use crate::state::read::feed::{FeedEvent, cursor_after, feed, short_hash};
 use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{ReadView, resolve};
-use crate::state::{catalog, rows};
+use crate::state::{catalog, epochs, rows};
 
 /// How much one sum covers.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
@@ -327,6 +327,11 @@ impl Source<'_> {
             return Ok(vec![self.gap()?]);
         }
         self.header.cursor = self.first_cursor()?;
+        if let Some(cursor) = &self.header.cursor
+            && let Some(lost) = epochs::gap_at(self.view, cursor.read_at())?
+        {
+            return Ok(vec![Page { lost_after: Some(lost.committed), ..self.gap()? }]);
+        }
         self.header.caught_up = moment.is_some();
         self.wanted.retain(|range| self.collections.contains_key(&range.collection_id));
 

@@ -19,7 +19,7 @@ use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descri
 use crate::state::commits::{index_at, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{cuts, links, rows};
+use crate::state::{cuts, epochs, links, rows};
 
 /// At time 0 nothing has expired: a read sees records until garbage collection removes them.
 pub const BEFORE_EXPIRY: CommitTime = CommitTime { monotonic_ms: 0, assumed_ms: 0, unix_ms: 0 };
@@ -128,7 +128,9 @@ pub fn read_view_at(
     id: CollectionId,
     index: Index,
 ) -> Result<ReadView, RequestError> {
-    require_applied(view, index)?;
+    if require_applied(view, index)?.index > index {
+        epochs::require_kept(view, index)?;
+    }
     let collected = || moment_collected(view, name, id, &format!("index {index}"));
     let (mut source, mut shift) = (id, RunningTime::default());
     loop {

@@ -3,9 +3,8 @@
 use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use crate::memory::Machine;
 use crate::proto::v1::RevokeAccessTokenRequest;
+use crate::state::State;
 use crate::state::testing::*;
-use crate::state::{State, backups};
-use crate::storage::StateStorage;
 
 const TTL_MS: u64 = 1_000;
 
@@ -95,7 +94,6 @@ fn a_client_creates_tokens_only_for_itself_and_expired_ones_do_not_count() {
 fn a_restored_cluster_accepts_no_token_of_the_original() {
     let mut replica = with_token();
     replica.write_batch();
-    let refounding = backups::refound(&replica.view(), &Machine::genesis(3), false).unwrap();
-    replica.store.write(&refounding).unwrap();
+    Machine::refound(&replica.store, 3).unwrap();
     assert!(State::load(&replica.view()).unwrap().register().access_tokens.is_empty());
 }

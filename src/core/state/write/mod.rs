@@ -252,6 +252,28 @@ impl Execution<'_> {
         Ok(written)
     }
 
+    /// Writes the present value of a key again, if its version is above `after`.
+    pub fn renew_version(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        key: &Bytes,
+        after: Index,
+    ) -> Result<(), StateError> {
+        let newest = ReadView::of_layer(id, layer, self.index(), self.time());
+        let old =
+            Lookup::new(&self.transaction).find(&newest, key, |content_type, value| OldValue {
+                bytes: value.len(),
+                document: Some((content_type.to_owned(), value.to_vec())),
+            })?;
+        let Some(old) = old.filter(|old| old.version > after && !old.is_expired) else {
+            return Ok(());
+        };
+        let (content_type, value) = old.taken.document.clone().unwrap_or_default();
+        let effect = Effect::Put { expires: old.expires, content_type, value: value.into() };
+        self.store(id, layer, key, CheckedWrite { old: Some(old), effect, sum: None })
+    }
+
     fn store(
         &mut self,
         layer: LayerId,

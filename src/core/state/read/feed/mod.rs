@@ -28,7 +28,7 @@ use super::read_view::{require_applied, tag_row};
 use crate::state::commits::{index_at, may_have_committed};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{catalog, read, rows};
+use crate::state::{catalog, epochs, read, rows};
 
 /// A change. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -50,6 +50,13 @@ pub struct FeedPage {
     pub caught_up: bool,
     /// The work of reading the page, expressed as the bytes of records that take as long to read.
     pub cost_bytes: u64,
+}
+
+impl FeedCursor {
+    /// The newest index of which its reader has seen something.
+    pub fn read_at(&self) -> Index {
+        self.min_index.max(self.index.saturating_sub(1))
+    }
 }
 
 /// The first bytes of a digest, where a collision does little harm.
@@ -79,6 +86,7 @@ pub fn cursor_after(
         index: index.saturating_add(1),
         scope_id: if scope.name.is_some() { id } else { 0 },
         scope_hash: own_hash(view, scope)?,
+        epoch: epochs::current(view)?,
         min_index: index,
         min_ms: if index == applied.index { applied.time.monotonic_ms } else { 0 },
         ..FeedCursor::default()
@@ -199,8 +207,17 @@ pub fn feed(
     if cursor.index == 0 || cursor.key.len().max(cursor.prefix.len()) > KEY_BYTES_MAX {
         return Err(invalid("is malformed").into());
     }
+    // The refusal must be temporary, so that the reader goes on to the cluster that has taken over.
+    let epoch = epochs::current(view)?;
+    if cursor.epoch > epoch {
+        let message = format!("this cluster was taken over by that of epoch {}", cursor.epoch);
+        return Err(Failure::new(Code::Unavailable, message).hint("stop its nodes").into());
+    }
     // This replica must not be behind the one that sent the previous page.
-    let applied = require_applied(view, cursor.min_index.max(cursor.index - 1))?;
+    let applied = require_applied(view, cursor.read_at())?;
+    if let Some(gap) = epochs::gap_at(view, cursor.read_at())? {
+        return Err(gap.refusal(cursor.read_at()));
+    }
     // The cursor has the commit time of that page's index. Another time means another log.
     if cursor.min_ms > 0 && !may_have_committed(view, cursor.min_index, cursor.min_ms)? {
         let message = format!(
@@ -211,7 +228,14 @@ pub fn feed(
             "if its cluster was started from old disks, the reader has changes that it has lost";
         return Err(Failure::new(Code::Diverged, message).hint(hint).into());
     }
-    reader::read_page(view, scope, cursor, applied, is_latest, size)
+    reader::read_page(
+        view,
+        scope,
+        &FeedCursor { epoch, ..cursor.clone() },
+        applied,
+        is_latest,
+        size,
+    )
 }
 
 /// The refusal of a cursor after which changes up to the index `to` were deleted.

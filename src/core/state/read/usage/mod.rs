@@ -25,8 +25,9 @@ use crate::types::{
 
 const COLLECTIONS_LISTED_MAX: usize = 2_000;
 const HOLDERS_LISTED_MAX: usize = 8;
-/// The store cannot see the size of rows that share one block with others.
-const BLOCK_BYTES: u64 = 16 * KIB as u64;
+/// The store measures in whole blocks, each of 16 KiB or one large row. Less than this counts uncompressed.
+const MEASURED_BYTES_MIN: u64 = 256 * KIB as u64;
+const MEASURED_VERSIONS_MIN: u64 = 16;
 
 pub struct UsageOptions<'a> {
     /// What it may not monitor is left out before files are compared. Otherwise their shared bytes would reveal
@@ -125,7 +126,7 @@ fn parts(view: &dyn View, client: &RegisteredClient) -> Result<Vec<Part>, StateE
 
 fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedBytes, StateError> {
     let size = |range: KeyRange, raw_bytes: u64| -> Result<u64, StateError> {
-        if raw_bytes < BLOCK_BYTES {
+        if raw_bytes < MEASURED_BYTES_MIN || layer.stored.versions < MEASURED_VERSIONS_MIN {
             return Ok(raw_bytes);
         }
         Ok(view.stored_bytes(range.family, &range.start, &range.end)?)

@@ -1,0 +1,322 @@
+//! Gives a restored or recovered state to the only node of a cluster, and remembers which indexes that loses.
+//!
+//! The state continues in a new *epoch*, which is named by its first index. That index is far above all that
+//! the old cluster can have issued, so no version, index or cursor means two things. In between lies a *gap*:
+//!
+//! | indexes | in this cluster | in the old one | reads at them | feeds from them |
+//! |---|---|---|---|---|
+//! | up to `committed` | applied | the same entries | yes | yes |
+//! | up to `applied` | the *tail* of a survivor's log | perhaps other entries | yes | no |
+//! | below `epoch` | nothing | lost writes | no | no |
+//!
+//! Records that the tail has written get a new version, because the old cluster may have given theirs to
+//! other values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::apply::Execution;
+use super::audit::Audit;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::transaction::Transaction;
+use super::{State, files, read, rows};
+use crate::codec::keys::encode_keyring;
+use crate::codec::stored::{self, AtIndex, Cluster, Gap};
+use crate::kv::{Batch, Family, View};
+use crate::pack::PackId;
+use crate::proto::internal::v1::BackupRow;
+use crate::proto::v1::{FileStorage, Remote};
+use crate::types::{
+    ClusterId, Code, ConfState, Failure, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
+    Reply,
+};
+
+/// The distance of an epoch from the last known index, if the clock cannot be used.
+const STEP: Index = 1 << 32;
+/// The nodes of each epoch begin with a round id, above those that the lost past may have assigned.
+const NODE_STEP: u64 = 100;
+
+/// All that a state needs to continue with one new node.
+pub struct NewEpoch {
+    /// See `first_index`.
+    pub epoch: Index,
+    pub node: Node,
+    /// With the keys of only that node.
+    pub keyring: Keyring,
+    pub identity: ClusterIdentity,
+    pub tail: Tail,
+    /// Packs whose content the node could not get.
+    pub lost_packs: BTreeSet<PackId>,
+}
+
+pub enum ClusterIdentity {
+    /// The old cluster may still run, so the new one continues none of its backups, and calls no remote.
+    /// Unless it `keeps_stores`, its node holds the packs that were in object stores.
+    New { cluster: ClusterId, administrator: RegisteredClient, keeps_stores: bool },
+    /// Clients, tokens, remotes, backups and object stores stay as they are.
+    TakeOver,
+}
+
+/// The applied entries that are not known to be committed.
+#[derive(Default)]
+pub struct Tail {
+    /// The index before the first of them; None: there are none.
+    pub after: Option<Index>,
+    /// The records that they have written.
+    keys: BTreeMap<LayerId, BTreeSet<Bytes>>,
+}
+
+impl Tail {
+    /// Takes the writes of entries after the index `committed`.
+    pub fn add(&mut self, committed: Index, batch: &Batch) -> Result<(), StateError> {
+        self.after = Some(committed);
+        for row in batch.family(Family::Records).puts.keys() {
+            if let Key::Record { layer, key, .. } = Key::decode(Family::Records, row)? {
+                self.keys.entry(layer).or_default().insert(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The first index of an epoch that begins now: the Unix time in microseconds. No cluster applies an entry
+/// in each of them, so this is also above the indexes of an earlier restore of the same backup, of which
+/// `last_known` knows nothing. JSON numbers hold it exactly.
+pub fn first_index(last_known: Index, now_unix_ms: u64) -> Index {
+    let by_clock = now_unix_ms.saturating_mul(1_000);
+    if by_clock > last_known { by_clock } else { last_known + STEP }
+}
+
+/// The id of the first node after a take-over.
+pub fn first_node(last_known: u64) -> NodeId {
+    NodeId((last_known + NODE_STEP / 2).next_multiple_of(NODE_STEP) + 1)
+}
+
+/// The gap that a feed from this index would have to cross.
+pub(super) fn gap_at(view: &dyn View, index: Index) -> Result<Option<Gap>, StateError> {
+    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    Ok(gaps.into_iter().find(|gap| gap.committed < index && index < gap.epoch))
+}
+
+/// The first index after the last restore or recovery; 0 if there was none.
+pub(super) fn current(view: &dyn View) -> Result<Index, StateError> {
+    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    Ok(gaps.last().map_or(0, |gap| gap.epoch))
+}
+
+/// The last index up to which this cluster certainly has the history of its predecessor; 0 if it has none.
+pub fn last_common_index(view: &dyn View) -> Result<Index, StateError> {
+    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    Ok(gaps.last().map_or(0, |gap| gap.committed))
+}
+
+/// Fails if only the old cluster had an entry with this index.
+pub fn require_kept(view: &dyn View, index: Index) -> Result<(), RequestError> {
+    match gap_at(view, index)? {
+        Some(gap) if index > gap.applied => Err(gap.refusal(index)),
+        _ => Ok(()),
+    }
+}
+
+impl Gap {
+    pub(super) fn refusal(self, index: Index) -> RequestError {
+        let Gap { committed, epoch, .. } = self;
+        let message = format!(
+            "index {index} is from a lost past: the cluster was recovered or restored, and \
+             continued at index {epoch} after {committed}"
+        );
+        Failure::new(Code::IndexLost, message).into()
+    }
+}
+
+/// The writes that begin the epoch. The log of the node must start at its first index.
+pub fn begin(view: &dyn View, new: &NewEpoch) -> Result<Batch, StateError> {
+    let mut batch = Batch::default();
+    let mut transaction = Transaction::new(view, &mut batch);
+    replace_cluster(view, &mut transaction, new)?;
+    replace_nodes(view, &mut transaction, new)?;
+    reassign_packs(view, &mut transaction, new)?;
+    // An alarm concerns the old nodes, and would keep the new one from building snapshots.
+    transaction.delete(&Key::Scrub);
+    match &new.identity {
+        ClusterIdentity::New { administrator, .. } => {
+            leave_original_alone(view, &mut transaction)?;
+            let name = administrator.name.clone();
+            transaction.put(&Key::Client(name), &stored::Client::from(administrator));
+        }
+        ClusterIdentity::TakeOver => cancel_pruning(view, &mut transaction)?,
+    }
+    let mut state = State::load(&transaction)?;
+    Execution::at(&mut state, transaction, new.epoch).perform_first_entry(new)?;
+    Ok(batch)
+}
+
+fn replace_cluster(
+    view: &dyn View,
+    transaction: &mut Transaction<'_>,
+    new: &NewEpoch,
+) -> Result<(), StateError> {
+    let (mut row, applied) =
+        (rows::required::<Cluster>(view, &Key::Cluster)?, read::applied(view)?);
+    assert!(new.epoch > applied, "an epoch begins after the state");
+    row.gaps.push(Gap { committed: new.tail.after.unwrap_or(applied), applied, epoch: new.epoch });
+    row.keyring = encode_keyring(&new.keyring);
+    if let ClusterIdentity::New { cluster, .. } = new.identity {
+        row.id = cluster.0;
+    }
+    transaction.put(&Key::Cluster, &row);
+    Ok(())
+}
+
+fn delete_all(
+    view: &dyn View,
+    transaction: &mut Transaction<'_>,
+    table: &rows::KeyRange,
+) -> Result<(), StateError> {
+    for row in table.rows(view) {
+        transaction.delete(&Key::decode(Family::Meta, &row?.0)?);
+    }
+    Ok(())
+}
+
+fn replace_nodes(
+    view: &dyn View,
+    transaction: &mut Transaction<'_>,
+    new: &NewEpoch,
+) -> Result<(), StateError> {
+    for table in [rows::nodes().range, rows::pins().range, rows::tokens().range] {
+        delete_all(view, transaction, &table)?;
+    }
+    match new.identity {
+        ClusterIdentity::New { .. } => delete_all(view, transaction, &rows::removed_nodes().range)?,
+        ClusterIdentity::TakeOver => {
+            for old in read::nodes(view)? {
+                transaction.put(&Key::RemovedNode(old.id), &AtIndex { index: new.epoch });
+            }
+        }
+    }
+    let members = ConfState { voters: vec![new.node.id.0], ..ConfState::default() };
+    transaction.put(&Key::ConfState, &stored::ConfState::from(&members));
+    transaction.put(&Key::Node(new.node.id), &stored::Node::from(&new.node));
+    Ok(())
+}
+
+fn reassign_packs(
+    view: &dyn View,
+    transaction: &mut Transaction<'_>,
+    new: &NewEpoch,
+) -> Result<(), StateError> {
+    let leaves_stores = matches!(new.identity, ClusterIdentity::New { keeps_stores: false, .. });
+    let mut totals = FileStorage::default();
+    for (id, mut row) in files::packs(view, |_, _| true)? {
+        if leaves_stores {
+            row.store.clear();
+        }
+        row.is_damaged |= new.lost_packs.contains(&id);
+        let is_held = row.store.is_empty() && !row.is_damaged;
+        row.holders = Vec::from_iter(is_held.then_some(new.node.id.0));
+        row.count_in(&mut totals, 1);
+        transaction.put_message(&Key::Pack(id), &row);
+    }
+    transaction.put_message(&Key::FileStorage, &totals);
+    if leaves_stores {
+        transaction.delete(&Key::FileStores);
+    }
+    Ok(())
+}
+
+/// The point that a prune writes still has its request, which would now delete the points of the lost past.
+fn cancel_pruning(view: &dyn View, transaction: &mut Transaction<'_>) -> Result<(), StateError> {
+    for (url, row) in rows::backups().all(view)? {
+        let row = BackupRow { prune_requested: 0, ..rows::decode_message(row)? };
+        transaction.put_message(&Key::Backup(url), &row);
+    }
+    Ok(())
+}
+
+fn leave_original_alone(
+    view: &dyn View,
+    transaction: &mut Transaction<'_>,
+) -> Result<(), StateError> {
+    delete_all(view, transaction, &rows::access_tokens().range)?;
+    delete_all(view, transaction, &rows::backups().range)?;
+    for (name, row) in rows::remotes().all(view)? {
+        let suspended = Remote { is_suspended: true, ..rows::decode_message(row)? };
+        transaction.put_message(&Key::Remote(name), &suspended);
+    }
+    Ok(())
+}
+
+impl Execution<'_> {
+    fn perform_first_entry(mut self, new: &NewEpoch) -> Result<(), StateError> {
+        let counters = self.state.counters.clone();
+        // With the time of the last entry, this one would take its place among the commit times.
+        self.state.applied.pass_time(self.time().monotonic_ms + 1);
+        // Cursors and `--overwrite` name collections by their ids.
+        self.state.counters.next_layer = new.epoch;
+        let action = match new.identity {
+            ClusterIdentity::TakeOver => "take over",
+            ClusterIdentity::New { .. } => {
+                // No mirror follows the new cluster, so none could ever permit its writes.
+                self.state.counters.lag_guards.clear();
+                "found cluster"
+            }
+        };
+        self.renew_versions(&new.tail)?;
+        self.audit(Some(Audit::access(action, format!("node {}", new.node.id))), &Reply::Done)?;
+        self.close(&counters);
+        Ok(())
+    }
+
+    /// Frozen collections accept no conditional writes, and are left as they are.
+    fn renew_versions(&mut self, tail: &Tail) -> Result<(), StateError> {
+        let Some(committed) = tail.after else { return Ok(()) };
+        for (_, entry) in rows::collections(None).all(&self.transaction)? {
+            let layers = entry.below.iter().map(|below| below.layer).chain([entry.layer]);
+            let keys: BTreeSet<&Bytes> =
+                layers.filter_map(|layer| tail.keys.get(&layer)).flatten().collect();
+            if keys.is_empty() || entry.cut.is_some() {
+                continue;
+            }
+            let mut layer = self.layer(entry.layer)?;
+            for key in keys {
+                self.renew_version(entry.layer, &mut layer, key, committed)?;
+            }
+            self.put_layer(entry.layer, &layer)?;
+        }
+        let may_overdraw = true;
+        match self.charge_growth(may_overdraw) {
+            Err(RequestError::State(error)) => Err(error),
+            // What may overdraw a quota is never refused.
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    #[test]
+    fn a_second_restore_of_a_backup_begins_above_all_that_the_first_has_issued() {
+        let first = first_index(500, NOW_MS);
+        let issued_in_a_minute = first + 60 * 200_000;
+        assert!(first_index(500, NOW_MS + 60_000) > issued_in_a_minute);
+        assert!(first < 1 << 53);
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_does_not_lead_to_old_indexes() {
+        let last = first_index(500, NOW_MS) + 7;
+        assert_eq!(first_index(last, 0), last + STEP);
+    }
+
+    #[test]
+    fn new_nodes_leave_a_distance_to_the_known_ones() {
+        assert_eq!([3, 50, 51, 103].map(|last| first_node(last).0), [101, 101, 201, 201]);
+    }
+}
