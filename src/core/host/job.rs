@@ -62,6 +62,8 @@ pub enum JobId {
     Conditions,
     Collector,
     Scrub,
+    /// Stops the nodes from before a take-over.
+    TakeOver,
     Backup {
         url: String,
     },
@@ -86,6 +88,7 @@ impl JobId {
             JobId::Conditions => ("conditions", String::new()),
             JobId::Collector => ("collector", String::new()),
             JobId::Scrub => ("scrub", String::new()),
+            JobId::TakeOver => ("take-over", String::new()),
             JobId::Backup { url } => ("backup", url.clone()),
             JobId::Link(scope) => ("link", scope.to_string()),
             JobId::Push { target } => ("push", target.clone()),
@@ -100,6 +103,7 @@ impl JobId {
             | JobId::LogRetention
             | JobId::Conditions
             | JobId::Collector
+            | JobId::TakeOver
             | JobId::Link(_)
             | JobId::Push { .. } => Priority::Normal,
         }

@@ -30,7 +30,9 @@ use crate::proto::internal::v1::{ScrubAnswer, ScrubCall};
 use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input};
 use crate::replica::{LiveState, StateView, calls};
-use crate::types::{Code, CommitTime, Consistency, Failure, Index, NodeId, Now, Reply, Request};
+use crate::types::{
+    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Reply, Request,
+};
 
 #[async_trait]
 pub trait Clock: Send + Sync {
@@ -66,6 +68,10 @@ pub trait Host: Clock {
     fn start(&self, priority: Priority, work: BoxFuture<'static, ()>);
     /// Starts the node again, so that it uses a rebuilt state.
     fn restart(&self);
+    /// Stops the node for good, because the cluster has been taken over in this epoch.
+    fn end_replaced(&self, epoch: Index);
+    /// Decrypts the secret of a keyring that contains this node.
+    fn cluster_secret(&self, keyring: &Keyring) -> Result<[u8; 32], Failure>;
 
     /// Passes an input without an answer to the raft core.
     fn report(&self, input: Input);
@@ -82,6 +88,12 @@ pub trait Host: Clock {
 
     /// The other node passes the call to `integrity::answer`.
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
+    /// The node of an earlier epoch at this API address passes the notices to `recovery::accept_notice`.
+    async fn announce(
+        &self,
+        endpoint: &str,
+        notices: &[v1::TakeOverNotice],
+    ) -> Result<Vec<String>, Failure>;
     /// A client of another cluster. It connects when it is first used.
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure>;
     /// The limit on this node's bulk data, bytes per second; 0: none.

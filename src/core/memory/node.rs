@@ -1,5 +1,6 @@
 //! A node of a cluster in memory. There is no raft: a request becomes an entry, which all nodes apply at once.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -27,12 +28,13 @@ use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input, normal_entry};
 use crate::replica::{Live, LiveState};
 use crate::snapshots::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
-use crate::state::{Genesis, State, StepSizes, genesis};
+use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
+use crate::state::{Genesis, State, StepSizes, genesis, read};
 use crate::storage::memory::{MemoryState, MemoryStorage};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
 use crate::types::{
-    Addresses, ClusterId, Code, CommitTime, Committed, Failure, Index, Keyring, Node, NodeId, Now,
-    Payload, RegisteredClient, Reply,
+    Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
+    NodeId, Now, Payload, RegisteredClient, Reply,
 };
 
 const FOUNDER: NodeId = NodeId(1);
@@ -48,6 +50,8 @@ pub struct MemoryHost {
     pub rebuilt: Arc<Mutex<Option<MemoryState>>>,
     /// All that jobs have passed to `Host::report`.
     pub reports: Mutex<Vec<Input>>,
+    /// See `Host::end_replaced`.
+    pub replaced_by: Mutex<Option<Index>>,
     id: NodeId,
     /// All nodes of its cluster.
     members: Arc<Mutex<Vec<Weak<MemoryHost>>>>,
@@ -86,9 +90,25 @@ impl Machine {
         self.resume(db)
     }
 
-    /// Starts a cluster with this state, whose only node must have the id 1.
+    /// Starts a cluster with this state, which must have one node.
     pub fn resume(&self, db: MemoryState) -> Arc<MemoryHost> {
-        self.start_node(FOUNDER, db, Arc::default())
+        let node = read::nodes(&*db.view()).expect("the state is intact")[0].id;
+        self.start_node(node, db, Arc::default())
+    }
+
+    /// Stands for the cluster secret. Each rotation changes it, and each take-over.
+    pub fn secret_of(keyring: &Keyring) -> [u8; 32] {
+        Digest::of([keyring.rotations, keyring.epoch()].map(u64::to_be_bytes).as_flattened()).0
+    }
+
+    /// Makes a restored state that of the cluster whose id consists of this byte.
+    pub fn refound(db: &MemoryState, cluster: u8) -> Result<(), Failure> {
+        let Genesis { cluster, node, keyring, client, .. } = Machine::genesis(cluster);
+        let identity = ClusterIdentity::New { cluster, administrator: client, keeps_stores: false };
+        let (view, tail, lost_packs) = (db.view(), Tail::default(), BTreeSet::new());
+        let epoch = epochs::first_index(read::applied(&*view)?, read::time(&*view)?.unix_ms);
+        let new = NewEpoch { epoch, node, keyring, identity, tail, lost_packs };
+        Ok(db.write(&epochs::begin(&*view, &new)?)?)
     }
 
     /// Starts another node of the cluster of `member`, with a copy of its state.
@@ -108,15 +128,17 @@ impl Machine {
         let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
         let live = Live::new(Some((1, db.clone())), state.register().clone());
         live.health.note_applied(&[state.mark()]);
+        let is_first = members.lock().is_empty();
         let host = Arc::new(MemoryHost {
             db,
             packs: Arc::default(),
-            is_leader: AtomicBool::new(id == FOUNDER),
+            is_leader: AtomicBool::new(is_first),
             is_cut_off: AtomicBool::new(false),
             rebuilt: Arc::default(),
             id,
             members,
             reports: Mutex::default(),
+            replaced_by: Mutex::default(),
             machine: self.0.clone(),
             began: state.time(),
             state: Mutex::new(state),
@@ -281,6 +303,19 @@ impl Host for MemoryHost {
 
     /// The test finds the new state in `rebuilt`.
     fn restart(&self) {}
+
+    fn end_replaced(&self, epoch: Index) {
+        *self.replaced_by.lock() = Some(epoch);
+    }
+
+    fn cluster_secret(&self, keyring: &Keyring) -> Result<[u8; 32], Failure> {
+        Ok(Machine::secret_of(keyring))
+    }
+
+    /// Tests pass notices on by themselves.
+    async fn announce(&self, _: &str, _: &[v1::TakeOverNotice]) -> Result<Vec<String>, Failure> {
+        Err(Failure::new(Code::Unavailable, "nothing listens there"))
+    }
 
     fn report(&self, input: Input) {
         self.reports.lock().push(input);

@@ -11,12 +11,16 @@ use crate::objects::{Objects, PutMode};
 use crate::types::{Code, Failure};
 
 #[derive(Default)]
-pub struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
+pub struct MemoryObjects {
+    content: Mutex<BTreeMap<String, Bytes>>,
+    /// A write fails if the objects would exceed this many bytes.
+    pub capacity: Mutex<Option<usize>>,
+}
 
 impl MemoryObjects {
     /// All objects by name, to inspect or damage them.
     pub fn content(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.0.lock()
+        self.content.lock()
     }
 }
 
@@ -26,6 +30,10 @@ impl Objects for MemoryObjects {
         let mut content = self.content();
         if mode == PutMode::Create && content.contains_key(name) {
             return Err(Failure::new(Code::AlreadyExists, format!("{name} exists")));
+        }
+        let bytes = || content.values().chain(&pieces).map(Bytes::len).sum();
+        if self.capacity.lock().is_some_and(|capacity| capacity < bytes()) {
+            return Err(Failure::new(Code::StoreFailed, "no space left"));
         }
         content.insert(name.to_owned(), pieces.concat().into());
         Ok(())

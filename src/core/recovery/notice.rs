@@ -1,0 +1,122 @@
+//! Stops the nodes of an old epoch that return after a take-over.
+//!
+//! They trust neither the new nodes nor the new certificate authority. So the new leader keeps sending a
+//! *notice* to their addresses, which proves that its sender knows their cluster secret.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+
+use crate::host::{Host, Job, JobStep};
+use crate::limits::{NODES_MAX, NOTICES_MAX};
+use crate::proto::internal::v1::{Authority, TakeOver};
+use crate::proto::v1::TakeOverNotice;
+use crate::state::read;
+use crate::types::{Code, Failure, Index, Keyring};
+
+const PAUSE_MS: u64 = 1_000;
+/// A node that returns later than this is still refused, but no longer stopped.
+const ANNOUNCED_MS: u64 = 90 * 24 * 3_600_000;
+
+fn proof(secret: &[u8], epoch: Index) -> blake3::Hash {
+    let key = blake3::derive_key("ratoon 2026-12 notice of a take-over", secret);
+    blake3::keyed_hash(&key, &epoch.to_be_bytes())
+}
+
+/// What a successor of this cluster needs to know.
+pub fn authority_of(host: &Arc<dyn Host>) -> Result<Authority, Failure> {
+    let keyring = host.live().register().keyring.clone();
+    let secret = host.cluster_secret(&keyring)?.to_vec().into();
+    let endpoints = read::nodes(&*host.state()?)?.into_iter().map(|node| node.addresses.api);
+    Ok(Authority { keyring: Some((*keyring).clone()), secret, endpoints: endpoints.collect() })
+}
+
+/// What the keyring of a new epoch remembers. `authorities` are those that the old nodes may have, the newest
+/// first. The nodes of still earlier epochs go on getting their notices.
+pub fn take_over(epoch: Index, now_unix_ms: u64, authorities: &[Authority]) -> TakeOver {
+    let mut new = TakeOver { epoch, unix_ms: now_unix_ms, ..TakeOver::default() };
+    for Authority { keyring, secret, endpoints } in authorities {
+        let Keyring { ca_certificate, take_over, .. } = keyring.clone().unwrap_or_default();
+        let proof = proof(secret, epoch).as_bytes().to_vec().into();
+        let (own, earlier) =
+            (TakeOverNotice { epoch, proof, ca_certificate }, take_over.unwrap_or_default());
+        add_new(&mut new.notices, [own].into_iter().chain(earlier.notices), NOTICES_MAX);
+        add_new(&mut new.endpoints, endpoints.iter().cloned().chain(earlier.endpoints), NODES_MAX);
+    }
+    new
+}
+
+fn add_new<T: PartialEq>(list: &mut Vec<T>, items: impl Iterator<Item = T>, count_max: usize) {
+    for item in items {
+        if !list.contains(&item) && list.len() < count_max {
+            list.push(item);
+        }
+    }
+}
+
+/// Stops this node for good if one of the notices is about its epoch. Returns the API addresses of the nodes
+/// that it knows, of which the sender may not have heard.
+///
+/// Only the present secret counts. With an earlier one, the thief of a disk could stop the cluster even after
+/// a rotation.
+pub fn accept_notice(
+    host: &Arc<dyn Host>,
+    notices: &[TakeOverNotice],
+) -> Result<Vec<String>, Failure> {
+    let keyring = host.live().register().keyring.clone();
+    let secret = host.cluster_secret(&keyring)?;
+    let is_valid = |notice: &&TakeOverNotice| {
+        notice.epoch > keyring.epoch() && proof(&secret, notice.epoch) == notice.proof[..]
+    };
+    let Some(notice) = notices.iter().find(is_valid) else {
+        let message = "this is no proof that another cluster has taken over";
+        return Err(Failure::new(Code::Unauthenticated, message));
+    };
+    // A node without a readable state must stop, too.
+    let nodes = host.state().ok().and_then(|view| read::nodes(&*view).ok()).unwrap_or_default();
+    host.end_replaced(notice.epoch);
+    Ok(nodes.into_iter().map(|node| node.addresses.api).collect())
+}
+
+/// The leader's job that sends the notices.
+pub struct Announcer {
+    host: Arc<dyn Host>,
+    /// Addresses that old nodes have named.
+    learned: BTreeSet<String>,
+}
+
+impl Announcer {
+    pub fn new(host: Arc<dyn Host>) -> Announcer {
+        Announcer { host, learned: BTreeSet::new() }
+    }
+}
+
+#[async_trait]
+impl Job for Announcer {
+    /// An address that has answered is called again, because another old node may get it next.
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        let host = &self.host;
+        let take_over = host.live().register().keyring.take_over.clone().unwrap_or_default();
+        if host.now().unix_ms > take_over.unix_ms + ANNOUNCED_MS {
+            return Ok(JobStep::Finished);
+        }
+        let mut endpoints: BTreeSet<&String> =
+            take_over.endpoints.iter().chain(&self.learned).collect();
+        for node in read::nodes(&*host.state()?)? {
+            endpoints.remove(&node.addresses.api);
+        }
+        let calls = endpoints.iter().map(|endpoint| host.announce(endpoint, &take_over.notices));
+        let mut named = Vec::new();
+        for (endpoint, answer) in endpoints.iter().zip(join_all(calls).await) {
+            // No answer is the normal case: the node is gone.
+            let Ok(known) = answer else { continue };
+            slog::warn!(host.logger(), "stopped a node from before the take-over";
+                "address" => endpoint);
+            named.extend(known);
+        }
+        self.learned.extend(named.into_iter().take(NODES_MAX.saturating_sub(self.learned.len())));
+        Ok(JobStep::Idle { pause_ms: PAUSE_MS })
+    }
+}

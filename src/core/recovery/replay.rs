@@ -1,0 +1,112 @@
+//! Applies the whole log of a node that has outlived the majority.
+
+use crate::codec::{decode_entry, decode_request};
+use crate::kv::{Batch, View};
+use crate::limits::MIB;
+use crate::proto::internal::v1::LoggedEntry;
+use crate::raft::logged_entry;
+use crate::state::State;
+use crate::state::epochs::Tail;
+use crate::storage::{LogStorage, StateStorage};
+use crate::types::{Code, Command, Committed, ConfState, Failure, Index, Payload, Term};
+
+const READ_BYTES: u64 = 4 * MIB as u64;
+
+/// What a node has. Of several survivors, the best has the highest `(term, index)`, as in an election.
+pub struct Survivor {
+    /// Of the last entry.
+    pub term: Term,
+    pub index: Index,
+    pub tail: Tail,
+    /// Why the entries after `index` could not be read.
+    pub damage: Option<String>,
+}
+
+impl Survivor {
+    /// A node that has only its state, because its log cannot be opened.
+    pub fn without_log(view: &dyn View, damage: String) -> Result<Survivor, Failure> {
+        let state = State::load(view)?;
+        let (term, index) = (state.applied_term(), state.applied());
+        Ok(Survivor { term, index, tail: Tail::default(), damage: Some(damage) })
+    }
+}
+
+/// Also applies the entries that the node does not know to be committed: a majority may have had them, and
+/// the leader may have acknowledged them.
+pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survivor, Failure> {
+    let mut state = State::load(&*db.view())?;
+    if state.applied() < log.start().index {
+        let message = "the log of this node begins after its state";
+        return Err(Failure::new(Code::Corrupt, message).hint("use another survivor, or a backup"));
+    }
+    let committed = log.hard_state().commit.max(state.applied());
+    let (mut tail, mut damage, mut read_bytes) = (Tail::default(), None, READ_BYTES);
+    while state.applied() < log.last_index() && damage.is_none() {
+        let is_tail = state.applied() >= committed;
+        let last = if is_tail { log.last_index() } else { committed.min(log.last_index()) };
+        let entries = match log.entries(state.applied() + 1, last + 1, read_bytes) {
+            Ok(entries) => entries,
+            // The entries before the damaged one can still be read singly.
+            Err(_) if read_bytes > 0 => {
+                read_bytes = 0;
+                continue;
+            }
+            Err(error) => {
+                damage = Some(error.to_string());
+                continue;
+            }
+        };
+        let mut batch = Batch::default();
+        for entry in entries {
+            let logged = logged_entry(&entry)
+                .map_err(|error| Failure::new(Code::Corrupt, error.to_string()))?;
+            let entry = logged.committed(&state);
+            state.apply(&db.latest(), &mut batch, &entry)?;
+        }
+        if is_tail {
+            tail.add(committed, &batch)?;
+        }
+        db.write(&batch)?;
+    }
+    Ok(Survivor { term: state.applied_term(), index: state.applied(), tail, damage })
+}
+
+impl LoggedEntry {
+    /// Converts the entry to the form in which it is applied to `state`.
+    pub fn committed(self, state: &State) -> Committed {
+        let payload = if self.is_conf_change {
+            let conf_state = self.members_after(state.conf_state().clone());
+            Payload::ConfChange { context: self.data, conf_state }
+        } else if self.data.is_empty() {
+            Payload::Empty
+        } else {
+            Payload::Command(self.data)
+        };
+        Committed { index: self.index, term: self.term, payload }
+    }
+
+    /// The membership after this entry. A replay runs without raft, which would normally compute
+    /// it.
+    fn members_after(&self, mut members: ConfState) -> ConfState {
+        let request =
+            decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
+        let ConfState { voters, learners, .. } = &mut members;
+        let mut remove = |node: u64| {
+            voters.retain(|id| *id != node);
+            learners.retain(|id| *id != node);
+        };
+        match request.map(|request| request.command) {
+            Ok(Command::AddLearner(change)) => {
+                remove(change.node);
+                learners.push(change.node);
+            }
+            Ok(Command::PromoteNode(change)) => {
+                remove(change.node);
+                voters.push(change.node);
+            }
+            Ok(Command::RemoveNode(change)) => remove(change.node),
+            _ => {}
+        }
+        members
+    }
+}
