@@ -8,20 +8,23 @@
 //! 3. `replay` applies the log from there to the point. A *segment* is an object with some entries.
 //! 4. `packs` or `chunks` supply the content of users' files.
 //!
+//! If an object turns out to be lost, `avoid_losses` plans again without it. The new plan may reach the same
+//! point from an earlier snapshot, or only an earlier point.
+//!
 //! That content is cut into *chunks*, which are stored in objects called *packs*. A *list* is a
 //! chunk that names other chunks, and is stored in the state instead.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::lock::Mutex;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use prost::Message;
 
-use super::store::{ObjectSnapshotStore, damaged};
+use super::store::{ObjectSnapshotStore, damaged, data_name};
 use super::timeline::{Timeline, restore_points};
-use crate::codec::{decode_entry, decode_request};
 use crate::fault::{self, Point};
 use crate::files::{Chunk, ChunkRef, ChunkSource, PackId};
 use crate::kv::{Batch, View};
@@ -31,7 +34,7 @@ use crate::proto::internal::v1::{
 };
 use crate::state::{State, StateError, backups, files};
 use crate::storage::StateStorage;
-use crate::types::{Code, Command, Committed, ConfState, Failure, Moment, Payload};
+use crate::types::{Code, Failure, Moment};
 
 /// Concurrent reads of large objects.
 const READS: usize = 4;
@@ -41,9 +44,23 @@ const CACHED_PACKS: usize = 4;
 /// The plan for one restore point. It is made from a manifest, and never from a listing.
 pub struct Restore {
     pub point: BackupPoint,
+    /// The point that the caller has chosen. It is later than `point` if it needs a lost object.
+    pub wanted: BackupPoint,
     pub store: ObjectSnapshotStore,
-    /// The points up to the chosen one, with their contents.
+    /// The points up to `point`, with their contents.
     timeline: Timeline,
+    /// The objects that reads have found missing or damaged.
+    lost: parking_lot::Mutex<Vec<ObjectRef>>,
+}
+
+/// The packs that a restored state needs.
+#[derive(Default)]
+pub struct RestoredPacks {
+    pub stored: Vec<(PackId, PackRow, ObjectRef)>,
+    /// The backup has no object for them.
+    pub lacking: BTreeSet<PackId>,
+    /// The same, because the cluster had lost them before.
+    pub damaged: BTreeSet<PackId>,
 }
 
 impl Restore {
@@ -60,11 +77,68 @@ impl Restore {
         };
         let newest =
             restore_points(&manifest.points).into_iter().rfind(|(_, point)| is_early_enough(point));
-        let (position, point) = newest.ok_or_else(|| {
+        let (position, wanted) = newest.ok_or_else(|| {
             Failure::new(Code::BackupNotFound, "no complete backup has this moment")
         })?;
-        let timeline = store.load(manifest.points[..=position].to_vec()).await?;
-        Ok(Restore { point: point.clone(), store: store.clone(), timeline })
+        let (timeline, lost) = store.load(manifest.points[..=position].to_vec()).await?;
+        let (point, wanted, store) = (wanted.clone(), wanted.clone(), store.clone());
+        let mut plan = Restore { point, wanted, store, timeline, lost: lost.into() };
+        plan.choose_point().map(|()| plan)
+    }
+
+    /// Goes back to the newest point that can be restored.
+    fn choose_point(&mut self) -> Result<(), Failure> {
+        let summaries = self.timeline.summaries();
+        let Some((position, point)) = restore_points(&summaries).pop() else {
+            let message = format!(
+                "the backup is damaged: every restore point up to index {} needs {}",
+                self.wanted.index,
+                self.lost_objects().join(" or ")
+            );
+            let hint = "use a later point, another copy of the backup, or `ratoon recover`";
+            return Err(Failure::new(Code::Corrupt, message).hint(hint));
+        };
+        self.point = point.clone();
+        self.timeline.points.truncate(position + 1);
+        Ok(())
+    }
+
+    /// Plans again without the objects that reads have found lost. Returns false if the plan has used none.
+    pub fn avoid_losses(&mut self) -> Result<bool, Failure> {
+        let (used, mut lost) = (self.timeline.objects(), self.lost.lock().clone());
+        lost.retain(|object| used.contains(object));
+        lost.iter().for_each(|object| self.timeline.replace(object, None));
+        self.choose_point().map(|()| !lost.is_empty())
+    }
+
+    /// The names of the objects that were found missing or damaged so far.
+    pub fn lost_objects(&self) -> Vec<String> {
+        self.lost.lock().iter().map(|object| data_name(object.id())).collect()
+    }
+
+    /// Fails if only an earlier point than the wanted one can be restored.
+    pub fn require_wanted(&self) -> Result<(), Failure> {
+        if self.point.index == self.wanted.index {
+            return Ok(());
+        }
+        let (lost, index) = (self.lost_objects().join(", "), self.point.index);
+        Err(damaged(format!("without {lost}, it reaches only index {index}")))
+    }
+
+    /// Reads and verifies an object. None: it is missing or damaged.
+    pub async fn read_if_intact(&self, object: &ObjectRef) -> Result<Option<Bytes>, Failure> {
+        match self.read_one(object.clone()).await {
+            Err(Failure { code: Code::Corrupt, .. }) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    async fn read_one(&self, object: ObjectRef) -> Result<Bytes, Failure> {
+        let read = self.store.read(&object).await;
+        if let Err(Failure { code: Code::Corrupt, .. }) = read {
+            self.lost.lock().push(object);
+        }
+        read
     }
 
     /// The files of the snapshot.
@@ -74,9 +148,7 @@ impl Restore {
 
     /// All objects of this point and of the earlier ones.
     pub fn objects(&self) -> Vec<ObjectRef> {
-        let by_id: BTreeMap<_, _> =
-            self.timeline.objects().into_iter().map(|object| (object.id(), object)).collect();
-        by_id.into_values().collect()
+        self.timeline.distinct_objects()
     }
 
     /// Reads and verifies objects, in order.
@@ -84,9 +156,7 @@ impl Restore {
         &self,
         objects: Vec<ObjectRef>,
     ) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {
-        stream::iter(objects)
-            .map(move |object| async move { self.store.read(&object).await })
-            .buffered(READS)
+        stream::iter(objects).map(|object| self.read_one(object)).buffered(READS)
     }
 
     /// Applies the log up to the point, and checks the result. `db` must have the state of the
@@ -96,10 +166,9 @@ impl Restore {
         let later =
             self.timeline.points.iter().filter(|point| point.summary.index > state.applied());
         let segments: Vec<_> = later.flat_map(|point| point.contents.log.clone()).collect();
-        let mut segments = stream::iter(segments)
-            .map(|segment| self.store.decode::<LogSegment>(segment))
-            .buffered(READS);
-        while let Some(LogSegment { entries }) = segments.try_next().await? {
+        let mut segments = self.read(segments);
+        while let Some(segment) = segments.try_next().await? {
+            let LogSegment { entries } = LogSegment::decode(segment).map_err(damaged)?;
             apply(&mut state, db, entries)?;
             fault::point(Point::RestoreReplayed);
         }
@@ -109,20 +178,16 @@ impl Restore {
         Ok(())
     }
 
-    /// The packs that the restored state needs, with their objects in the backup. Also returns how
-    /// many the backup lacks because they were already damaged in the cluster.
-    pub fn packs(&self, view: &dyn View) -> Result<(Vec<RestoredPack>, u64), Failure> {
-        let mut stored = self.timeline.packs();
-        let mut packs = Vec::new();
-        let mut lost = 0;
+    pub fn packs(&self, view: &dyn View) -> Result<RestoredPacks, Failure> {
+        let (mut objects, mut packs) = (self.timeline.packs(), RestoredPacks::default());
         for (id, row) in files::packs(view, |_, _| true)? {
-            match stored.remove(&id.to_bytes()) {
-                Some(object) => packs.push((id, row, object)),
-                None if row.is_damaged => lost += 1,
-                None => return Err(lacks_pack(id)),
+            match objects.remove(&id.to_bytes()) {
+                Some(object) => packs.stored.push((id, row, object)),
+                None if row.is_damaged => packs.damaged.extend([id]),
+                None => packs.lacking.extend([id]),
             }
         }
-        Ok((packs, lost))
+        Ok(packs)
     }
 
     /// The content of the files in the restored state.
@@ -136,7 +201,12 @@ impl Restore {
     }
 }
 
-pub type RestoredPack = (PackId, PackRow, ObjectRef);
+impl RestoredPacks {
+    /// Fails if the backup lacks content that the cluster had.
+    pub fn require_complete(&self) -> Result<(), Failure> {
+        self.lacking.first().map_or(Ok(()), |id| Err(lacks_pack(*id)))
+    }
+}
 
 fn apply(
     state: &mut State,
@@ -152,46 +222,6 @@ fn apply(
         }
     }
     Ok(db.write(&batch)?)
-}
-
-impl LoggedEntry {
-    /// Converts the entry to the form in which it is applied to `state`.
-    pub fn committed(self, state: &State) -> Committed {
-        let payload = if self.is_conf_change {
-            let conf_state = self.members_after(state.conf_state().clone());
-            Payload::ConfChange { context: self.data, conf_state }
-        } else if self.data.is_empty() {
-            Payload::Empty
-        } else {
-            Payload::Command(self.data)
-        };
-        Committed { index: self.index, term: self.term, payload }
-    }
-
-    /// The membership after this entry. A restore runs without raft, which would normally compute
-    /// it.
-    fn members_after(&self, mut members: ConfState) -> ConfState {
-        let request =
-            decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
-        let ConfState { voters, learners, .. } = &mut members;
-        let mut remove = |node: u64| {
-            voters.retain(|id| *id != node);
-            learners.retain(|id| *id != node);
-        };
-        match request.map(|request| request.command) {
-            Ok(Command::AddLearner(change)) => {
-                remove(change.node);
-                learners.push(change.node);
-            }
-            Ok(Command::PromoteNode(change)) => {
-                remove(change.node);
-                voters.push(change.node);
-            }
-            Ok(Command::RemoveNode(change)) => remove(change.node),
-            _ => {}
-        }
-        members
-    }
 }
 
 /// Reads the chunks of a restored state directly from the backup.

@@ -3,14 +3,17 @@
 //! - A *data object* is immutable. Its name is `data/<job>-<serial>`, after the job that wrote it. An
 //!   `ObjectRef` holds these two numbers, and the digest of the content.
 //! - A *manifest* lists the restore *points*, and refers to their data objects. Its name is
-//!   `manifests/<number>`, and the highest number is the valid one. It is stored as:
+//!   `manifests/<number>`, and the intact one with the highest number counts. It is stored as:
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 1 | `FORMAT` |
 //! | any | the message `BackupManifest` |
 //! | 32 | the checksum: the digest of all bytes before it |
+//!
+//! The object `reserve` only takes space, which pruning can use when the store is full.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,8 +29,11 @@ use crate::types::{Code, Digest, Failure};
 
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";
+pub(super) const RESERVE: &str = "reserve";
+/// A reader gives up after this many damaged manifests. With a wrong key, all look damaged.
+const DAMAGED_MANIFESTS_MAX: usize = 8;
 /// Changes with the format of any object, log entry or row.
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 /// A store may give a wrong answer once. An object counts as missing or damaged after this many reads.
 const ATTEMPTS: usize = 3;
 /// Concurrent requests for small objects.
@@ -36,6 +42,17 @@ pub(super) const SMALL_REQUESTS: usize = 16;
 /// Snapshots in an object store, with what is needed to bring them up to date.
 #[derive(Clone)]
 pub struct ObjectSnapshotStore(pub Arc<dyn Objects>);
+
+/// What a store has of its manifests.
+#[derive(Default)]
+pub struct Manifests {
+    /// The newest intact one.
+    pub newest: Option<BackupManifest>,
+    /// The names of later ones.
+    pub damaged: Vec<String>,
+    /// The highest number that is taken; 0: none.
+    pub(super) last_number: u64,
+}
 
 pub(super) fn manifest_name(number: u64) -> String {
     format!("{MANIFESTS}/{number:012}")
@@ -53,7 +70,7 @@ pub(super) fn data_id(name: &str) -> Option<(u64, u64)> {
 
 pub(super) fn damaged(problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Corrupt, format!("the backup is damaged: {problem}"))
-        .hint("if it was being pruned, try again; otherwise use another restore point, and write new backups to another URL")
+        .hint("if it was being pruned, try again; a restore with --allow-missing gives all that is intact")
 }
 
 /// The bytes of a stored manifest before its checksum. None if the checksum is missing or wrong.
@@ -85,6 +102,14 @@ impl ObjectSnapshotStore {
             }
         }
         Err(failure)
+    }
+
+    /// Whether an object is missing or damaged. Fails if the store does not tell.
+    pub(super) async fn is_lost(&self, object: &ObjectRef) -> Result<bool, Failure> {
+        match self.read(object).await {
+            Err(Failure { code: Code::Corrupt, .. }) => Ok(true),
+            read => read.map(|_| false),
+        }
     }
 
     pub(super) async fn contains(&self, name: &str) -> Result<bool, Failure> {
@@ -126,17 +151,58 @@ impl ObjectSnapshotStore {
         Ok(self.0.list(MANIFESTS).await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// The newest manifest, whose number is at least `known`. A listing may be incomplete, so this reads
-    /// on from the highest listed number until a manifest is missing.
-    pub async fn newest(&self, known: u64) -> Result<Option<BackupManifest>, Failure> {
-        let highest_listed = self.manifest_numbers().await?.into_iter().max().unwrap_or(0);
-        let mut number = highest_listed.max(known).max(1);
-        let mut newest = None;
-        while let Some(manifest) = self.manifest(number).await? {
-            newest = Some(manifest);
-            number += 1;
+    /// Like `manifest`, but believes only after several reads that it is missing or damaged.
+    async fn expected_manifest(&self, number: u64) -> Result<Option<BackupManifest>, Failure> {
+        for _ in 1..ATTEMPTS {
+            if let Ok(Some(manifest)) = self.manifest(number).await {
+                return Ok(Some(manifest));
+            }
         }
-        Ok(newest)
+        self.manifest(number).await
+    }
+
+    /// The newest intact manifest. `known` is the number of one that was written.
+    pub async fn newest(&self, known: u64) -> Result<Option<BackupManifest>, Failure> {
+        Ok(self.manifests(known).await?.newest)
+    }
+
+    /// Fails if there are manifests, and none is intact.
+    pub async fn manifests(&self, known: u64) -> Result<Manifests, Failure> {
+        let found = self.search_manifests(known).await?;
+        let is_complete = found.damaged.is_empty() && found.last_number >= known;
+        // If a volume was away for a moment, only the beginning of the search has missed it.
+        if is_complete { Ok(found) } else { self.search_manifests(known).await }
+    }
+
+    async fn search_manifests(&self, known: u64) -> Result<Manifests, Failure> {
+        let mut numbers = BTreeSet::from_iter(self.manifest_numbers().await?);
+        numbers.extend([known.saturating_sub(1), known].into_iter().filter(|number| *number > 0));
+        // A listing may be incomplete.
+        let mut next = numbers.last().map_or(1, |last| last + 1);
+        while self.0.contains(&manifest_name(next)).await? {
+            numbers.insert(next);
+            next += 1;
+        }
+        let (mut found, mut first_failure) = (Manifests::default(), None);
+        for number in numbers.into_iter().rev() {
+            match self.expected_manifest(number).await {
+                Ok(None) => continue,
+                Ok(intact) => found.newest = intact,
+                Err(failure @ Failure { code: Code::Corrupt, .. }) => {
+                    first_failure.get_or_insert(failure);
+                    found.damaged.push(manifest_name(number));
+                }
+                Err(failure) => return Err(failure),
+            }
+            found.last_number = found.last_number.max(number);
+            if found.newest.is_some() || found.damaged.len() == DAMAGED_MANIFESTS_MAX {
+                break;
+            }
+        }
+        match first_failure {
+            Some(failure) if found.newest.is_none() => Err(failure),
+            _ => Ok(found),
+        }
     }
 
     /// Stores a manifest, unless its number is taken. Returns the one that has this number afterwards.
@@ -158,12 +224,24 @@ impl ObjectSnapshotStore {
         }
     }
 
-    /// Reads the contents of the points that a manifest lists.
-    pub(super) async fn load(&self, summaries: Vec<BackupPoint>) -> Result<Timeline, Failure> {
+    /// Reads the contents of the points that a manifest lists. Also returns those that are lost; their
+    /// points remain as empty ones.
+    pub(super) async fn load(
+        &self,
+        summaries: Vec<BackupPoint>,
+    ) -> Result<(Timeline, Vec<ObjectRef>), Failure> {
         let points = stream::iter(summaries).map(|summary| async move {
-            let contents = self.decode(summary.contents.clone().unwrap_or_default()).await?;
-            Ok::<_, Failure>(Point { summary, contents })
+            let object = summary.contents.clone().unwrap_or_default();
+            match self.decode(object.clone()).await {
+                Ok(contents) => Ok((Point { summary, contents }, None)),
+                Err(Failure { code: Code::Corrupt, .. }) => {
+                    Ok((Point::emptied(summary), Some(object)))
+                }
+                Err(failure) => Err(failure),
+            }
         });
-        Ok(Timeline { points: points.buffered(SMALL_REQUESTS).try_collect().await? })
+        let (points, lost): (Vec<_>, Vec<_>) =
+            points.buffered(SMALL_REQUESTS).try_collect().await?;
+        Ok((Timeline { points }, lost.into_iter().flatten().collect()))
     }
 }

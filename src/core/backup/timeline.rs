@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::files::PackId;
 use crate::proto::internal::v1::{BackupPoint, ObjectRef, PointContents};
 use crate::types::Index;
 
@@ -76,6 +77,33 @@ fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64)
 }
 
 impl Point {
+    /// A point whose contents are lost.
+    pub fn emptied(summary: BackupPoint) -> Point {
+        let (has_log, has_snapshot, has_packs) = (false, false, false);
+        let summary = BackupPoint { contents: None, has_log, has_snapshot, has_packs, ..summary };
+        Point { summary, contents: PointContents::default() }
+    }
+
+    /// See `Timeline::replace`.
+    fn replace(&mut self, lost: &ObjectRef, pack: Option<&ObjectRef>) {
+        let before = self.contents.clone();
+        let PointContents { log, snapshot, added_packs, .. } = &mut self.contents;
+        if log.contains(lost) {
+            log.clear();
+            self.summary.has_log = false;
+        }
+        // The other parts stay, so that the next snapshot need not store them again.
+        snapshot.retain(|part| !part.pieces.contains(lost));
+        self.summary.has_snapshot &= snapshot.len() == before.snapshot.len();
+        for stored in added_packs.iter_mut().filter(|stored| stored.object.as_ref() == Some(lost)) {
+            stored.object = pack.cloned();
+        }
+        added_packs.retain(|stored| stored.object.is_some());
+        if self.contents != before || self.summary.contents.as_ref() == Some(lost) {
+            self.summary.contents = None;
+        }
+    }
+
     /// Returns the contents for a change, and marks them as not stored.
     pub fn edit(&mut self) -> &mut PointContents {
         self.summary.contents = None;
@@ -148,6 +176,25 @@ impl Timeline {
             objects.extend(contents.added_packs.iter().filter_map(|pack| pack.object.clone()));
         }
         objects
+    }
+
+    /// The same, each once, in the order of their names.
+    pub fn distinct_objects(&self) -> Vec<ObjectRef> {
+        let by_id: BTreeMap<_, _> =
+            self.objects().into_iter().map(|object| (object.id(), object)).collect();
+        by_id.into_values().collect()
+    }
+
+    /// The pack that an object contains, if it is one.
+    pub fn pack_in(&self, object: &ObjectRef) -> Option<PackId> {
+        let mut packs = self.points.iter().flat_map(|point| &point.contents.added_packs);
+        PackId::from_bytes(&packs.find(|pack| pack.object.as_ref() == Some(object))?.id)
+    }
+
+    /// Removes every reference to a lost object. `pack`: an object with the same pack. Points that needed
+    /// its log or its snapshot are no restore points afterwards.
+    pub fn replace(&mut self, lost: &ObjectRef, pack: Option<ObjectRef>) {
+        self.points.iter_mut().for_each(|point| point.replace(lost, pack.as_ref()));
     }
 
     /// Merges the points that are no longer wanted into their successors. The newest restore point stays

@@ -25,7 +25,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::BackupError;
-use super::store::{DATA, ObjectSnapshotStore, data_id, data_name, manifest_name};
+use super::store::{
+    DATA, Manifests, ObjectSnapshotStore, RESERVE, data_id, data_name, manifest_name,
+};
 use super::timeline::{Point, Timeline, restore_points};
 use super::uploader::Uploader;
 use crate::fault;
@@ -34,11 +36,13 @@ use crate::host::{Host, Route};
 use crate::kv::View;
 use crate::limits::MIB;
 use crate::manifest::Part;
+use crate::objects::PutMode;
 use crate::proto::internal::v1::{
     BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
 };
 use crate::proto::v1::Backup;
 use crate::raft::{Answer, ClientRequest, logged_entry};
+use crate::recovery;
 use crate::snapshots::PartReader;
 use crate::state::{backups, files, read};
 use crate::types::{Code, Failure, Index};
@@ -48,10 +52,14 @@ const PIECE_CHUNKS: usize = 8;
 /// A new snapshot is due when the log since the last is larger than this, and than half of that snapshot.
 const LOG_BYTES_MIN: u64 = 256 * MIB as u64;
 const SEGMENT_BYTES_MAX: u64 = 8 * MIB as u64;
+/// For two manifests, and for the blocks that a file system wastes.
+const RESERVE_BYTES_MIN: usize = MIB / 8;
+/// The lists of points may grow by this much before the reserve is written again.
+const RESERVE_BYTES_SPARE: usize = RESERVE_BYTES_MIN / 8;
 
 pub(super) struct Writer {
-    host: Arc<dyn Host>,
-    uploader: Uploader,
+    pub host: Arc<dyn Host>,
+    pub uploader: Uploader,
     pub timeline: Timeline,
     /// The last manifest, without its points.
     pub manifest: BackupManifest,
@@ -68,6 +76,8 @@ pub(super) struct Writer {
     last_unreferenced: BTreeSet<String>,
     /// A snapshot was completed since the last inspection.
     pub has_new_snapshot: bool,
+    /// Objects whose content is to be checked; see `healing.rs`.
+    pub unread: Vec<ObjectRef>,
 }
 
 /// A snapshot that is being stored. Its parts stay readable, even if the node deletes it.
@@ -95,16 +105,36 @@ struct Backlog {
 }
 
 /// What a listing of the store shows.
-pub(super) enum Inspection {
-    /// Restores need this object, and the store lacks it.
-    Missing(String),
-    /// The store has all that restores need. It also has these objects, which no manifest will need
-    /// again.
-    Complete { unreferenced: BTreeSet<String> },
+pub(super) struct Inspection {
+    /// Restores need these objects, and the store seems to lack them.
+    pub missing: Vec<ObjectRef>,
+    /// No manifest will need these again.
+    pub unreferenced: BTreeSet<String>,
 }
 
 fn unavailable(error: impl ToString) -> Failure {
     Failure::new(Code::Unavailable, error.to_string())
+}
+
+fn of_other_cluster(backup: &Backup) -> BackupError {
+    let message = format!("{} has the backups of another cluster", backup.url);
+    let hint = "use another prefix; without --take-over, a restored cluster is a new one";
+    Failure::new(Code::WrongCluster, message).hint(hint).into()
+}
+
+fn not_found(host: &Arc<dyn Host>, backup: &Backup) -> BackupError {
+    let message = format!("node {} does not find the earlier backups at {}", host.id(), backup.url);
+    let hint =
+        "all nodes must see the same directory; if they were deleted, run `ratoon backup forget`";
+    Failure::new(Code::BackupNotFound, message).hint(hint).into()
+}
+
+impl BackupManifest {
+    /// That of the cluster which has written it.
+    pub fn epoch(&self) -> Index {
+        let keyring = self.authority.as_ref().and_then(|authority| authority.keyring.as_ref());
+        keyring.map_or(0, |keyring| keyring.epoch())
+    }
 }
 
 /// The first applied entries after an index, up to `to`. None: the log no longer has them.
@@ -223,42 +253,83 @@ impl Writer {
         backup: &Backup,
         session: Index,
     ) -> Result<Writer, BackupError> {
-        let cluster = Bytes::copy_from_slice(&read::cluster(&*host.state()?)?.0.0);
+        let (cluster, keyring) = read::cluster(&*host.state()?)?;
+        let (cluster, progress) =
+            (Bytes::copy_from_slice(&cluster.0), backup.progress.clone().unwrap_or_default());
         // The number of the last manifest that the cluster has recorded; 0 if there is none.
-        let known = backup.progress.as_ref().map_or(0, |progress| progress.manifest);
-        let mut manifest = match store.newest(known).await? {
-            Some(manifest) if manifest.cluster != cluster => {
-                let message = format!("{} has the backups of another cluster", backup.url);
-                let hint = "use another prefix; a restored cluster is a new one";
-                return Err(Failure::new(Code::WrongCluster, message).hint(hint).into());
+        let known = progress.manifest;
+        let Manifests { newest, last_number, .. } = store.manifests(known).await?;
+        let mut manifest = match newest {
+            Some(manifest) if manifest.cluster != cluster => return Err(of_other_cluster(backup)),
+            Some(manifest) if manifest.epoch() > keyring.epoch() => {
+                host.end_replaced(manifest.epoch());
+                return Err(BackupError::Superseded);
             }
             Some(manifest) if manifest.job >= session => return Err(BackupError::Superseded),
-            Some(manifest) => manifest,
+            Some(manifest) if last_number + 1 >= known => manifest,
             None if known == 0 => BackupManifest { cluster, ..BackupManifest::default() },
-            None => {
-                let node = host.id();
-                let url = &backup.url;
-                let message = format!("node {node} does not find the earlier backups at {url}");
-                let hint = "all nodes must see the same directory; if they were deleted, run \
-                            `ratoon backup forget`";
-                return Err(Failure::new(Code::BackupNotFound, message).hint(hint).into());
-            }
+            _ => return Err(not_found(&host, backup)),
         };
-        // Prefer the recorded manifest: a newer one may have been written to a wrong store.
-        let witness = [known, manifest.number].into_iter().find(|number| *number > 0);
-        let timeline = store.load(std::mem::take(&mut manifest.points)).await?;
-        Ok(Writer {
+        // Prefer a recorded manifest: a newer one may have been written to a wrong store. A state from
+        // before a take-over has recorded one that may be pruned.
+        let is_recorded = known > 0 && progress.logged_index >= keyring.epoch();
+        let witness = match manifest.number {
+            0 => None,
+            newest if newest <= known || !is_recorded => Some(newest),
+            _ if store.contains(&manifest_name(known)).await? => Some(known),
+            _ => Some(known - 1),
+        };
+        let points = std::mem::take(&mut manifest.points);
+        let mut writer = Writer {
             uploader: Uploader::new(host.clone(), store, session),
             host,
-            timeline,
-            manifest: BackupManifest { job: session, ..manifest },
+            timeline: Timeline::default(),
+            manifest: BackupManifest { job: session, number: last_number.max(known), ..manifest },
             witness,
             pending: None,
             backlog: None,
             packs_index: None,
             last_unreferenced: BTreeSet::new(),
             has_new_snapshot: false,
-        })
+            unread: Vec::new(),
+        };
+        writer.timeline = writer.load(points).await?;
+        if witness.is_some() && writer.manifest.epoch() < keyring.epoch() {
+            // The old cluster may still write here. It would take each next number before a whole round ends.
+            // The first inspection stores the reserve again.
+            writer.release_reserve().await?;
+            writer.publish().await?;
+        }
+        Ok(writer)
+    }
+
+    /// Like `confirm_lost`, it reads twice before it does without the contents of a point.
+    async fn load(&self, points: Vec<BackupPoint>) -> Result<Timeline, BackupError> {
+        let store = &self.uploader.store;
+        let (timeline, suspects) = store.load(points.clone()).await?;
+        if suspects.is_empty() {
+            return Ok(timeline);
+        }
+        self.require_witness().await?;
+        let (timeline, lost) = store.load(points).await?;
+        self.require_witness().await?;
+        if let Some(new) = lost.iter().find(|object| !suspects.contains(object)) {
+            return Err(BackupError::Vanished(data_name(new.id())));
+        }
+        if !lost.is_empty() {
+            slog::warn!(self.host.logger(), "the store of a backup has lost restore points: check it";
+                "points" => lost.len());
+        }
+        Ok(timeline)
+    }
+
+    /// Drops what was planned while the store seemed to have an object.
+    pub fn forget_plans(&mut self, lost: &ObjectRef) {
+        self.backlog = None;
+        self.packs_index = None;
+        if let Some(snapshot) = &mut self.pending {
+            snapshot.stored.retain(|_, piece| piece != lost);
+        }
     }
 
     pub fn is_storing_snapshot(&self) -> bool {
@@ -421,15 +492,30 @@ impl Writer {
         self.timeline.thin(now_ms, keep_ms, &snapshot.chain(packs).collect::<Vec<_>>());
     }
 
+    /// Joins the small log segments of the points that are about to be published.
+    pub async fn compact_logs(&mut self) -> Result<(), Failure> {
+        let changed =
+            self.timeline.points.iter_mut().filter(|point| point.summary.contents.is_none());
+        for Point { contents, .. } in changed {
+            match self.uploader.compact_log(&contents.log).await {
+                Err(Failure { code: Code::Corrupt, .. }) => {
+                    self.unread.extend(contents.log.clone())
+                }
+                joined => contents.log = joined?,
+            }
+        }
+        Ok(())
+    }
+
     /// Stores the changed contents, and a manifest of the timeline.
     ///
     /// The witness proves that the store is still the one with the earlier objects. It is looked for before
     /// the new objects are, and again after the new manifest is written. So if the store is replaced for any
     /// one span of time, the right store gets no manifest that names an object it lacks.
     pub async fn publish(&mut self) -> Result<(), BackupError> {
+        self.manifest.authority = Some(recovery::authority_of(&self.host)?);
         for point in &mut self.timeline.points {
             if point.summary.contents.is_none() {
-                point.contents.log = self.uploader.compact_log(&point.contents.log).await?;
                 let contents = point.contents.encode_to_vec();
                 point.summary.contents = Some(self.uploader.put(vec![contents.into()]).await?);
             }
@@ -444,7 +530,7 @@ impl Writer {
         Ok(())
     }
 
-    async fn require_witness(&self) -> Result<(), BackupError> {
+    pub async fn require_witness(&self) -> Result<(), BackupError> {
         match self.witness {
             Some(number) => self.uploader.store.require(manifest_name(number)).await,
             None => Ok(()),
@@ -472,28 +558,49 @@ impl Writer {
         }
     }
 
-    /// Compares the objects in the store with those that the timeline needs. Call it only after
-    /// `publish`, and after a log entry has since confirmed that this session is still the current
-    /// one.
+    /// Compares the objects in the store with those that the timeline needs. Delete the unreferenced ones only
+    /// after publishing twice, so that the two manifests that stay need the same objects, and after a log entry
+    /// has since confirmed that this session is still the current one.
     pub async fn inspect(&self) -> Result<Inspection, Failure> {
         let store = &self.uploader.store;
-        let listed: BTreeSet<_> =
+        let mut listed: BTreeSet<_> =
             store.0.list(DATA).await?.iter().filter_map(|name| data_id(name)).collect();
-        let mut needed: BTreeSet<_> = self.timeline.objects().iter().map(ObjectRef::id).collect();
-        let pieces = self.pending.iter().flat_map(|snapshot| snapshot.stored.values());
-        needed.extend(pieces.map(ObjectRef::id));
-        // A listing may be out of date.
-        for name in needed.difference(&listed).copied().map(data_name) {
-            if !store.contains(&name).await? {
-                return Ok(Inspection::Missing(name));
+        let mut missing = Vec::new();
+        for object in self.timeline.distinct_objects() {
+            // A listing may be out of date.
+            if !listed.remove(&object.id()) && !store.contains(&data_name(object.id())).await? {
+                missing.push(object);
             }
         }
+        for piece in self.pending.iter().flat_map(|snapshot| snapshot.stored.values()) {
+            listed.remove(&piece.id());
+        }
         let manifests = store.manifest_numbers().await?.into_iter();
-        let manifests = manifests.filter(|number| *number < self.manifest.number);
+        let manifests = manifests.filter(|number| number + 1 < self.manifest.number);
         // Objects of a later session may be needed by manifests that this session does not know.
-        let data = listed.difference(&needed).filter(|(job, _)| *job <= self.manifest.job);
-        let unreferenced = manifests.map(manifest_name).chain(data.copied().map(data_name));
-        Ok(Inspection::Complete { unreferenced: unreferenced.collect() })
+        let data = listed.into_iter().filter(|(job, _)| *job <= self.manifest.job);
+        let unreferenced = manifests.map(manifest_name).chain(data.map(data_name));
+        Ok(Inspection { missing, unreferenced: unreferenced.collect() })
+    }
+
+    /// Takes the space that `publish` needs at most after `thin`, unless the reserve is large enough.
+    pub async fn store_reserve(&self) -> Result<(), Failure> {
+        let lists = self.timeline.points.iter().flat_map(|point| &point.summary.contents);
+        let bytes = RESERVE_BYTES_MIN + lists.map(|list| list.bytes as usize).sum::<usize>();
+        // A reserve that cannot be read is replaced.
+        if let Ok(Some(stored)) = self.uploader.store.0.get(RESERVE, None).await
+            && stored.len() >= bytes
+        {
+            return Ok(());
+        }
+        // The store would compress anything else.
+        let mut noise = vec![0; bytes + RESERVE_BYTES_SPARE];
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        self.uploader.store.0.put(RESERVE, vec![noise.into()], PutMode::Overwrite).await
+    }
+
+    pub async fn release_reserve(&self) -> Result<(), Failure> {
+        self.uploader.store.0.delete(RESERVE).await
     }
 
     /// Chooses the objects that were also unreferenced at the last call, so that a running restore
