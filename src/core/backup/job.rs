@@ -10,7 +10,8 @@
 //! 3. *Thin* the points: drop those that are no longer worth keeping.
 //! 4. Publish a *manifest*, which lists all points, and report the progress in the raft log.
 //! 5. Now and then, *inspect* the store: check that it has all objects that restores need, and find
-//!    those that nothing refers to. *Pruning* deletes these.
+//!    those that nothing refers to. *Pruning* deletes these. The job then reads a share of the objects, and
+//!    *heals* the backup if some are lost.
 //!
 //! The settings and the progress of a destination are a replicated *row*, so a new leader continues
 //! where the last one stopped. It first begins a new *session*, which ends that of its predecessor.
@@ -22,6 +23,8 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use futures::future::{Either, select};
 
+use super::healing::next_to_read;
+use super::store::data_name;
 use super::timeline::PERIODS_MS;
 use super::writer::{Inspection, Writer, logged_entries};
 use super::{BackupError, ObjectSnapshotStore};
@@ -30,7 +33,7 @@ use crate::codec::{decode_entry, decode_request};
 use crate::host::{BackupTraffic, Host, Job, JobStep};
 use crate::limits::BACKUP_LATE_MS;
 use crate::proto::failure_to_proto;
-use crate::proto::internal::v1::{BackupReport, BackupRow, LoggedEntry};
+use crate::proto::internal::v1::{BackupReport, BackupRow, LoggedEntry, ObjectRef};
 use crate::proto::v1::{Backup, BackupProgress};
 use crate::state::{backups, read};
 use crate::types::{BackupCommand, Code, Command, CommitTime, Failure, Index, Retry};
@@ -43,6 +46,8 @@ const IDLE_ENTRIES_MAX: u64 = 100;
 /// Interval of inspections. An unreferenced object stays at least this long, for restores that are
 /// running.
 const INSPECTION_MS: u64 = 3_600_000;
+/// Healing has failed if more inspections in a row find new losses.
+const LOSSY_ROUNDS_MAX: u32 = 10;
 const MESSAGE_CHARS_MAX: usize = 1_000;
 
 pub struct BackupJob {
@@ -73,6 +78,10 @@ struct Session {
     inspected_ms: u64,
     /// Objects that an inspection has chosen for deletion, and that are still in the store.
     undeleted: Vec<String>,
+    /// The last request for which the work before its rounds is done.
+    prepared: Index,
+    /// Rounds in a row that have found new losses.
+    lossy_rounds: u32,
 }
 
 /// Rounds in a row that have failed.
@@ -89,6 +98,8 @@ enum Request {
     Backup,
     /// A backup, and the deletion of all that has expired.
     Prune,
+    /// A backup, after all objects were read.
+    Heal,
 }
 
 /// What the job has to do next.
@@ -117,8 +128,12 @@ fn due(row: &BackupRow, known: Known, now_ms: u64) -> Due {
     // Requests are identified by their log index. `served` is the last one that has been answered.
     if row.prune_requested > progress.served {
         Due::Round(Request::Prune)
+    } else if row.heal_requested > progress.served {
+        Due::Round(Request::Heal)
     } else if backup.requested > progress.served {
         Due::Round(Request::Backup)
+    } else if !progress.missing_object.is_empty() {
+        Due::Round(Request::None)
     } else if !has_schedule {
         if is_unfinished { Due::EndSession } else { Due::Nothing }
     } else if is_unfinished {
@@ -211,7 +226,7 @@ impl BackupJob {
     /// Does what is due, and begins a session for it if necessary.
     async fn work(&mut self, row: &BackupRow) -> Result<JobStep, BackupError> {
         let destination = &self.destination;
-        let backup = row.status.clone().unwrap_or_default();
+        let mut backup = row.status.clone().unwrap_or_default();
         let last_node = read::cluster(&*destination.host.state()?)?.1.last_node;
         let writer = self.session.as_ref().and_then(|session| session.writer.as_ref());
         let known = Known {
@@ -221,12 +236,15 @@ impl BackupJob {
         let due = due(row, known, destination.host.now().monotonic_ms);
         if let Due::Nothing | Due::EndSession = due {
             if let Some(session) = &mut self.session {
-                session.delete_some().await?;
+                session.tidy(destination).await?;
             }
             if due == Due::EndSession {
                 self.session = None;
             }
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
+        }
+        if due == Due::Round(Request::Prune) {
+            backup.keep_ms = row.prune_keep_ms;
         }
         // The row names the valid session. If that is not the one of this job, a new one must begin.
         self.session.take_if(|session| session.index != row.job);
@@ -286,6 +304,8 @@ impl Session {
             thinned_ms: 0,
             inspected_ms: 0,
             undeleted: Vec::new(),
+            prepared: 0,
+            lossy_rounds: 0,
         })
     }
 
@@ -300,11 +320,24 @@ impl Session {
         destination.commit(BackupCommand::Report(report)).await.map(drop)
     }
 
-    async fn delete_some(&mut self) -> Result<(), Failure> {
-        match &self.writer {
-            Some(writer) => writer.delete(&mut self.undeleted).await,
-            None => Ok(()),
-        }
+    /// Does some of the work that inspections have left.
+    async fn tidy(&mut self, destination: &Destination) -> Result<(), BackupError> {
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        writer.delete(&mut self.undeleted).await?;
+        let lost = writer.read_some().await?;
+        self.note_losses(destination, lost).await
+    }
+
+    /// The status names a lost object until an inspection has found the backup whole again.
+    async fn note_losses(
+        &mut self,
+        destination: &Destination,
+        mut lost: Vec<String>,
+    ) -> Result<(), BackupError> {
+        self.progress.lost_objects += lost.len() as u64;
+        let Some(name) = lost.pop() else { return Ok(()) };
+        self.progress.missing_object = name;
+        self.report(destination).await
     }
 
     async fn work(
@@ -326,7 +359,7 @@ impl Session {
         };
         self.writer = Some(writer);
         let step = result?;
-        self.delete_some().await?;
+        self.tidy(destination).await?;
         Ok(step)
     }
 
@@ -384,9 +417,17 @@ impl Session {
         request: Request,
     ) -> Result<JobStep, BackupError> {
         let now = destination.host.now();
+        if self.prepared < backup.requested {
+            match request {
+                Request::Prune => self.make_space(destination, writer, backup).await?,
+                Request::Heal => writer.unread = writer.timeline.distinct_objects(),
+                Request::None | Request::Backup => {}
+            }
+            self.prepared = backup.requested;
+        }
         let snapshot_age_ms_max = match request {
             Request::Prune => backup.keep_ms,
-            Request::None | Request::Backup => backup.keep_ms.max(PERIODS_MS[0]),
+            Request::None | Request::Backup | Request::Heal => backup.keep_ms.max(PERIODS_MS[0]),
         };
         // If a new snapshot fails, the log still continues the previous one. So the failure is returned
         // only after the report, unless there is no snapshot to continue.
@@ -396,7 +437,8 @@ impl Session {
         }
         writer.advance().await?;
         let is_complete = writer.timeline.head().is_some() && !writer.is_storing_snapshot();
-        let serves_request = is_complete && request != Request::None;
+        let is_reading = request == Request::Heal && !writer.unread.is_empty();
+        let serves_request = is_complete && request != Request::None && !is_reading;
         let last = writer.timeline.points.last_mut().expect("the round has added a point");
         last.summary.is_manual = serves_request;
         let logged_index = last.summary.index;
@@ -407,7 +449,15 @@ impl Session {
             self.thinned_ms = now.monotonic_ms;
         }
         writer.manifest.is_scheduled = backup.every_ms > 0;
+        let is_healing = !self.progress.missing_object.is_empty();
+        let wants_inspection =
+            serves_request || is_healing || writer.has_new_snapshot || self.is_inspection_due(now);
+        let inspects = is_complete && wants_inspection && snapshot_result.is_ok() && !is_reading;
+        writer.compact_logs().await?;
         writer.publish().await?;
+        if inspects {
+            writer.publish().await?;
+        }
         self.progress.manifest = writer.manifest.number;
         self.progress.logged_index = logged_index;
         if let Some(head) = writer.timeline.head() {
@@ -418,42 +468,98 @@ impl Session {
         }
         self.report(destination).await?;
         snapshot_result?;
-        let wants_inspection =
-            serves_request || writer.has_new_snapshot || self.is_inspection_due(now);
-        if is_complete && wants_inspection {
-            self.inspect(writer, request, now).await?;
+        if inspects && self.inspect(writer, request, now).await? {
             self.progress.served = backup.requested;
             self.report(destination).await?;
         }
         Ok(JobStep::Worked { pause_ms: if is_complete { POLL_MS } else { 0 } })
     }
 
-    /// Checks that the store has all objects that restores need, and chooses the objects to delete.
+    /// Deletes what has expired before anything new is stored, because the store may be full.
+    async fn make_space(
+        &mut self,
+        destination: &Destination,
+        writer: &mut Writer,
+        backup: &Backup,
+    ) -> Result<(), BackupError> {
+        if writer.timeline.points.is_empty() {
+            return Ok(());
+        }
+        writer.release_reserve().await?;
+        // An older point must not go in favour of a newer one that cannot be restored.
+        writer.unread = writer.inspect().await?.missing;
+        while !writer.unread.is_empty() {
+            let lost = writer.read_some().await?;
+            self.note_losses(destination, lost).await?;
+        }
+        writer.thin(destination.host.now().monotonic_ms, backup.keep_ms);
+        writer.publish().await?;
+        writer.publish().await?;
+        self.progress.manifest = writer.manifest.number;
+        self.report(destination).await?;
+        self.undeleted = writer.inspect().await?.unreferenced.into_iter().collect();
+        Ok(self.delete_all(writer).await?)
+    }
+
+    async fn delete_all(&mut self, writer: &Writer) -> Result<(), Failure> {
+        while !self.undeleted.is_empty() {
+            writer.delete(&mut self.undeleted).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the store has all objects that restores need. If so, it chooses the objects to
+    /// delete, and those to read.
     async fn inspect(
         &mut self,
         writer: &mut Writer,
         request: Request,
         now: CommitTime,
-    ) -> Result<(), Failure> {
-        let (missing, unreferenced) = match writer.inspect().await? {
-            Inspection::Missing(name) => (Some(name), Default::default()),
-            Inspection::Complete { unreferenced } => (None, unreferenced),
-        };
+    ) -> Result<bool, Failure> {
+        let Inspection { missing, unreferenced } = writer.inspect().await?;
+        if !missing.is_empty() {
+            let is_known = writer.read_first(missing);
+            self.lossy_rounds += u32::from(!is_known);
+            if self.lossy_rounds > LOSSY_ROUNDS_MAX {
+                self.lossy_rounds = 0;
+                return Err(keeps_losing());
+            }
+            return Ok(false);
+        }
         let prunes = request == Request::Prune;
         if prunes || self.is_inspection_due(now) {
             self.undeleted = writer.choose_deletions(unreferenced, prunes);
+            if prunes {
+                self.delete_all(writer).await?;
+            }
+            writer.store_reserve().await?;
+            self.choose_reads(writer);
             self.inspected_ms = now.monotonic_ms;
         }
-        while prunes && !self.undeleted.is_empty() {
-            writer.delete(&mut self.undeleted).await?;
-        }
-        if missing.is_none() {
-            self.progress.proved_unix_ms = now.unix_ms;
-        }
-        self.progress.missing_object = missing.unwrap_or_default();
+        self.progress.proved_unix_ms = now.unix_ms;
+        self.progress.missing_object.clear();
+        self.lossy_rounds = 0;
         writer.has_new_snapshot = false;
-        Ok(())
+        Ok(true)
     }
+
+    fn choose_reads(&mut self, writer: &mut Writer) {
+        let objects = writer.timeline.distinct_objects();
+        // An earlier leader has found it, and may have ended before it could publish the healed backup.
+        let is_suspect =
+            |object: &&ObjectRef| data_name(object.id()) == self.progress.missing_object;
+        writer.unread.extend(objects.iter().find(is_suspect).cloned());
+        let next = next_to_read(objects, &self.progress.last_read_object);
+        if let Some(last) = next.last() {
+            self.progress.last_read_object = data_name(last.id());
+        }
+        writer.unread.extend(next);
+    }
+}
+
+fn keeps_losing() -> Failure {
+    Failure::new(Code::Corrupt, "the store loses objects as fast as they are written")
+        .hint("check its lifecycle rules, and what else deletes below this URL")
 }
 
 #[cfg(test)]

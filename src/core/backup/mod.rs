@@ -9,9 +9,13 @@
 //! | decide when to write, inspect and prune | `job.rs` |
 //! | write the next point, and publish it | `writer.rs`, `uploader.rs` |
 //! | know which points can be restored, and which are kept | `timeline.rs` |
+//! | replace what the store has lost | `healing.rs` |
 //! | find the objects of a destination | `store.rs` |
 //! | rebuild a state | `restore.rs` |
 
+mod healing;
+#[cfg(test)]
+mod healing_tests;
 mod job;
 mod restore;
 mod retention;
@@ -30,9 +34,9 @@ use crate::state::{RequestError, StateError};
 use crate::types::{Code, Failure};
 
 pub use job::BackupJob;
-pub use restore::{Restore, RestoredChunks};
+pub use restore::{Restore, RestoredChunks, RestoredPacks};
 pub use retention::LogRetention;
-pub use store::ObjectSnapshotStore;
+pub use store::{Manifests, ObjectSnapshotStore};
 pub use timeline::restore_points;
 
 /// Why a round of a backup has failed.

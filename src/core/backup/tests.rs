@@ -16,43 +16,43 @@ use crate::state::{backups, read};
 use crate::storage::StateStorage;
 use crate::storage::memory::MemoryState;
 
-const URL: &str = "file:///backups";
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const URL: &str = "file:///backups";
+pub(super) const HOUR_MS: u64 = 3_600_000;
 
-fn request(action: BackupAction) -> SetBackupRequest {
+pub(super) fn request(action: BackupAction) -> SetBackupRequest {
     let (url, key) = (URL.to_owned(), vec![1; 32].into());
     SetBackupRequest { url, key, action: action.into(), ..SetBackupRequest::default() }
 }
 
 impl Cluster {
-    fn volume(&self) -> Arc<MemoryObjects> {
+    pub(crate) fn volume(&self) -> Arc<MemoryObjects> {
         self.machine.store(URL)
     }
 
-    fn progress(&self) -> BackupProgress {
+    pub(crate) fn progress(&self) -> BackupProgress {
         let backup = backups::destination(&*self.view(), URL).unwrap().status.unwrap();
         backup.progress.unwrap_or_default()
     }
 
     /// Returns the index of the newest restore point, or the code of the failure.
-    fn serve(&self, request: SetBackupRequest) -> Result<Index, String> {
+    pub(crate) fn serve(&self, request: SetBackupRequest) -> Result<Index, String> {
         let index = self.run(Command::from(BackupCommand::Set(request))).unwrap();
         self.until(|| self.progress().served >= index);
         let progress = self.progress();
         progress.failure.map_or(Ok(progress.index), |failure| Err(failure.code))
     }
 
-    fn back_up(&self) -> Result<Index, String> {
+    pub(crate) fn back_up(&self) -> Result<Index, String> {
         self.serve(request(BackupAction::Create))
     }
 
-    fn schedule(&self, every_ms: u64, keep_ms: u64) {
+    pub(crate) fn schedule(&self, every_ms: u64, keep_ms: u64) {
         let (every_ms, keep_ms) = (Some(every_ms), Some(keep_ms));
         self.serve(SetBackupRequest { every_ms, keep_ms, ..request(BackupAction::Create) })
             .unwrap();
     }
 
-    fn restore(&self, moment: Moment) -> Result<(Restore, MemoryState), Failure> {
+    pub(crate) fn restore(&self, moment: Moment) -> Result<(Restore, MemoryState), Failure> {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {
             let manifest = store.newest(0).await?.unwrap_or_default();
@@ -60,12 +60,13 @@ impl Cluster {
             let part: Vec<_> = plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
             let db = self.nodes[0].state_of(&part.concat()).unwrap();
             plan.replay(&db).await?;
-            plan.packs(&*db.view())?;
+            plan.require_wanted()?;
+            plan.packs(&*db.view())?.require_complete()?;
             Ok((plan, db))
         })
     }
 
-    fn restored(&self, moment: Moment) -> Result<String, Failure> {
+    pub(crate) fn restored(&self, moment: Moment) -> Result<String, Failure> {
         shown_in(&*self.restore(moment)?.1.view(), "c")
     }
 }
@@ -96,6 +97,7 @@ fn the_next_leader_continues_the_backups_and_stores_no_pack_again() {
     cluster.edit("a=1");
     cluster.back_up().unwrap();
     assert_eq!(cluster.restored(Moment::Now).unwrap(), "a=1 f=file(50000)");
+    cluster.volume().content().remove(store::RESERVE);
     let stored: usize = cluster.volume().content().values().map(Bytes::len).sum();
     assert!(stored < 75_000, "{stored}");
 }
@@ -132,21 +134,6 @@ fn a_volume_that_was_away_spoils_no_later_backup() {
 }
 
 #[test]
-fn a_lost_or_changed_object_fails_the_restore_and_is_named_by_the_next_backup() {
-    let cluster = Cluster::of(1).with_jobs();
-    cluster.edit("a=1");
-    cluster.back_up().unwrap();
-    let piece = cluster.restore(Moment::Now).unwrap().0.parts()[0].pieces[0].id();
-    let name = store::data_name(piece);
-    cluster.volume().content().insert(name.clone(), "other".into());
-    assert_refused(cluster.restored(Moment::Now), Code::Corrupt);
-    cluster.volume().content().remove(&name);
-    assert_refused(cluster.restored(Moment::Now), Code::Corrupt);
-    cluster.back_up().unwrap();
-    assert_eq!(cluster.progress().missing_object, name);
-}
-
-#[test]
 fn pruning_leaves_exactly_what_the_remaining_points_need() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.write_file("f", &noise(1, 600));
@@ -163,7 +150,8 @@ fn pruning_leaves_exactly_what_the_remaining_points_need() {
     assert_refused(cluster.restored(Moment::Index(first)), Code::BackupNotFound);
     let (plan, db) = cluster.restore(Moment::Now).unwrap();
     assert_eq!(shown_in(&*db.view(), "c").unwrap(), "a=1");
-    assert_eq!(cluster.volume().content().len(), plan.objects().len() + 1);
+    let manifests_and_reserve = 3;
+    assert_eq!(cluster.volume().content().len(), plan.objects().len() + manifests_and_reserve);
 }
 
 #[test]
@@ -171,7 +159,8 @@ fn a_schedule_deletes_an_expired_object_no_sooner_than_an_hour_later() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.edit("a=1");
     cluster.schedule(60_000, 600_000);
-    let first: BTreeMap<_, _> = cluster.volume().content().clone();
+    let mut first: BTreeMap<_, _> = cluster.volume().content().clone();
+    first.remove(store::RESERVE);
     let kept =
         || first.keys().filter(|name| cluster.volume().content().contains_key(*name)).count();
     for minute in (0..140).step_by(10) {
@@ -224,7 +213,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     cluster.stop_jobs();
     cluster.machine.pass(10_000);
     let (_, db) = cluster.restore(Moment::Now).unwrap();
-    db.write(&backups::refound(&*db.view(), &Machine::genesis(3), false).unwrap()).unwrap();
+    Machine::refound(&db, 3).unwrap();
     let traces = || (read::applied(&*source.view()).unwrap(), cluster.volume().content().clone());
     let before = traces();
     source.run(put_to("m", "k", "new")).unwrap();

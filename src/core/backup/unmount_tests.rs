@@ -85,7 +85,8 @@ fn stays_complete(volume: Volume) -> bool {
     run_session(&cluster, Arc::new(volume), 1, 3);
     let reading = async {
         let manifest = store.newest(1).await?.unwrap();
-        for object in store.load(manifest.points).await?.objects() {
+        let (timeline, lost) = store.load(manifest.points).await?;
+        for object in [timeline.objects(), lost].concat() {
             store.read(&object).await?;
         }
         Ok::<_, Failure>(())

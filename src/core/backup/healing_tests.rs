@@ -1,0 +1,193 @@
+//! Every object of a small backup is lost in turn, in every way.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+
+use super::tests::{HOUR_MS, URL, request};
+use super::*;
+use crate::memory::testing::{Cluster, noise, shown_in};
+use crate::proto::internal::v1::ObjectRef;
+use crate::proto::v1::{BackupAction, SetBackupRequest};
+use crate::state::backups;
+use crate::storage::StateStorage;
+use crate::storage::memory::MemoryState;
+use crate::types::{BackupCommand, Command, Index, Moment};
+
+const FIRST: &str = "a=1 f=file(600)";
+const LAST: &str = "a=2 f=file(600) g=file(700)";
+
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    Deleted,
+    Emptied,
+    BitFlipped,
+}
+
+/// A cluster with two restore points, and the index of the first.
+fn backed_up() -> (Cluster, Index) {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.edit("a=1");
+    cluster.write_file("f", &noise(1, 600));
+    let first = cluster.back_up().unwrap();
+    cluster.edit("a=2");
+    cluster.write_file("g", &noise(2, 700));
+    cluster.schedule(600_000, 100 * HOUR_MS);
+    cluster.machine.pass(2_000);
+    (cluster, first)
+}
+
+fn for_each_loss(test: impl Fn(Cluster, Index, &str)) {
+    let names: Vec<String> = backed_up().0.volume().content().keys().cloned().collect();
+    assert!(names.len() > 8, "{names:?}");
+    for name in names {
+        for loss in [Loss::Deleted, Loss::Emptied, Loss::BitFlipped] {
+            let (cluster, first) = backed_up();
+            let volume = cluster.volume();
+            let mut bytes = volume.content().remove(&name).unwrap().to_vec();
+            match loss {
+                Loss::Deleted => {}
+                Loss::Emptied => bytes.clear(),
+                Loss::BitFlipped => bytes[3] ^= 1,
+            }
+            if !matches!(loss, Loss::Deleted) {
+                volume.content().insert(name.clone(), bytes.into());
+            }
+            test(cluster, first, &format!("{name}, {loss:?}"));
+        }
+    }
+}
+
+impl Cluster {
+    /// Like `ratoon backup verify`.
+    fn verifies(&self) -> bool {
+        let Ok((plan, _)) = self.restore(Moment::Now) else { return false };
+        let store = ObjectSnapshotStore(self.volume());
+        let manifests = self.machine.run(store.manifests(0)).unwrap();
+        let objects = self.machine.run(plan.read(plan.objects()).try_collect::<Vec<_>>());
+        objects.is_ok() && plan.lost_objects().is_empty() && manifests.damaged.is_empty()
+    }
+
+    /// Like a restore with `--allow-missing`.
+    fn restore_what_is_left(&self) -> Result<(Restore, MemoryState), Failure> {
+        let store = ObjectSnapshotStore(self.volume());
+        self.machine.run(async {
+            let manifest = store.newest(0).await?.unwrap();
+            let mut plan = Restore::plan(&store, &manifest, &Moment::Now).await?;
+            loop {
+                let building = async {
+                    let part: Vec<_> =
+                        plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
+                    let db = self.nodes[0].state_of(&part.concat()).unwrap();
+                    plan.replay(&db).await.map(|()| db)
+                };
+                match building.await {
+                    Err(_) if plan.avoid_losses()? => {}
+                    built => return Ok((plan, built?)),
+                }
+            }
+        })
+    }
+}
+
+#[test]
+fn a_scheduled_backup_heals_by_itself_with_the_next_inspection() {
+    for_each_loss(|cluster, _, case| {
+        cluster.machine.pass(HOUR_MS + 900_000);
+        assert!(cluster.verifies(), "{case}");
+        assert_eq!(cluster.restored(Moment::Now).unwrap(), LAST, "{case}");
+        assert_eq!(cluster.progress().missing_object, "", "{case}");
+    });
+}
+
+#[test]
+fn a_new_leader_heals_it_on_request() {
+    for_each_loss(|mut cluster, _, case| {
+        cluster.restart_jobs();
+        cluster.serve(request(BackupAction::Heal)).unwrap();
+        assert!(cluster.verifies(), "{case}");
+    });
+}
+
+#[test]
+fn a_pack_that_the_cluster_still_has_is_also_healed_for_earlier_points() {
+    let (cluster, first) = backed_up();
+    let (plan, db) = cluster.restore(Moment::Index(first)).unwrap();
+    let (_, _, object) = plan.packs(&*db.view()).unwrap().stored.remove(0);
+    cluster.volume().content().remove(&store::data_name(object.id()));
+    cluster.back_up().unwrap();
+    let (plan, db) = cluster.restore(Moment::Index(first)).unwrap();
+    let content = cluster.read_file_from(&*db.view(), &plan.chunks(db.view()), "f");
+    assert_eq!((content, cluster.progress().lost_objects), (Ok(noise(1, 600)), 1));
+}
+
+#[test]
+fn without_the_cluster_a_restore_gives_all_that_does_not_need_the_object() {
+    let outcomes = parking_lot::Mutex::new(BTreeMap::<String, usize>::new());
+    for_each_loss(|mut cluster, first, case| {
+        cluster.stop_jobs();
+        let outcome = match cluster.restore_what_is_left() {
+            Ok((plan, db)) => {
+                let expected = if plan.point.index == first { FIRST } else { LAST };
+                assert_eq!(shown_in(&*db.view(), "c").unwrap(), expected, "{case}");
+                assert_eq!(plan.require_wanted().is_ok(), expected == LAST, "{case}");
+                let files = [("f", noise(1, 600)), ("g", noise(2, 700))];
+                let present = files.iter().filter(|(key, _)| expected.contains(&format!("{key}=")));
+                let read = |(key, content): &(&str, Vec<u8>)| {
+                    let read = cluster.read_file_from(&*db.view(), &plan.chunks(db.view()), key);
+                    read.inspect(|read| assert_eq!(read, content, "{case}")).is_ok()
+                };
+                format!("{expected}, {} files", present.filter(|file| read(file)).count())
+            }
+            Err(failure) => failure.code.as_str().to_owned(),
+        };
+        *outcomes.lock().entry(outcome).or_default() += 1;
+    });
+    // Only the snapshot, the log up to the first point, and their lists are needed by everything.
+    let outcomes = outcomes.into_inner();
+    let count = |outcome: &str| outcomes.get(outcome).map_or(0, |cases| cases / 3);
+    assert_eq!(count(&format!("{LAST}, 1 files")), 2, "one for each pack: {outcomes:?}");
+    assert_eq!(count(&format!("{FIRST}, 1 files")), 2, "the last log and its list: {outcomes:?}");
+    assert!(count("corrupt") <= 4, "{outcomes:?}");
+}
+
+#[test]
+fn pruning_frees_a_store_that_has_no_byte_left() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.write_file("old", &noise(1, 300_000));
+    cluster.back_up().unwrap();
+    cluster.edit("old-");
+    cluster.until(|| cluster.packs().is_empty());
+    cluster.back_up().unwrap();
+    let volume = cluster.volume();
+    let used_bytes = volume.content().values().map(Bytes::len).sum();
+    *volume.capacity.lock() = Some(used_bytes);
+    cluster.write_file("new", &noise(2, 200_000));
+    assert_eq!(cluster.back_up(), Err("store_failed".to_owned()));
+    let prune = SetBackupRequest { keep_ms: Some(1), ..request(BackupAction::Prune) };
+    cluster.serve(prune).unwrap();
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), "new=file(200000)");
+    let backup = backups::destination(&*cluster.view(), URL).unwrap().status.unwrap();
+    assert!(backup.keep_ms > HOUR_MS, "the time of a prune counts only for that");
+}
+
+#[test]
+fn pruning_keeps_an_expired_point_while_the_newest_one_is_damaged() {
+    let (cluster, first) = backed_up();
+    let earlier = cluster.restore(Moment::Index(first)).unwrap().0.objects();
+    let (plan, db) = cluster.restore(Moment::Now).unwrap();
+    let packs = plan.packs(&*db.view()).unwrap().stored;
+    let is_new_log = |object: &ObjectRef| {
+        !earlier.contains(object) && packs.iter().all(|(_, _, pack)| pack != object)
+    };
+    let segment = plan.objects().into_iter().find(is_new_log).unwrap();
+    cluster.volume().content().remove(&store::data_name(segment.id()));
+    let prune = SetBackupRequest { keep_ms: Some(1), ..request(BackupAction::Prune) };
+    let index = cluster.run(Command::from(BackupCommand::Set(prune))).unwrap();
+    cluster.until(|| {
+        assert!(cluster.restore_what_is_left().is_ok(), "some point is always intact");
+        cluster.progress().served >= index
+    });
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), LAST);
+}
