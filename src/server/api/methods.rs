@@ -180,7 +180,10 @@ const SERVICES: [(&str, &[Row]); 13] = [
     ("ratoon.v1.Clients", CLIENTS),
     ("ratoon.v1.Cluster", CLUSTER),
     ("ratoon.v1.Collections", COLLECTIONS),
-    ("ratoon.v1.Enrollment", &[("Join", Anyone, Administration)]),
+    (
+        "ratoon.v1.Enrollment",
+        &[("Join", Anyone, Administration), ("AnnounceTakeOver", Anyone, Administration)],
+    ),
     ("ratoon.v1.Files", FILES),
     ("ratoon.v1.Links", LINKS),
     ("ratoon.v1.Records", RECORDS),
@@ -267,6 +270,13 @@ mod tests {
     fn only_enrollment_and_probes_are_open_to_everybody() {
         let open = methods().into_iter().filter(|(_, method)| method.access == Anyone);
         let open: Vec<String> = open.map(|(path, _)| path).collect();
-        assert_eq!(open, ["/grpc.health.v1.Health/Check", "/ratoon.v1.Enrollment/Join"]);
+        assert_eq!(
+            open,
+            [
+                "/grpc.health.v1.Health/Check",
+                "/ratoon.v1.Enrollment/AnnounceTakeOver",
+                "/ratoon.v1.Enrollment/Join"
+            ]
+        );
     }
 }

@@ -134,6 +134,13 @@ struct OpenEnrollment;
 
 #[tonic::async_trait]
 impl Enrollment for OpenEnrollment {
+    async fn announce_take_over(
+        &self,
+        _: tonic::Request<v1::AnnounceTakeOverRequest>,
+    ) -> Result<tonic::Response<v1::AnnounceTakeOverResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("no test calls it"))
+    }
+
     async fn join(
         &self,
         _: Request<v1::JoinRequest>,

@@ -20,6 +20,7 @@ use super::secrets::{
 use super::{Identity, NetError};
 use ratoon_core::admin::Issued;
 use ratoon_core::limits::CROSS_CERTIFICATES_MAX;
+use ratoon_core::proto::internal::v1::{Authority, TakeOver};
 use ratoon_core::proto::v1::Certificates;
 use ratoon_core::types::{ClusterId, JoinKeys, Keyring, Name, NodeId};
 
@@ -33,9 +34,7 @@ pub struct CertificateAuthority {
 impl CertificateAuthority {
     /// The first authority of a cluster.
     pub fn create(first: &Identity) -> Result<Self, NetError> {
-        let mut keyring = Keyring::of_node((first.node(), first.key().public().hash()));
-        keyring.nodes[0].encryption_key = encryption_key(first.key())?.into();
-        CertificateAuthority::generate(first.cluster(), keyring)
+        CertificateAuthority::generate(first.cluster(), keyring_of(first)?)
     }
 
     /// Decrypts the authority of a keyring with the key of one of its nodes.
@@ -43,9 +42,32 @@ impl CertificateAuthority {
         let cluster = identity.cluster();
         let own = keyring.node(identity.node()).ok_or(NetError::CaKeyUndecryptable)?;
         let secret = decrypt_secret(cluster, identity.key(), &own.encrypted_secret)?;
+        CertificateAuthority::with_secret(cluster, keyring.clone(), secret)
+    }
+
+    fn with_secret(
+        cluster: ClusterId,
+        keyring: Keyring,
+        secret: [u8; 32],
+    ) -> Result<Self, NetError> {
         let key =
             PrivateKey::from_der(&decrypt_ca_key(cluster, &secret, &keyring.encrypted_ca_key)?)?;
-        Ok(CertificateAuthority { cluster, keyring: keyring.clone(), secret, key })
+        Ok(CertificateAuthority { cluster, keyring, secret, key })
+    }
+
+    /// The authority after a take-over: a rotation of the old one, for only the node `first`. Clients follow
+    /// it as they follow any rotation, and then no longer trust the old nodes.
+    pub fn succeed(
+        old: &Authority,
+        first: &Identity,
+        take_over: TakeOver,
+    ) -> Result<Self, NetError> {
+        let secret = old.secret[..].try_into().map_err(|_| NetError::CaKeyUndecryptable)?;
+        let Keyring { nodes, last_node, .. } = keyring_of(first)?;
+        let take_over = Some(take_over);
+        let keyring =
+            Keyring { nodes, last_node, take_over, ..old.keyring.clone().unwrap_or_default() };
+        CertificateAuthority::with_secret(first.cluster(), keyring, secret)?.rotate(0)
     }
 
     /// The successor of this authority, with a new key and a new cluster secret.
@@ -75,6 +97,10 @@ impl CertificateAuthority {
 
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
+    }
+
+    pub fn secret(&self) -> [u8; 32] {
+        self.secret
     }
 
     /// Encrypts the cluster secret for a joining node.
@@ -132,6 +158,12 @@ impl CertificateAuthority {
     fn sign(&self, params: &CertificateParams, key: &PublicKey) -> Result<Vec<u8>, NetError> {
         self.key.sign(&self.keyring.ca_certificate, params, key)
     }
+}
+
+fn keyring_of(only: &Identity) -> Result<Keyring, NetError> {
+    let mut keyring = Keyring::of_node((only.node(), only.key().public().hash()));
+    keyring.nodes[0].encryption_key = encryption_key(only.key())?.into();
+    Ok(keyring)
 }
 
 fn ca_params(cluster: ClusterId, keyring: &Keyring) -> CertificateParams {

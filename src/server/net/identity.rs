@@ -57,8 +57,13 @@ impl Identity {
 
     /// Node 1 of a new cluster, which has no sponsor.
     pub fn first(cluster: ClusterId) -> Result<Self, NetError> {
+        Identity::founder(cluster, NodeId(1))
+    }
+
+    /// The first node of a cluster, or of an epoch after a take-over.
+    pub fn founder(cluster: ClusterId, node: NodeId) -> Result<Self, NetError> {
         let key = PrivateKey::generate()?;
-        let certificate = key.sign_own(&params_of(&Subject::Node { cluster, node: NodeId(1) })?)?;
+        let certificate = key.sign_own(&params_of(&Subject::Node { cluster, node })?)?;
         Identity::new(vec![certificate], key)
     }
 

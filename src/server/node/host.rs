@@ -16,13 +16,18 @@ use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
-use ratoon_core::types::{Code, CommitTime, Consistency, Failure, Index, NodeId, Now, Role};
+use ratoon_core::types::{
+    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
+};
 use slog::Logger;
 
 use super::packs::NodePacks;
 use super::remote::ClientRemote;
 use super::{Handle, NodeError, calls, runtimes, status};
 use crate::objects::{Encrypted, Store};
+
+/// A node that has accepted a notice of a take-over sends its answer within this time.
+const ANSWER_TIME: Duration = Duration::from_millis(50);
 
 #[tonic::async_trait]
 impl Clock for Handle {
@@ -83,6 +88,30 @@ impl Host for Handle {
 
     fn restart(&self) {
         self.shared.fail(NodeError::Rebuilt);
+    }
+
+    fn end_replaced(&self, epoch: Index) {
+        let shared = self.shared.clone();
+        if let Err(error) = shared.storage.data.mark_replaced(epoch) {
+            // The new cluster tells it again after its next start.
+            slog::warn!(shared.logger, "the take-over could not be recorded"; "error" => %error);
+        }
+        self.shared.runtime.spawn(async move {
+            tokio::time::sleep(ANSWER_TIME).await;
+            shared.fail(NodeError::Replaced);
+        });
+    }
+
+    fn cluster_secret(&self, keyring: &Keyring) -> Result<[u8; 32], Failure> {
+        Ok(self.authority(keyring)?.secret())
+    }
+
+    async fn announce(
+        &self,
+        endpoint: &str,
+        notices: &[v1::TakeOverNotice],
+    ) -> Result<Vec<String>, Failure> {
+        super::announce(self.cluster(), endpoint, notices).await
     }
 
     fn report(&self, input: Input) {

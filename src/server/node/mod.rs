@@ -44,7 +44,7 @@ pub use handle::{Handle, Health};
 pub use peers::{CallError, Class, Inbound, Peers};
 pub use process::LOST_LOG_LINES;
 pub use ratoon_core::replica::StateView;
-pub use remote::ClientRemote;
+pub use remote::{ClientRemote, announce};
 pub use runtimes::spawn;
 pub use snapshots::Options as SnapshotOptions;
 pub use start::{

@@ -3,15 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::certificate_pem;
 use bytes::Bytes;
 use ratoon_client::{Client, PageReader, PageWriter, Profile, RemoteChunks};
 use ratoon_core::files::{ChunkSource, Meter, Upload};
 use ratoon_core::host::{PackedPages, PageStream, Remote, TransferOptions};
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Failure, Index, LinkAction, Name, Scope};
+use ratoon_core::types::{ClusterId, Failure, Index, LinkAction, Name, Scope};
 
 /// Time limit for short calls to a remote, and for a transfer in which no bytes cross.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time limit for a notice of a take-over. Most go to machines that are gone.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// See `Host::announce`. A node that runs and does not accept the notices fails with `unauthenticated`.
+pub async fn announce(
+    cluster: ClusterId,
+    endpoint: &str,
+    notices: &[v1::TakeOverNotice],
+) -> Result<Vec<String>, Failure> {
+    let profile = Profile {
+        endpoints: vec![endpoint.to_owned()],
+        server_name: cluster.server_name(),
+        ca_pem: notices.iter().map(|notice| certificate_pem(&notice.ca_certificate)).collect(),
+        ..Profile::default()
+    };
+    let client = Client::connect(&profile)?.with_timeout(NOTICE_TIMEOUT);
+    client.with_outage_timeout(Duration::ZERO).announce_take_over(notices.to_vec()).await
+}
 
 pub struct ClientRemote {
     name: Name,

@@ -144,6 +144,9 @@ pub enum NodeError {
     /// This node was removed from its cluster.
     #[error("this node was removed from the cluster")]
     Removed,
+    /// A recovered or restored cluster has taken the place of this node's.
+    #[error("another cluster has taken over from that of this node")]
+    Replaced,
     /// The other nodes cannot use this node's addresses, or know it at others: the operator must act.
     #[error("{0}")]
     AddressRefused(Failure),
@@ -572,6 +575,9 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
     data.check_not_lost()?;
     if data.is_removed() {
         return Err(NodeError::Removed);
+    }
+    if data.is_replaced() {
+        return Err(NodeError::Replaced);
     }
     if options.memory.is_tight() {
         super::process::return_large_blocks();

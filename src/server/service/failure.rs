@@ -118,6 +118,12 @@ pub(super) fn of_node(error: NodeError) -> Failure {
             &error,
             "to join it again as a new node, run `ratoon node replace --data DIR`",
         ),
+        NodeError::Replaced => failure(
+            Code::MembershipRefused,
+            &error,
+            "it may have writes that the new cluster lacks: `ratoon recover` without --take-over \
+             makes them readable. To use the machine again, join with an empty data directory",
+        ),
         NodeError::AddressRefused(failure) => failure,
         other => {
             failure(Code::Internal, &other, "this is a bug; please report it with the log above")

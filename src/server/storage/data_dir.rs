@@ -22,6 +22,8 @@
 //!   UNFINISHED           `init` has not created the whole state yet
 //!   LOST                 this node lost acknowledged entries and never starts again
 //!   REMOVED              the cluster has removed this node, which never starts again
+//!   REPLACED             another cluster has taken over, so this node never starts again
+//!   recovering/  before-recovery-<N>/   see `recovery.rs`
 //! ```
 //!
 //! `Generations` documents how an install uses CURRENT and PLAN. A damaged file here is an error
@@ -52,6 +54,28 @@ pub struct DataDir {
     /// The lock is held as long as this file is open.
     _lock: Option<File>,
 }
+
+pub(super) const IDENTITY: &str = "identity";
+/// What belongs to one node besides its identity. The rest belongs to the machine: the settings, the lock,
+/// the reserve, and whatever the operator keeps here.
+pub(super) const NODE_FILES: [&str; 16] = [
+    "identity.partial",
+    "raft",
+    "raft.creating",
+    "state",
+    "snapshots",
+    "incoming",
+    "packs",
+    "cache",
+    "clients",
+    "SEEDS",
+    "JOINING",
+    "CLEAN",
+    "UNFINISHED",
+    "LOST",
+    "REMOVED",
+    "REPLACED",
+];
 
 const CURRENT_PLACE: &[u8] = b"current generation";
 const CURRENT_VERSION: u8 = 1;
@@ -96,6 +120,7 @@ impl DataDir {
             Err(errno) => return Err(StorageError::io_at("locking", &lock_path)(errno.into())),
         }
         let directory = DataDir { path: path.to_owned(), _lock: Some(lock) };
+        super::recovery::swap(path)?;
         for (subdirectory, mode) in [
             (directory.state(), 0o755),
             (directory.snapshots(), 0o755),
@@ -120,7 +145,7 @@ impl DataDir {
 
     /// Keys and certificates of the node; mode 0700.
     pub fn identity(&self) -> PathBuf {
-        self.path.join("identity")
+        self.path.join(IDENTITY)
     }
 
     /// Directory of the raft log; absent until the log is created.
@@ -268,6 +293,28 @@ impl DataDir {
 
     fn removed(&self) -> PathBuf {
         self.path.join("REMOVED")
+    }
+
+    /// Records that another cluster has taken over in this epoch.
+    pub fn mark_replaced(&self, epoch: Index) -> Result<(), StorageError> {
+        let path = self.replaced();
+        fs::write(&path, format!("{epoch}\n")).map_err(StorageError::io_at("creating", &path))?;
+        durable_file::sync_directory(&self.path)
+    }
+
+    pub fn is_replaced(&self) -> bool {
+        self.replaced().exists()
+    }
+
+    fn replaced(&self) -> PathBuf {
+        self.path.join("REPLACED")
+    }
+
+    /// Moves a closed state database here, without what its node knew about damage. Returns its generation.
+    pub fn adopt_state(&self, from: &Path) -> Result<u64, StorageError> {
+        let generation = self.next_generation()?;
+        durable_file::remove(&from.join("DAMAGED"))?;
+        durable_file::rename(from, &self.generation(generation)).map(|()| generation)
     }
 
     fn lost(&self) -> PathBuf {

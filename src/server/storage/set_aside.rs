@@ -14,34 +14,14 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use super::data_dir::{IDENTITY, NODE_FILES};
 use super::{DataDir, durable_file};
 use ratoon_core::codec::{frame, local};
 use ratoon_core::fault::Point;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{ClusterId, NodeId};
 
-/// What belongs to one node. Everything else stays: the settings, the lock, the reserve, and whatever
-/// the operator keeps here. The identity is first, because no node starts without it.
-const NODE_FILES: [&str; 16] = [
-    "identity",
-    "identity.partial",
-    "raft",
-    "raft.creating",
-    "state",
-    "snapshots",
-    "incoming",
-    "packs",
-    "cache",
-    "clients",
-    "SEEDS",
-    "JOINING",
-    "CLEAN",
-    "UNFINISHED",
-    "LOST",
-    "REMOVED",
-];
-
-const RECORD_NAME: &str = "REPLACING";
+pub(super) const RECORD_NAME: &str = "REPLACING";
 const RECORD_KEY: &[u8] = b"replacement";
 const RECORD_VERSION: u8 = 1;
 const RECORD_BYTES_MAX: usize = 64 * 1024;
@@ -100,7 +80,8 @@ pub fn directory(data: &Path, old: NodeId) -> PathBuf {
 pub fn move_node(data: &DataDir, old: NodeId, settings: &str) -> Result<(), StorageError> {
     let aside = directory(data.path(), old);
     create_private(&aside)?;
-    for name in NODE_FILES {
+    // The identity is first, because no node starts without it.
+    for name in [IDENTITY].into_iter().chain(NODE_FILES) {
         let (from, to) = (data.path().join(name), aside.join(name));
         if !has_content(&from)? {
             continue;

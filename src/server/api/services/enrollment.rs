@@ -1,5 +1,5 @@
-//! Enrollment of new machines. This is the only service open to anonymous clients. They
-//! authenticate with the secret of a join token, which must not be logged.
+//! Enrollment of new machines, and its end by a take-over. This is the only service open to anonymous
+//! clients. They authenticate with a secret in the request, which must not be logged.
 
 use tonic::{Request, Response, Status};
 
@@ -7,10 +7,10 @@ use super::refuse;
 use crate::api::grpc::enrollment_server::Enrollment;
 use crate::api::listener::connection_of;
 use crate::node::{Handle, Joining};
-use ratoon_core::limits;
 use ratoon_core::proto::addresses_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{ClusterId, Code, Failure};
+use ratoon_core::{limits, recovery};
 
 pub(super) struct EnrollmentService {
     pub(super) handle: Handle,
@@ -53,6 +53,16 @@ impl Enrollment for EnrollmentService {
         let request = joining(request.into_inner(), self.handle.cluster()).map_err(refuse)?;
         let enrolled = self.handle.enroll(caller, request).await.map_err(refuse)?;
         Ok(Response::new(enrolled))
+    }
+
+    async fn announce_take_over(
+        &self,
+        request: Request<AnnounceTakeOverRequest>,
+    ) -> Result<Response<AnnounceTakeOverResponse>, Status> {
+        let notices = &request.get_ref().notices;
+        let notices = &notices[..notices.len().min(limits::NOTICES_MAX)];
+        let endpoints = recovery::accept_notice(&self.handle.host(), notices).map_err(refuse)?;
+        Ok(Response::new(AnnounceTakeOverResponse { endpoints }))
     }
 }
 
