@@ -4,8 +4,10 @@
 
 mod failure;
 mod profile;
+mod recover;
 mod replace;
 mod restore;
+mod succession;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -21,8 +23,10 @@ use tokio_util::sync::CancellationToken;
 
 use self::failure::{of_api, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
+pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
 pub use self::replace::{Replaced, replace};
-pub use self::restore::BackupReader;
+pub use self::restore::{BackupReader, Losses};
+pub use self::succession::{Succession, adopt_profile};
 use crate::api;
 use crate::config::{Config, FILE_NAME, SnapshotMode};
 use crate::net::{
@@ -101,17 +105,7 @@ async fn create_cluster(
 ) -> Result<Initialized, Failure> {
     // Check this before creating anything: without a profile nobody could use the cluster.
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
-    let data = open_data(config)?;
-    let shown = config.data.display();
-    let is_used = data.raft().exists() || data.current_generation().map_err(of_storage)?.is_some();
-    if is_used && !data.is_unfinished() {
-        let message = format!("{shown} contains files of a node, but not its identity");
-        return Err(Failure::new(Code::AlreadyExists, message).hint(
-            "if `join` was interrupted, empty it and try again; if the node has lost its \
-             `identity` directory, restore that from a backup",
-        ));
-    }
-    data.begin_init().map_err(of_storage)?;
+    let data = begin_first_node(config)?;
     let cluster = ClusterId(rand::random());
     let identity = Identity::first(cluster).map_err(of_net)?;
     let node = identity.node();
@@ -138,6 +132,22 @@ async fn create_cluster(
     // Publish the profile last, so that no command finds one of a cluster that does not exist.
     let profile_path = Profile::publish_in(&options.config_directory, &options.profile, cluster)?;
     Ok(Initialized { cluster, node, is_new: true, profile_path, endpoints: profile.endpoints })
+}
+
+/// Locks a directory without a node, and deletes what an interrupted attempt has left.
+fn begin_first_node(config: &Config) -> Result<Arc<DataDir>, Failure> {
+    let data = open_data(config)?;
+    let shown = config.data.display();
+    let is_used = data.raft().exists() || data.current_generation().map_err(of_storage)?.is_some();
+    if is_used && !data.is_unfinished() {
+        let message = format!("{shown} contains files of a node, but not its identity");
+        return Err(Failure::new(Code::AlreadyExists, message).hint(
+            "if `join` was interrupted, empty it and try again; if the node has lost its \
+             `identity` directory, restore that from a backup",
+        ));
+    }
+    data.begin_init().map_err(of_storage)?;
+    Ok(data)
 }
 
 /// Where clients on this machine reach its node. An address that was only found may be another one

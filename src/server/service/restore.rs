@@ -1,31 +1,37 @@
 //! Turns a backup into files: the only node of a new cluster, the first state of a joining node, or a
 //! temporary state from which collections are read.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use slog::{Discard, Logger, o};
 
-use super::failure::{of_net, of_node, of_storage};
-use super::{InitOptions, Initialized, create_cluster, open_data, storage_options};
+use super::failure::{of_net, of_storage};
+use super::succession::{Inherited, Predecessor, Succession};
+use super::{InitOptions, open_data, storage_options};
 use crate::config::Config;
 use crate::net::Identity;
-use crate::node::{create_joiner, make_first};
+use crate::node::create_joiner;
 use crate::objects::{Encrypted, PackDirectory, Store};
 use crate::storage::{self, DataDir, StateDb};
-use ratoon_core::backup::{ObjectSnapshotStore, Restore};
+use ratoon_core::backup::{Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
 use ratoon_core::fault::{self, Point};
-use ratoon_core::files::digest_of;
+use ratoon_core::files::{PackId, digest_of};
+use ratoon_core::kv::View;
 use ratoon_core::manifest::is_part_name;
 use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::internal::v1::BackupManifest;
+use ratoon_core::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PackRow};
 use ratoon_core::raft::{HardState, InstallPlan, LogStart};
-use ratoon_core::state::{Genesis, State, StateError, backups, files};
+use ratoon_core::state::epochs::Tail;
+use ratoon_core::state::{State, StateError, files};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
-use ratoon_core::types::{ClusterId, Code, Digest, Failure, Index, Moment};
+use ratoon_core::types::{ClusterId, Code, CollectionName, Digest, Failure, Index, Moment};
 
 /// Packs that are downloaded at a time.
 const DOWNLOADS: usize = 4;
@@ -38,6 +44,21 @@ pub struct BackupReader<'a> {
     url: String,
     store: ObjectSnapshotStore,
     progress: &'a dyn Fn(u64),
+    /// Restore what is intact, instead of failing for a lost object.
+    pub allows_missing: bool,
+    /// Those after the newest intact one, as of the last `manifest`.
+    damaged_manifests: RefCell<Vec<String>>,
+}
+
+/// What a restore has done without.
+#[derive(Default)]
+pub struct Losses {
+    /// Missing or damaged in the store.
+    pub objects: Vec<String>,
+    /// The chosen point, if only an earlier one was restored.
+    pub unreached: Option<BackupPoint>,
+    /// They lack some of their content.
+    pub files: Vec<(CollectionName, Bytes)>,
 }
 
 /// What becomes of the packs that were in the object store of a namespace.
@@ -52,6 +73,16 @@ fn silent() -> Logger {
     Logger::root(Discard, o!())
 }
 
+fn predecessor(manifest: BackupManifest) -> Result<Predecessor, Failure> {
+    let malformed = || Failure::new(Code::Corrupt, "the manifest of the backup is incomplete");
+    let last_point = manifest.points.last().map_or(0, |point| point.index);
+    Ok(Predecessor {
+        cluster: ClusterId(manifest.cluster[..].try_into().map_err(|_| malformed())?),
+        last_index: last_point.max(manifest.epoch()),
+        authorities: vec![manifest.authority.ok_or_else(malformed)?],
+    })
+}
+
 fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
     move |error| of_storage(StorageError::io_at("writing", path)(error))
 }
@@ -59,21 +90,64 @@ fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
 impl<'a> BackupReader<'a> {
     pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(u64)) -> Result<Self, Failure> {
         let store = ObjectSnapshotStore(Arc::new(Encrypted::open(url, key, Arc::default())?));
-        Ok(BackupReader { url: url.to_owned(), store, progress })
+        let (url, damaged_manifests) = (url.to_owned(), RefCell::default());
+        Ok(BackupReader { url, store, progress, allows_missing: false, damaged_manifests })
     }
 
+    /// The newest intact one.
     pub async fn manifest(&self) -> Result<BackupManifest, Failure> {
-        self.store.newest(0).await?.ok_or_else(|| {
+        let Manifests { newest, damaged, .. } = self.store.manifests(0).await?;
+        self.damaged_manifests.replace(damaged);
+        newest.ok_or_else(|| {
             Failure::new(Code::BackupNotFound, format!("there is no backup at {}", self.url))
         })
     }
 
-    pub async fn plan(&self, moment: &Moment) -> Result<Restore, Failure> {
-        Restore::plan(&self.store, &self.manifest().await?, moment).await
+    pub fn damaged_manifests(&self) -> Vec<String> {
+        self.damaged_manifests.borrow().clone()
     }
 
-    /// Builds the state of a restore point in a new directory.
+    pub async fn plan(&self, moment: &Moment) -> Result<Restore, Failure> {
+        self.plan_by(&self.manifest().await?, moment).await
+    }
+
+    pub async fn plan_by(
+        &self,
+        manifest: &BackupManifest,
+        moment: &Moment,
+    ) -> Result<Restore, Failure> {
+        if let (Some(name), Moment::Now, false) =
+            (self.damaged_manifests().first(), moment, self.allows_missing)
+        {
+            let message = format!("the backup is damaged: {name} may have had later points");
+            let hint =
+                "pass --allow-missing, or choose a point of `ratoon backup list URL` with --at";
+            return Err(Failure::new(Code::Corrupt, message).hint(hint));
+        }
+        Restore::plan(&self.store, manifest, moment).await
+    }
+
+    /// Builds the state of a restore point in a new directory. The plan changes if it needs a lost object.
     pub async fn state(
+        &self,
+        plan: &mut Restore,
+        directory: &Path,
+        options: &storage::Options,
+    ) -> Result<StateDb, Failure> {
+        loop {
+            if !self.allows_missing {
+                plan.require_wanted()?;
+            }
+            match self.build_state(plan, directory, options).await {
+                Err(Failure { code: Code::Corrupt, .. }) if plan.avoid_losses()? => {
+                    std::fs::remove_dir_all(directory).map_err(unwritable(directory))?;
+                }
+                built => return built,
+            }
+        }
+    }
+
+    async fn build_state(
         &self,
         plan: &Restore,
         directory: &Path,
@@ -108,14 +182,14 @@ impl<'a> BackupReader<'a> {
         plan.replay(&db).await.map(|()| db)
     }
 
-    /// Keeps what an interrupted attempt has downloaded. Returns how many packs the cluster had lost.
+    /// Keeps what an interrupted attempt has downloaded. Returns the packs that it could not get.
     async fn packs(
         &self,
         plan: &Restore,
         db: &StateDb,
         data: &DataDir,
         mode: StorePacks,
-    ) -> Result<u64, Failure> {
+    ) -> Result<BTreeSet<PackId>, Failure> {
         let disk: Arc<dyn Objects> =
             Arc::new(PackDirectory::open(data.path()).map_err(unwritable(data.path()))?);
         let mut places = std::collections::BTreeMap::from([(String::new(), disk.clone())]);
@@ -127,54 +201,112 @@ impl<'a> BackupReader<'a> {
                     .insert(url.clone(), Arc::new(Store::open(&files::packs_url(&url, cluster))?)),
             };
         }
-        let (packs, lost) = plan.packs(&*db.view())?;
-        let downloads = stream::iter(packs).map(async |(id, row, object)| {
+        let download = async |id: PackId, row: PackRow, object: ObjectRef| {
             let (name, Some(place)) = (id.to_string(), places.get(&row.store)) else {
-                return Ok(());
+                return Ok(true);
             };
-            if disk.get(&name, None).await?.is_none_or(|it| digest_of(&it) != object.digest)
-                || !Arc::ptr_eq(place, &disk)
-            {
-                place.put(&name, vec![plan.store.read(&object).await?], PutMode::Overwrite).await?;
+            let is_there = match Arc::ptr_eq(place, &disk) {
+                true => disk
+                    .get(&name, None)
+                    .await?
+                    .is_some_and(|pack| digest_of(&pack) == object.digest),
+                false => place.contains(&name).await?,
+            };
+            if !is_there {
+                let Some(pack) = self.read_pack(plan, &object).await? else { return Ok(false) };
+                place.put(&name, vec![pack], PutMode::Overwrite).await?;
                 fault::point(Point::RestorePackWritten);
             }
-            (self.progress)(object.bytes);
-            Ok::<_, Failure>(())
-        });
-        downloads.buffer_unordered(DOWNLOADS).try_collect::<()>().await.map(|()| lost)
+            Ok(true)
+        };
+        self.for_each_pack(plan, &*db.view(), download).await
     }
 
-    /// Like `init`, with the content of a backup. Also returns how many packs the old cluster had lost.
-    pub async fn restore_cluster(
+    /// Reads all packs, and returns those that cannot be had.
+    pub async fn lost_packs(
         &self,
         plan: &Restore,
-        config: &Config,
-        options: &InitOptions,
-        keeps_stores: bool,
-    ) -> Result<(Initialized, u64), Failure> {
+        view: &dyn View,
+    ) -> Result<BTreeSet<PackId>, Failure> {
+        let is_intact = async |_, _, object| Ok(self.read_pack(plan, &object).await?.is_some());
+        self.for_each_pack(plan, view, is_intact).await
+    }
+
+    /// `get` returns false for a pack that is lost. Returns all that are.
+    async fn for_each_pack(
+        &self,
+        plan: &Restore,
+        view: &dyn View,
+        get: impl AsyncFn(PackId, PackRow, ObjectRef) -> Result<bool, Failure>,
+    ) -> Result<BTreeSet<PackId>, Failure> {
+        let packs = plan.packs(view)?;
+        if !self.allows_missing {
+            packs.require_complete()?;
+        }
+        let RestoredPacks { stored, lacking, damaged } = packs;
+        let results = stream::iter(stored).map(async |(id, row, object)| {
+            let bytes = object.bytes;
+            let is_had = get(id, row, object).await?;
+            (self.progress)(bytes);
+            Ok::<_, Failure>((!is_had).then_some(id))
+        });
+        let lost: Vec<_> = results.buffer_unordered(DOWNLOADS).try_collect().await?;
+        Ok(lost.into_iter().flatten().chain(lacking).chain(damaged).collect())
+    }
+
+    /// None: it is lost, and that is allowed.
+    async fn read_pack(
+        &self,
+        plan: &Restore,
+        object: &ObjectRef,
+    ) -> Result<Option<Bytes>, Failure> {
+        match self.allows_missing {
+            true => plan.read_if_intact(object).await,
+            false => plan.store.read(object).await.map(Some),
+        }
+    }
+
+    pub fn losses(
+        &self,
+        plan: &Restore,
+        view: &dyn View,
+        lost_packs: &BTreeSet<PackId>,
+    ) -> Result<Losses, Failure> {
+        Ok(Losses {
+            objects: [self.damaged_manifests(), plan.lost_objects()].concat(),
+            unreached: plan.require_wanted().is_err().then(|| plan.wanted.clone()),
+            files: files::incomplete_files(view, lost_packs)?,
+        })
+    }
+
+    /// Like `init`, with the content of a backup. The caller must then call `adopt_profile`.
+    pub async fn restore_cluster(
+        &self,
+        (manifest, plan): (BackupManifest, &mut Restore),
+        (config, options): (&Config, &InitOptions),
+        succession: Succession,
+    ) -> Result<Losses, Failure> {
         if config.data.join("identity").exists() {
             let message = format!("{} contains a node", config.data.display());
             return Err(
                 Failure::new(Code::AlreadyExists, message).hint("restore into an empty directory")
             );
         }
-        let mut lost = 0;
-        let fill = async |data: &DataDir, genesis: &Genesis| {
+        let mut losses = Losses::default();
+        let inherit = async |data: &DataDir, cluster| {
             let (generation, options) =
                 (data.next_generation().map_err(of_storage)?, storage_options(config));
             let db = self.state(plan, &data.generation(generation), &options).await?;
-            let mode = if keeps_stores {
-                StorePacks::CopyFor(genesis.cluster)
-            } else {
-                StorePacks::Download
+            let mode = match succession {
+                Succession::NewCluster { keeps_stores: false } => StorePacks::Download,
+                _ => StorePacks::CopyFor(cluster),
             };
-            lost = self.packs(plan, &db, data, mode).await?;
-            let batch = backups::refound(&*db.view(), genesis, keeps_stores)?;
-            db.write(&batch).map_err(StateError::from)?;
-            make_first(data, generation, db, &options).map_err(of_node)
+            let lost_packs = self.packs(plan, &db, data, mode).await?;
+            losses = self.losses(plan, &*db.view(), &lost_packs)?;
+            Ok(Inherited { generation, db, tail: Tail::default(), lost_packs })
         };
-        let created = create_cluster(config, options, fill).await?;
-        Ok((created, lost))
+        predecessor(manifest)?.continue_in((config, options), succession, inherit).await?;
+        Ok(losses)
     }
 
     /// Gives an enrolled node its first state and its packs. Returns their index; None: the node has run
@@ -193,9 +325,9 @@ impl<'a> BackupReader<'a> {
                 format!("this cluster writes no scheduled backups to {}", self.url),
             ));
         }
-        let (plan, generation) =
+        let (mut plan, generation) =
             (self.plan(&Moment::Now).await?, data.next_generation().map_err(of_storage)?);
-        let db = self.state(&plan, &data.generation(generation), &options).await?;
+        let db = self.state(&mut plan, &data.generation(generation), &options).await?;
         self.packs(&plan, &db, &data, StorePacks::Skip).await?;
         let began = Instant::now();
         let state = loop {
