@@ -109,8 +109,8 @@ fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
 }
 
 #[test]
-fn a_wrong_key_and_damaged_or_lost_objects_are_reported() {
-    let cluster = Cluster::of_one(&[]);
+fn a_wrong_key_and_a_damaged_object_are_reported_and_the_backup_heals() {
+    let mut cluster = Cluster::of_one(&[]);
     back_up(&cluster, "create");
     run(&cluster, &format!("ratoon backup verify {STORE}; ratoon backup key wrong
          fails corrupt backup list $PWD/store --key-file wrong; fails invalid_argument backup create $PWD/store --key-file wrong"));
@@ -118,9 +118,8 @@ fn a_wrong_key_and_damaged_or_lost_objects_are_reported() {
     let largest = objects.iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     flip_bit(largest, 1_000).unwrap();
     run(&cluster, &format!("fails corrupt backup verify {STORE}"));
-    std::fs::remove_file(largest).unwrap();
-    let status = run(&cluster, "fails corrupt backup create $PWD/store; ratoon status || true");
-    assert!(status.contains("the store has lost"), "{status}");
+    let verify = ["backup", "verify", &path(&cluster, "store"), "--key-file", "key"];
+    cluster.wait_for("the healing", |cluster| (cluster.run(&verify).code == Some(0)).then_some(()));
 }
 
 #[test]
@@ -136,7 +135,7 @@ fn pruning_removes_deleted_files_from_the_store() {
             "ratoon backup prune $PWD/store --keep 0s; ratoon backup restore {STORE} default new; ratoon get new/c k"
         ),
     );
-    assert!(directory_bytes(&cluster.directory().join("store")) < 100_000);
+    assert!(directory_bytes(&cluster.directory().join("store/data")) < 100_000);
 }
 
 #[test]

@@ -52,7 +52,8 @@ const CALLING: &str = "
 /// Commands that need no cluster.
 const LOCAL: &str = "
     init --data new --profile new, profile create --data none --profile none, profile list
-    backup key other-key, backup verify /b --key-file key, completions bash, dev";
+    backup key other-key, backup verify /b --key-file key, completions bash, dev
+    recover --data none";
 
 /// It replaces the process by another program, which has its own rules.
 const OTHER_PROGRAM: &str = "chaos";
@@ -93,6 +94,9 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("mirror promote a/mirror --force", "would drop writes of far:a/b"),
     ("mirror drop a/mirror --force", "would drop link a/mirror"),
 ];
+
+/// Its dry run needs a stopped node, and has its own test.
+const OFFLINE: &str = "recover";
 
 /// All other commands. None of them destroys records, files, history or backups.
 const HARMLESS: &str = "
@@ -264,7 +268,8 @@ fn is_example_of(example: &str, name: &str) -> bool {
 #[test]
 fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
     for name in names(&ratoon_cli::grammar()).iter().filter(|name| *name != OTHER_PROGRAM) {
-        let is_destructive = DESTRUCTIVE.iter().any(|(example, _)| is_example_of(example, name));
+        let is_destructive =
+            name == OFFLINE || DESTRUCTIVE.iter().any(|(example, _)| is_example_of(example, name));
         let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);
         assert!(is_destructive != is_harmless, "add `{name}` to either DESTRUCTIVE or HARMLESS");
     }
@@ -289,7 +294,9 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
         &format!("{DRY_RUN_SETUP}; ratoon token create | ratoon join --join-file - {flags}"),
     );
     // The audit has all changes except those of records and leases.
-    let everything = "ratoon audit; ratoon lease list; ratoon collection list; cat tree/*
+    // A node changes a remote by itself when it learns addresses.
+    let everything =
+        "ratoon audit | grep -v 'set remote'; ratoon lease list; ratoon collection list; cat tree/*
                       for name in b c copy; do ratoon scan a/$name; done";
     let before = script(&cluster, everything);
     for (example, expected) in DESTRUCTIVE {
@@ -301,6 +308,18 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
         assert_eq!(json["dry_run"], true, "{example}");
     }
     assert_eq!(script(&cluster, everything), before);
+}
+
+#[test]
+fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
+    let mut cluster = Cluster::of_one(&[]);
+    cluster.kill(1);
+    let data = cluster.node(1).data.display().to_string();
+    let listing = format!("find {data} -type f | sort | xargs cksum");
+    let before = script(&cluster, &listing);
+    let report = script(&cluster, &format!("ratoon recover --data {data} --take-over --dry-run"));
+    assert!(report.contains("all writes up to"), "{report}");
+    assert_eq!(script(&cluster, &listing), before);
 }
 
 #[test]

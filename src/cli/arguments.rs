@@ -4,7 +4,9 @@
 use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
-use super::node_commands::{DevArguments, InitArguments, JoinArguments, StartArguments};
+use super::node_commands::{
+    DevArguments, InitArguments, JoinArguments, RecoverArguments, StartArguments,
+};
 use super::{
     access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, console,
     delete, diff, du, export, fetch, file, get, history, import, increment, lease, mirror,
@@ -70,6 +72,8 @@ pub enum Verb {
     Start(StartArguments),
     /// Enrol this machine as a node of a cluster, and exit.
     Join(JoinArguments),
+    /// Make a cluster of a stopped node whose majority is lost.
+    Recover(RecoverArguments),
     /// Show nodes, roles, indexes and transfers.
     Status(status::Arguments),
     /// Show what uses the disk: namespaces, collections, files and history.
@@ -197,6 +201,7 @@ impl Verb {
     pub fn only_confirms(&self) -> bool {
         match self {
             Verb::Init(_)
+            | Verb::Recover(_)
             | Verb::Start(_)
             | Verb::Join(_)
             | Verb::Put(_)
@@ -298,6 +303,8 @@ mod tests {
         "start --data d",
         "start --data d --join TOKEN --log-level debug --log-format json",
         "start --data d --peer a:7400 --peer [::1]:7400",
+        "init --data d --from /b --key-file k --take-over --force --allow-missing",
+        "recover --data d --take-over --force --dry-run",
         "join TOKEN --data d",
         "join --data d --join-file -",
         "start --data d --join-file f",

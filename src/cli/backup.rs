@@ -208,13 +208,11 @@ async fn request(
         }
         return Err(failure_from_proto(failure).into());
     }
-    if !progress.missing_object.is_empty() {
-        return Err(Failure::new(
-            Code::Corrupt,
-            format!("{url} has lost {}", progress.missing_object),
-        )
-        .hint("begin again with another URL")
-        .into());
+    if let lost @ 1.. = progress.lost_objects - before.map_or(0, |before| before.lost_objects) {
+        context.output.note(&format!(
+            "{url} had lost {lost} objects. The backup is whole again, but earlier restore points \
+             may be gone"
+        ));
     }
     let shown = format!(
         "backed up {} to {url}; {} sent",

@@ -220,6 +220,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::NotInteger
         | Code::NamespaceNotEmpty
         | Code::BelowGcHorizon
+        | Code::IndexLost
         | Code::DepthExceeded
         | Code::HasDependants
         | Code::LinkRefused

@@ -274,6 +274,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
         Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).await,
         Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).await,
+        Verb::Recover(arguments) => context.run(NodeCommand::Recover(arguments)).await,
         Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).await,
         Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).await,
         Verb::Status(arguments) => status::run(context, arguments).await,

@@ -266,7 +266,7 @@ fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
         (!failure.hint.is_empty() && state != LinkState::Disconnected, failure.hint),
         (
             !link.lost.is_empty(),
-            format!("the clone {} has the content from before the promotion", link.lost),
+            format!("the clone {} has the writes that the source has lost", link.lost),
         ),
         (
             received.repaired_ranges > 0,

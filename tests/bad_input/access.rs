@@ -263,7 +263,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CancelTransfer(Operate): CancelTransferRequest { receiver: 99 };
             LimitTransfers(Operate): LimitTransfersRequest::default();
         }
-        "Enrollment": { Join(Nothing): JoinRequest::default(); }
+        "Enrollment": { Join(Nothing): JoinRequest::default(); AnnounceTakeOver(Nothing): AnnounceTakeOverRequest::default(); }
     }
     all
 }

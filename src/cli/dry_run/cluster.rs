@@ -48,7 +48,7 @@ pub async fn push(context: &Context, arguments: &fetch::Arguments) -> Result<Pre
 }
 
 pub async fn restore(context: &Context, arguments: RestoreArguments) -> Result<Preview, CliError> {
-    let RestoreArguments { backup, source, target, overwrite } = arguments;
+    let RestoreArguments { backup, source, target, overwrite, .. } = arguments;
     let client = context.client_of(target.prefix.as_deref())?;
     let losses = replaced(&client, &target.scope, &format!("{source} in {}", backup.url)).await?;
     // Without --overwrite, a namespace gets its collections one by one, and loses none.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::arguments::Verb;
 use super::context::Context;
 use super::failure::CliError;
+use super::node_commands::NodeCommand;
 use super::text::{self, Listing};
 use super::{backup, collection, file, import, lease, mirror, namespace, node, tag, watch};
 use ratoon_api::types::Write;
@@ -56,6 +57,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let preview = match verb {
         // An import compares its input in any case, and stops after that.
         Verb::Import(arguments) => return import::run(context, arguments).await,
+        // So does a recovery, with the node that it inspects.
+        Verb::Recover(arguments) if !arguments.undo => {
+            return context.run(NodeCommand::Recover(arguments)).await;
+        }
         Verb::Put(arguments) => records::write(context, arguments.into_write()?).await,
         Verb::Patch(arguments) => records::write(context, arguments.into_write()?).await,
         Verb::Increment(arguments) => records::write(context, arguments.into_write()?).await,

@@ -19,6 +19,7 @@ use crate::parse;
 pub enum NodeCommand {
     Dev(DevArguments),
     Init(InitArguments),
+    Recover(RecoverArguments),
     Start(StartArguments),
     Join(JoinArguments),
     Replace(ReplaceArguments),
@@ -76,12 +77,13 @@ profile only if there is none. Fails if the profile belongs to another cluster.
 
 With --from, the new cluster has the content of a backup. Its clients need new profiles, and its backups
 another URL. The original may still run, so the new cluster leaves it alone: it writes to no object store
-without --keep-stores, and calls no remote until `ratoon remote resume`.
+without --keep-stores, and calls no remote until `ratoon remote resume`. With --take-over, it takes the place
+of a cluster that is lost: clients, mirrors and backups continue.
 
 Examples:
   ratoon init --data /var/lib/ratoon
   ratoon init --data /tmp/one --profile test
-  ratoon init --data /var/lib/ratoon --from s3://company-backups/ratoon --key-file backup.key";
+  ratoon init --data /var/lib/ratoon --from s3://company-backups/ratoon --key-file backup.key --take-over";
 
 #[derive(Debug, Args)]
 #[command(after_help = INIT_EXAMPLES)]
@@ -94,6 +96,46 @@ pub struct InitArguments {
     /// Write files that were in object stores there again, instead of to the disk of this node.
     #[arg(long, requires = "from")]
     pub keep_stores: bool,
+    /// Restore what is intact if the backup has lost objects, and list the rest.
+    #[arg(long, requires = "from")]
+    pub allow_missing: bool,
+    /// Take the place of the original cluster, and stop its nodes for good if they return.
+    #[arg(long, requires = "from")]
+    pub take_over: bool,
+    /// Take over even if nodes of the original cluster run.
+    #[arg(long, requires = "take_over")]
+    pub force: bool,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+const RECOVER_EXAMPLES: &str = "\
+For a cluster whose majority is lost for good. Stop the node first. The command says what the node has and
+what may be lost, applies its whole log, and makes it the only voter. The old node stays intact in a
+directory below --data. Of several survivors, use the one for which --dry-run shows the highest epoch (if
+any), then the highest term, and then the highest index.
+
+With --take-over, clients, mirrors and backups continue by themselves. Without it, the result is a new cluster
+that leaves the old one alone: for a drill, or to read what a replaced node has.
+
+Examples:
+  ratoon recover --data /var/lib/ratoon --dry-run
+  ratoon recover --data /var/lib/ratoon --take-over
+  ratoon recover --data /var/lib/ratoon --undo
+  ratoon recover --data /tmp/copy --profile drill";
+
+#[derive(Debug, Args)]
+#[command(after_help = RECOVER_EXAMPLES)]
+pub struct RecoverArguments {
+    /// Take the place of the old cluster, and stop its nodes for good if they return.
+    #[arg(long)]
+    pub take_over: bool,
+    /// Go on even if other nodes run, if another cluster has taken over, or if the state is damaged.
+    #[arg(long)]
+    pub force: bool,
+    /// Put back the node as it was before the last recovery, and keep the recovered one beside it.
+    #[arg(long, conflicts_with_all = ["take_over", "force"])]
+    pub undo: bool,
     #[command(flatten)]
     pub node: NodeFlags,
 }
@@ -210,6 +252,9 @@ pub struct RestoreArguments {
     /// Replace the content of an existing target at once. Without this flag, the error message names the id.
     #[arg(long, value_name = "ID")]
     pub overwrite: Option<u64>,
+    /// Restore what is intact if the backup has lost objects, and list the rest. This reads all its files.
+    #[arg(long)]
+    pub allow_missing: bool,
 }
 
 #[derive(Debug, Args)]

@@ -2,14 +2,16 @@
 
 use serde_json::json;
 
+use super::losses::{losses_json, losses_text};
+use super::restore::{Restored, restore_cluster};
 use super::settings;
 use crate::config::FILE_NAME;
-use crate::service;
+use crate::service::{self, Succession};
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::{InitArguments, NodeFlags};
 
-const AFTER_RESTORE: &str = "
+const AFTER_NEW_CLUSTER: &str = "
 
 this is a new cluster without backups: run `ratoon backup schedule` with a new URL, add nodes, and \
 replace each old profile with `ratoon client renew`, which also ends the S3 credentials of that client
@@ -17,22 +19,33 @@ replace each old profile with `ratoon client renew`, which also ends the S3 cred
 all remotes are suspended, so mirrors do not follow: if the original cluster is gone, run \
 `ratoon remote resume NAME` for each";
 
+const AFTER_TAKE_OVER: &str = "
+
+clients, mirrors and backups then continue by themselves, if they know its address; old nodes that \
+return are stopped. Add two nodes with `ratoon token create`";
+
+/// What is left to do after a restore or a recovery.
+pub fn next_steps(succession: Succession) -> &'static str {
+    match succession {
+        Succession::NewCluster { .. } => AFTER_NEW_CLUSTER,
+        Succession::TakeOver { .. } => AFTER_TAKE_OVER,
+    }
+}
+
 pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliError> {
     let config = settings::of(&arguments.node)?;
     let options = service::InitOptions {
         profile: context.global.profile.clone(),
         config_directory: context.config_directory()?,
     };
-    let restoring = super::restore::restore_cluster(
-        context,
-        (&config, &options),
-        &arguments.backup,
-        arguments.at,
-        arguments.keep_stores,
-    );
-    let (made, point) = match restoring.await? {
-        Some((made, point)) => (made, Some(point)),
-        None => (service::init(&config, &options).await?, None),
+    let succession = match arguments.take_over {
+        true => Succession::TakeOver { is_forced: arguments.force },
+        false => Succession::NewCluster { keeps_stores: arguments.keep_stores },
+    };
+    let restored = restore_cluster(context, (&config, &options), &arguments, succession).await?;
+    let made = match restored {
+        Some(_) => service::adopt_profile(&config, &options)?,
+        None => service::init(&config, &options).await?,
     };
     let data = config.data.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
@@ -48,6 +61,7 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
     });
     let (cluster, node) = (made.cluster, made.node);
     let mut done = match made.is_new {
+        true if arguments.take_over => format!("restored cluster {cluster} with node {node}"),
         true => format!("created cluster {cluster} with node {node}"),
         false => {
             note_ignored_settings(context, &arguments.node)?;
@@ -55,12 +69,13 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         }
     };
     let mut steps = "";
-    if let Some(point) = point {
-        steps = AFTER_RESTORE;
-        document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms});
+    if let Some(Restored { point, losses }) = restored {
+        steps = next_steps(succession);
+        document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms, "missing": losses_json(&losses)});
         done += &format!(
-            "\n  content  all writes up to {}",
-            ratoon_cli::describe::moment(point.index, point.unix_ms)
+            "\n  content  all writes up to {}{}",
+            ratoon_cli::describe::moment(point.index, point.unix_ms),
+            losses_text(&losses),
         );
     }
     let text = format!(

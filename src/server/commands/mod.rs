@@ -5,7 +5,9 @@ mod dev;
 mod init;
 mod join;
 mod logging;
+mod losses;
 mod profile;
+mod recover;
 mod replace;
 mod restore;
 mod settings;
@@ -22,6 +24,7 @@ pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result
         match command {
             NodeCommand::Dev(arguments) => dev::run(context, arguments).await,
             NodeCommand::Init(arguments) => init::run(context, arguments).await,
+            NodeCommand::Recover(arguments) => recover::run(context, arguments).await,
             NodeCommand::Start(arguments) => start::run(context, arguments).await,
             NodeCommand::Join(arguments) => join::run(context, arguments).await,
             NodeCommand::Replace(arguments) => replace::run(context, arguments).await,

@@ -1,5 +1,6 @@
 //! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init`, `join` and `start`.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,16 +8,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::TryStreamExt;
 use serde_json::json;
 
+use super::losses::{losses_json, losses_text};
 use crate::config::Config;
 use crate::node::ClientRemote;
-use crate::service::{BackupReader, InitOptions, Initialized};
+use crate::service::{BackupReader, InitOptions, Losses, Succession};
 use crate::storage;
 use ratoon_cli::address::Scoped;
 use ratoon_cli::backup::{command, read_key};
 use ratoon_cli::context::Context;
 use ratoon_cli::end::interrupted;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, RestoreArguments};
+use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments, RestoreArguments};
 use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
 use ratoon_client::Client;
@@ -67,36 +69,40 @@ fn absolute(moment: Option<Moment>) -> Moment {
     }
 }
 
+/// What a restore has given.
+pub struct Restored {
+    pub point: BackupPoint,
+    pub losses: Losses,
+}
+
 /// None: the flags name no backup.
 pub async fn restore_cluster(
     context: &Context,
-    (config, options): (&Config, &InitOptions),
-    flags: &BootstrapFlags,
-    at: Option<Moment>,
-    keeps_stores: bool,
-) -> Result<Option<(Initialized, BackupPoint)>, CliError> {
-    let Some((url, key_file)) = flags.from.as_ref().zip(flags.key_file.as_ref()) else {
+    node: (&Config, &InitOptions),
+    arguments: &InitArguments,
+    succession: Succession,
+) -> Result<Option<Restored>, CliError> {
+    let BootstrapFlags { from: Some(url), key_file: Some(key_file) } = &arguments.backup else {
         return Ok(None);
     };
     let bar = Progress::unbounded(context.output, "restoring");
     let progress = |bytes| bar.add(bytes);
-    let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
-    let plan = context.waiting().for_answer(url, reader.plan(&absolute(at))).await?;
-    let (created, lost) = reader.restore_cluster(&plan, config, options, keeps_stores).await?;
-    if lost > 0 {
-        context.output.note(&format!(
-            "the old cluster had lost {lost} packs; files with their content cannot be read"
-        ));
-    }
-    Ok(Some((created, plan.point)))
+    let mut reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
+    reader.allows_missing = arguments.allow_missing;
+    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
+    let mut plan = reader.plan_by(&manifest, &absolute(arguments.at.clone())).await?;
+    let losses = reader.restore_cluster((manifest, &mut plan), node, succession).await?;
+    Ok(Some(Restored { point: plan.point, losses }))
 }
 
-/// Runs `work` on the state of a restore point, which is deleted afterwards.
+/// Runs `work` on the state of a restore point, which is deleted afterwards. If it `allows_missing`, the state
+/// has no files that lack content.
 async fn with_state(
     context: &Context,
     source: &BackupSource,
+    allows_missing: bool,
     work: impl AsyncFnOnce(&Restore, Arc<dyn View>, &Progress) -> Result<(), Failure>,
-) -> Result<BackupPoint, CliError> {
+) -> Result<Restored, CliError> {
     let (key, bar) =
         (read_key(&source.key_file)?, Progress::unbounded(context.output, "reading the backup"));
     let mut interruption = std::pin::pin!(interrupted("run the same command again"));
@@ -106,15 +112,26 @@ async fn with_state(
     let directory = directory.map_err(CliError::temporary)?;
     let working = async {
         let progress = |bytes| bar.add(bytes);
-        let reader = BackupReader::open(&source.url, &key, &progress)?;
+        let mut reader = BackupReader::open(&source.url, &key, &progress)?;
+        reader.allows_missing = allows_missing;
         let at = absolute(source.at.clone());
-        let plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
-        let db = reader
-            .state(&plan, &directory.path().join("state"), &storage::Options::default())
-            .await?;
-        let result = work(&plan, db.view(), &bar).await;
+        let mut plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
+        let state = directory.path().join("state");
+        let db = reader.state(&mut plan, &state, &storage::Options::default()).await?;
+        let result = async {
+            let lost_packs = match allows_missing {
+                true => reader.lost_packs(&plan, &*db.view()).await?,
+                false => BTreeSet::new(),
+            };
+            let losses = reader.losses(&plan, &*db.view(), &lost_packs)?;
+            if !lost_packs.is_empty() {
+                db.write(&files::hide_incomplete_files(&*db.view(), &lost_packs)?)?;
+            }
+            work(&plan, db.view(), &bar).await.map(|()| losses)
+        };
+        let result = result.await;
         db.discard();
-        result.map(|()| plan.point)
+        result.map(|losses| Restored { point: plan.point, losses })
     };
     tokio::select! {
         result = working => Ok(result?),
@@ -122,14 +139,29 @@ async fn with_state(
     }
 }
 
+/// A backup is also verified where no cluster runs, or where the profile is that of another. Returns whether
+/// its cluster has got the message.
+async fn tell_cluster(context: &Context, url: &str, action: BackupAction) -> bool {
+    let Ok(client) = context.default_client() else { return false };
+    let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
+    client.set_backup(command(url, action)).await.is_ok()
+}
+
 pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {
     let (mut objects, mut bytes) = (0, 0);
     let check = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        if let [name, ..] = &plan.lost_objects()[..] {
+            let message =
+                format!("the backup is damaged: {name} is lost, though this point can be restored");
+            return Err(Failure::new(Code::Corrupt, message));
+        }
         files::check_references(&*view)?;
-        if let (_, lost @ 1..) = plan.packs(&*view)? {
+        let packs = plan.packs(&*view)?;
+        packs.require_complete()?;
+        if let lost @ 1.. = packs.damaged.len() {
             let message =
                 format!("the cluster had lost {lost} packs of files before they were backed up");
-            return Err(Failure::new(Code::Corrupt, message)
+            return Err(Failure::new(Code::ChunkMissing, message)
                 .hint("upload these files again, or delete them"));
         }
         let mut all = plan.read(plan.objects());
@@ -139,11 +171,24 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
         }
         Ok(())
     };
-    let BackupPoint { index, unix_ms, .. } = with_state(context, &source, check).await?;
-    if let (Ok(client), None) = (context.default_client(), &source.at) {
-        // A backup is also verified where no cluster runs, or where the profile is that of another.
-        let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
-        let _noted = client.set_backup(command(&source.url, BackupAction::NoteVerified)).await;
+    let verified = with_state(context, &source, false, check).await;
+    let is_damaged = verified.as_ref().is_err_and(|error| error.code == Code::Corrupt.as_str());
+    // With a wrong key, not even a manifest can be read.
+    let read_manifest = async || {
+        let reader = BackupReader::open(&source.url, &read_key(&source.key_file)?, &drop)?;
+        Ok::<_, CliError>(reader.manifest().await?)
+    };
+    if is_damaged
+        && read_manifest().await.is_ok()
+        && tell_cluster(context, &source.url, BackupAction::Heal).await
+    {
+        context
+            .output
+            .note("the cluster now reads the backup, and heals it; verify it again later");
+    }
+    let BackupPoint { index, unix_ms, .. } = verified?.point;
+    if source.at.is_none() {
+        tell_cluster(context, &source.url, BackupAction::NoteVerified).await;
     }
     let shown = format!(
         "{} can be restored; {objects} objects with {} are intact",
@@ -162,6 +207,7 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
         source,
         target: Scoped { prefix, scope: target, .. },
         overwrite,
+        allow_missing,
     } = arguments;
     if source.name.is_some() != target.name.is_some() {
         return Err(CliError::usage(
@@ -208,14 +254,21 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
         sender.send(&source, &target, &Moment::Now, id).await?;
         client.change_link(&target, LinkAction::Drop).await.map(drop)
     };
-    let BackupPoint { index, unix_ms, .. } = with_state(context, &backup, restore).await?;
+    let Restored { point: BackupPoint { index, unix_ms, .. }, mut losses } =
+        with_state(context, &backup, allow_missing, restore).await?;
+    let is_restored = |name: &CollectionName| {
+        name.namespace == source.namespace && source.name.iter().all(|only| *only == name.name)
+    };
+    losses.files.retain(|(collection, _)| is_restored(collection));
     let shown = format!(
-        "restored {source} into {target}, with the writes up to {}",
-        describe::moment(index, unix_ms)
+        "restored {source} into {target}, with the writes up to {}{}",
+        describe::moment(index, unix_ms),
+        losses_text(&losses),
     );
-    context
-        .output
-        .result(json!({"target": target.to_string(), "index": index, "unix_ms": unix_ms}), &shown)
+    let (target, missing) = (target.to_string(), losses_json(&losses));
+    let document =
+        json!({"target": target, "index": index, "unix_ms": unix_ms, "missing": missing});
+    context.output.result(document, &shown)
 }
 
 /// Sends collections of a restored state, as a cluster would push them.
@@ -331,6 +384,9 @@ impl PushSource for &Sender<'_> {
 pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Result<(), CliError> {
     let reader = BackupReader::open(url, &read_key(key_file)?, &drop)?;
     let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
+    for name in reader.damaged_manifests() {
+        context.output.note(&format!("{name} is damaged, and may have had later points"));
+    }
     let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
         let kind = if it.is_manual { "requested" } else { "scheduled" };
         (
