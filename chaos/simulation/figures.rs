@@ -62,6 +62,9 @@ figures! {
     Usual repaired_packs "repaired packs",
     Usual packs_refused "packs refused by full disks",
     Usual restores "restores",
+    Usual take_overs "take-overs",
+    Usual nodes_replaced "old nodes stopped",
+    Usual lost_clones "clones of lost writes",
     Usual unmounts "volumes unmounted",
     Usual wrong_answers "wrong answers",
     /// The next ones are counted only where states rot.

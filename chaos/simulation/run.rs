@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use crate::figures::Figures;
 use crate::random::Random;
 use crate::trace::Listener;
-use crate::workloads::{Features, Workloads};
+use crate::workloads::{Features, TakeOver, Workloads};
 use crate::world::World;
 
 /// Default number of events in the phase of faults.
@@ -77,6 +77,9 @@ pub fn minimise(seed: u64, steps: u64, features: Option<Features>) -> Option<(u6
 
 fn play(world: &mut World, features: Features, steps: u64) -> Result<()> {
     let mut workloads = Workloads::begin(world, features)?;
+    if features.take_over {
+        return TakeOver::play(world, workloads, steps);
+    }
     while world.steps() < steps {
         workloads.step(world)?;
     }

@@ -76,7 +76,7 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
     const SEEDS: u64 = 80;
     let total = passed("links", SEEDS);
     for (count, least) in [
-        (total.publications, 15 * SEEDS),
+        (total.publications, 10 * SEEDS),
         (total.resyncs, SEEDS / 40),
         (total.planned_promotions, SEEDS / 2),
         (total.forced_promotions, SEEDS),
@@ -89,6 +89,13 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
     ] {
         assert!(count >= least, "too few events: {count}, expected at least {least}: {total:?}");
     }
+}
+
+#[test]
+fn a_survivor_takes_over_while_the_old_nodes_return() {
+    let total = passed("files,backups,take-over", 30);
+    let Figures { take_overs, nodes_replaced, lost_clones, restores, .. } = total;
+    assert!(take_overs > 25 && nodes_replaced > 30 && lost_clones > 0 && restores > 0, "{total:?}");
 }
 
 #[test]

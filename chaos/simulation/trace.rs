@@ -86,6 +86,10 @@ impl Trace {
         Trace { site: char::from(b'a' + site as u8), ..self }
     }
 
+    pub fn listener(&self) -> &Listener {
+        &self.listener
+    }
+
     /// Records an event at a node (0: no node) with numbers that describe it.
     pub fn note<const N: usize>(
         &mut self,

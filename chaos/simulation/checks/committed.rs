@@ -11,6 +11,8 @@ pub const FIRST_INDEX: Index = 2;
 
 #[derive(Default)]
 pub struct CommittedLog {
+    /// The indexes that a take-over has skipped before `FIRST_INDEX`.
+    pub skipped: Index,
     /// Starts at `FIRST_INDEX`.
     entries: Vec<Committed>,
     /// Next index that each node will apply.
@@ -53,7 +55,7 @@ impl CommittedLog {
         for entry in entries {
             ensure!(entry.index == *next, "it applies {} instead of {next}", entry.index);
             *next += 1;
-            let position = (entry.index - FIRST_INDEX) as usize;
+            let position = (entry.index - self.skipped - FIRST_INDEX) as usize;
             match self.entries.get(position) {
                 Some(known) => ensure!(
                     known == entry,
@@ -95,7 +97,7 @@ impl CommittedLog {
 
     /// Index of the last committed entry, or of the initial state if there is none.
     pub fn last_index(&self) -> Index {
-        FIRST_INDEX - 1 + self.entries.len() as u64
+        self.skipped + FIRST_INDEX - 1 + self.entries.len() as u64
     }
 
     /// All committed entries, starting at `FIRST_INDEX`.

@@ -70,6 +70,18 @@ pub struct Checks {
 }
 
 impl Checks {
+    /// For a cluster that begins with an inherited state. The model cannot follow it, so its records have
+    /// the checks of the take-over instead.
+    pub fn after_take_over(epoch: Index) -> Checks {
+        let mut checks = Checks::default();
+        checks.committed.skipped = epoch - 1;
+        checks
+    }
+
+    fn has_model(&self) -> bool {
+        self.committed.skipped == 0
+    }
+
     /// A process is about to start from its disk.
     pub fn boot(&mut self, node: NodeId, hard_state: HardState, boot: &Boot) -> Result<()> {
         self.promises.boot(node, hard_state)?;
@@ -129,6 +141,9 @@ impl Checks {
 
     /// Checks the clock of the cluster after all committed entries. `unix_ms` is the right time.
     pub fn follow_clock(&mut self, unix_ms: u64) -> Result<()> {
+        if !self.has_model() {
+            return Ok(());
+        }
         let model = self.model.follow(self.committed.entries())?;
         self.clock.follow(model.time(), unix_ms, model.next_id > 1)
     }
@@ -237,6 +252,9 @@ impl Checks {
 
     /// The final state of a replica, if it has applied everything.
     pub fn ends(&mut self, view: &dyn View) -> Result<()> {
+        if !self.has_model() {
+            return Ok(());
+        }
         self.model.follow(self.committed.entries())?;
         match read::applied(view)? == self.committed.last_index() {
             true => self.model.check_state(view),
@@ -289,6 +307,9 @@ impl Checks {
 
     /// Checks the whole run. Returns the number of histories that were too complex to decide.
     pub fn judge(&mut self, cluster: ratoon_core::types::ClusterId) -> Result<u64> {
+        if !self.has_model() {
+            return Ok(0);
+        }
         let (entries, indexes) = (self.committed.entries(), self.snapshots.indexes());
         self.model.follow(entries)?;
         let replay = replay::Replay::run(cluster, entries, &self.digests, &indexes, &self.model)?;

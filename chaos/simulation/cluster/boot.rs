@@ -63,16 +63,28 @@ pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
 
 impl Cluster {
     /// Creates the first node: state at index 1, and a log that starts after it.
-    pub(super) fn found(&mut self) {
+    pub(super) fn found_anew(&mut self) {
         let state = MemoryState::new();
         state.write(&state::genesis(&genesis(self.id))).expect("memory does not fail");
-        state.flush().expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
-        let hard_state = HardState { term: 1, vote: 0, commit: 1 };
+        self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
+    }
+
+    /// Starts the only node, the operator and the faults.
+    pub(super) fn found(
+        &mut self,
+        node: NodeId,
+        state: &MemoryState,
+        start: LogStart,
+        hard_state: HardState,
+    ) {
+        state.flush().expect("memory does not fail");
         let disk = Disk::empty(start, hard_state, BTreeSet::new(), self.settings.pin_policy());
-        disk.data.directory().insert(1, &state);
+        disk.data.directory().insert(1, state);
         disk.data.directory().set_first_generation(1).expect("the generation exists");
-        self.add_machine(FOUNDER, Disk { chain: vec![(FOUNDER, keys::key(0))], ..disk });
+        self.add_machine(node, Disk { chain: vec![(node, keys::key(0))], ..disk });
+        self.push(1_000, Event::Operator);
+        self.plan_faults();
     }
 
     /// Adds an enrolled node with an empty disk that boots soon.
@@ -98,6 +110,7 @@ impl Cluster {
             tick_us: self.settings.tick_ms * drift,
             is_retired: false,
             is_lost: false,
+            is_replaced: false,
             boots_at_us: None,
         };
         self.machines.insert(node, machine);
@@ -118,7 +131,7 @@ impl Cluster {
     pub(super) fn boot(&mut self, node: NodeId) -> Result<()> {
         let machine = self.machine_mut(node);
         machine.boots_at_us = None;
-        if machine.is_retired {
+        if machine.is_retired || machine.is_replaced {
             return Ok(());
         }
         ensure!(machine.process.is_none(), "it is already running");

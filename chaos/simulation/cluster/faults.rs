@@ -317,7 +317,7 @@ impl Cluster {
         }
     }
 
-    fn isolate(&mut self, node: NodeId, length_us: u64) {
+    pub(super) fn isolate(&mut self, node: NodeId, length_us: u64) {
         let others = self.machines.keys().copied().filter(|other| *other != node);
         let links = others.flat_map(|other| [(node, other), (other, node)]).collect();
         self.cut_for(links, length_us);

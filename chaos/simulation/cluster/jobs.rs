@@ -154,6 +154,7 @@ impl Cluster {
             }
             Effect::Report(input) => self.pass_on(node, input),
             Effect::Respond(attempt, response) => self.respond(Caller::Operator, attempt, response),
+            Effect::Replaced => self.end_replaced(node)?,
             Effect::Stop => self.finish_stop(node)?,
             Effect::Restart => {
                 self.crash(node)?;

@@ -49,6 +49,8 @@ pub struct Machine {
     pub is_retired: bool,
     /// The machine was destroyed with all its data.
     pub is_lost: bool,
+    /// The node has learned that another cluster has taken over.
+    pub is_replaced: bool,
     /// Time of the next boot, if one is scheduled.
     pub boots_at_us: Option<u64>,
 }

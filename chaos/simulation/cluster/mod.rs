@@ -27,6 +27,7 @@ mod runtime;
 mod snapshots;
 mod staging;
 mod stop;
+mod succession;
 mod tasks;
 mod workers;
 
@@ -155,6 +156,18 @@ impl Cluster {
         site: Site,
         environment: Arc<Environment>,
         settings: Settings,
+        random: Random,
+        listener: &Listener,
+    ) -> Self {
+        let mut cluster = Cluster::empty(site, environment, settings, random, listener);
+        cluster.found_anew();
+        cluster
+    }
+
+    fn empty(
+        site: Site,
+        environment: Arc<Environment>,
+        settings: Settings,
         mut random: Random,
         listener: &Listener,
     ) -> Self {
@@ -162,7 +175,7 @@ impl Cluster {
         let clients = (0..settings.load.clients)
             .map(|_| Client::new(random.chance(settings.load.sessions)))
             .collect();
-        let mut cluster = Cluster {
+        Cluster {
             network: Network::new(settings.network.clone()),
             operator: Operator::default(),
             experiments: BTreeMap::new(),
@@ -190,11 +203,7 @@ impl Cluster {
             site,
             environment,
             clients,
-        };
-        cluster.found();
-        cluster.push(1_000, Event::Operator);
-        cluster.plan_faults();
-        cluster
+        }
     }
 
     /// Counts of events so far.

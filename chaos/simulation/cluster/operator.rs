@@ -36,6 +36,14 @@ pub struct Operator {
     has_rotated: bool,
 }
 
+impl Operator {
+    /// The collection of the clients exists already, or is not needed.
+    pub fn after_take_over(first: NodeId) -> Operator {
+        let next = [Step::OpenSession, Step::Register].into();
+        Operator { began: true, next, next_node: first.0 - 1, ..Operator::default() }
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     OpenSession,

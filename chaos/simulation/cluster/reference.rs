@@ -13,7 +13,6 @@ use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
 use ratoon_core::types::{Command, Failure, Index, Payload, Reply};
 
 use super::Cluster;
-use super::boot::FOUNDER;
 use crate::model::fields::decode_valid;
 
 /// A committed entry with its result.
@@ -41,7 +40,7 @@ impl fmt::Display for Entry {
 pub struct Reference {
     state: State,
     db: MemoryState,
-    /// From index 1 on.
+    /// From the first index of the cluster on.
     entries: Vec<Arc<Entry>>,
 }
 
@@ -58,8 +57,17 @@ impl Reference {
         self.db.view()
     }
 
+    /// 1, unless the cluster has taken over from another.
+    pub fn first_index(&self) -> Index {
+        self.entries[0].index
+    }
+
+    pub fn first(&self) -> Arc<dyn View> {
+        self.entries[0].state.view()
+    }
+
     pub fn entry(&self, index: Index) -> Option<Arc<Entry>> {
-        self.entries.get(index.checked_sub(1)? as usize).cloned()
+        self.entries.get(index.checked_sub(self.first_index())? as usize).cloned()
     }
 
     pub fn check_restart(&self) -> Result<()> {
@@ -74,9 +82,11 @@ impl Reference {
 impl Cluster {
     /// Call it before the first step.
     pub fn begin_reference(&mut self) -> Result<()> {
-        let first = self.machine(FOUNDER).disk.state().context("no state")?.checkpoint()?;
+        let founder = self.machines.values().next().context("no node")?;
+        let first = founder.disk.state().context("no state")?.checkpoint()?;
         let (state, db) = (State::load(&*first.view())?, MemoryState::from_checkpoint(&first));
-        let entry = Entry { index: 1, command: None, reply: Ok(Reply::Done), state: first };
+        let entry =
+            Entry { index: state.applied(), command: None, reply: Ok(Reply::Done), state: first };
         self.reference = Some(Reference { state, db, entries: vec![Arc::new(entry)] });
         Ok(())
     }

@@ -27,6 +27,8 @@ const REPEAT_US: u64 = 1_000_000;
 
 pub struct Backups {
     site: Site,
+    /// After a take-over: the cluster that has written the earlier points.
+    predecessor: Option<Site>,
     contents: Contents,
     every_ms: u64,
     keep_ms: u64,
@@ -57,6 +59,7 @@ impl Backups {
         let random = &mut world.random;
         Backups {
             site: random.below(world.clusters.len() as u64) as usize,
+            predecessor: None,
             contents,
             every_ms: *random.pick(&[0, 1_000, 2_000, 5_000]),
             keep_ms: *random.pick(&[10_000, 1 << 40]),
@@ -65,6 +68,26 @@ impl Backups {
             completed: None,
             next_command_us: 0,
         }
+    }
+
+    /// For the backups that a cluster has inherited. It only verifies them.
+    pub fn of_successor(site: Site, predecessor: Site) -> Backups {
+        Backups {
+            site,
+            predecessor: Some(predecessor),
+            contents: Contents::default(),
+            every_ms: 0,
+            keep_ms: 0,
+            may_unmount: false,
+            stage: None,
+            completed: None,
+            next_command_us: 0,
+        }
+    }
+
+    /// Makes a backup, and restores some points. Returns what is still missing.
+    pub fn verify(&mut self, world: &mut World) -> Result<Option<String>> {
+        self.finish(world, Stage::Verify)
     }
 
     fn status(&self, world: &World) -> Option<Backup> {
@@ -101,7 +124,8 @@ impl Backups {
         manifest: &BackupManifest,
         index: Index,
     ) -> Result<MemoryState> {
-        let cluster = &world.clusters[self.site];
+        let is_earlier = |_: &Site| index < world.clusters[self.site].reference().first_index();
+        let cluster = &world.clusters[self.predecessor.filter(is_earlier).unwrap_or(self.site)];
         let plan = Restore::plan(&store(world), manifest, &Moment::Index(index)).await?;
         let mut parts: Vec<Bytes> = Vec::new();
         for part in plan.parts() {
@@ -114,15 +138,16 @@ impl Backups {
         let original = cluster.reference().entry(index).context("it is not committed")?;
         let digests = (content_digest(&*db.view())?, content_digest(&*original.state.view())?);
         ensure!(digests.0 == digests.1, "it has another state");
-        let (packs, lost) = plan.packs(&*db.view())?;
+        let packs = plan.packs(&*db.view())?;
+        plan.require_wanted().and(packs.require_complete())?;
         // A store that answers wrongly makes a pack look lost for a while.
-        if lost == 0 {
+        if packs.damaged.is_empty() && self.predecessor.is_none() {
             let chunks = plan.chunks(db.view());
             for file in visible_files(&*db.view())? {
                 compare(&self.contents, &chunks, &file, 0..file.size).await??;
             }
         }
-        let objects = packs.into_iter().map(|(_, _, object)| object).collect();
+        let objects = packs.stored.into_iter().map(|(_, _, object)| object).collect();
         plan.read(objects).try_collect::<Vec<_>>().await?;
         Ok(db)
     }
@@ -140,7 +165,7 @@ impl Backups {
         if backup.requested > progress.served || world.environment.lock().requests_under_way > 0 {
             return Ok(Some(format!("a backup does not end: {backup:?}")));
         }
-        ensure!(progress.missing_object.is_empty(), "the store has lost an object: {progress:?}");
+        ensure!(progress.lost_objects == 0, "the store has lost an object: {progress:?}");
         let missing = match backup.requested > since && progress.index >= backup.requested {
             true => holds(world)?,
             false => Some(format!("backups fail without faults: {backup:?}")),
@@ -154,7 +179,7 @@ impl Backups {
 
 /// Starts a restored state as a new cluster, with all its jobs.
 fn drill(db: MemoryState) -> Result<()> {
-    db.write(&backups::refound(&*db.view(), &Machine::genesis(1), false)?)?;
+    Machine::refound(&db, 1)?;
     let machine = Machine::default();
     let host = machine.resume(db).host();
     let _jobs = host.spawn(Priority::Normal, ratoon_core::jobs::supervise(host.clone()).map(Ok));
@@ -165,12 +190,12 @@ fn drill(db: MemoryState) -> Result<()> {
     Ok(())
 }
 
-/// What is left besides the last restore point and its manifest.
+/// What is left besides the last restore point and its two manifests and the reserve.
 fn unpruned(world: &World) -> Result<Option<String>> {
     let manifest = manifest(world)?;
     let plan = at_once(Restore::plan(&store(world), &manifest, &Moment::Now))?;
     let stored = world.environment.store(URL).content().len();
-    let (needed, points) = (plan.objects().len() + 1, restore_points(&manifest.points).len());
+    let (needed, points) = (plan.objects().len() + 3, restore_points(&manifest.points).len());
     let is_pruned = (stored, points) == (needed, 1);
     Ok((!is_pruned)
         .then(|| format!("pruning leaves {points} points, {stored} of {needed} objects")))

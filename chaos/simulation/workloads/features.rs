@@ -20,28 +20,39 @@ pub struct Features {
     pub backups: bool,
     /// Stored rows and packs are damaged.
     pub damage: bool,
+    /// A second cluster has a mirror, and one of the two loses its majority. It excludes `links` and
+    /// `damage`, whose checks know only one history.
+    pub take_over: bool,
 }
 
 impl Features {
     pub const RECORDS: Features =
-        Features { links: false, files: false, backups: false, damage: false };
-    pub const ALL: Features = Features { links: true, files: true, backups: true, damage: true };
+        Features { links: false, files: false, backups: false, damage: false, take_over: false };
+    pub const ALL: Features =
+        Features { links: true, files: true, backups: true, damage: true, take_over: false };
 
     /// A quarter of the runs have only records, because raft and snapshots need the most seeds.
     pub fn draw(random: &mut Random) -> Features {
         let permille = if random.chance(200) { 0 } else { 500 };
         let [links, files, backups, damage] = [(); 4].map(|()| random.chance(permille));
-        Features { links, files, backups, damage }
+        match permille > 0 && random.chance(150) {
+            true => Features { files, backups, take_over: true, ..Features::RECORDS },
+            false => Features { links, files, backups, damage, take_over: false },
+        }
     }
 
     /// The phase of faults has this many times the usual events.
     pub fn length(self) -> u64 {
-        1 + u64::from(self.links) + u64::from(self.links || self.files || self.backups)
+        1 + u64::from(self.links) + u64::from(self.is_copied())
+    }
+
+    fn is_copied(self) -> bool {
+        self.links || self.files || self.backups || self.take_over
     }
 
     /// The model of random commands knows neither files nor links.
     fn has_experiments(self) -> bool {
-        !self.links && !self.files
+        !self.links && !self.files && !self.take_over
     }
 
     /// The settings of each cluster.
@@ -65,15 +76,18 @@ impl Features {
             }
             settings
         };
-        (0..=usize::from(self.links)).map(draw).collect()
+        (0..=usize::from(self.links || self.take_over)).map(draw).collect()
     }
 
     pub(super) fn prepare(self, world: &mut World) -> Result<()> {
-        let is_copied = self.links || self.files || self.backups;
         for cluster in &mut world.clusters {
             cluster.checks.model.is_limited_to_clients = !self.has_experiments();
             if self.damage {
-                cluster.begin_rot(if is_copied { Damage::Unreadable } else { Damage::Any })?;
+                cluster.begin_rot(if self.is_copied() {
+                    Damage::Unreadable
+                } else {
+                    Damage::Any
+                })?;
             }
             if self != Features::RECORDS {
                 cluster.begin_reference()?;
@@ -82,9 +96,15 @@ impl Features {
         Ok(())
     }
 
-    fn named(&mut self) -> [(&'static str, &mut bool); 4] {
-        let Features { links, files, backups, damage } = self;
-        [("links", links), ("files", files), ("backups", backups), ("damage", damage)]
+    fn named(&mut self) -> [(&'static str, &mut bool); 5] {
+        let Features { links, files, backups, damage, take_over } = self;
+        [
+            ("links", links),
+            ("files", files),
+            ("backups", backups),
+            ("damage", damage),
+            ("take-over", take_over),
+        ]
     }
 }
 
@@ -97,6 +117,9 @@ impl FromStr for Features {
         for name in text.split(',').filter(|name| !matches!(*name, "records" | "all")) {
             let found = features.named().into_iter().find(|(known, _)| *known == name);
             *found.ok_or_else(|| format!("there is no feature {name:?}"))?.1 = true;
+        }
+        if features.take_over && (features.links || features.damage) {
+            return Err("take-over excludes links and damage".to_owned());
         }
         Ok(features)
     }
@@ -121,7 +144,7 @@ mod tests {
     fn seeds_choose_every_combination_and_each_has_a_name() {
         let drawn: Vec<_> = (0..300).map(|seed| Features::draw(&mut Random::new(seed))).collect();
         let names: BTreeSet<_> = drawn.iter().map(Features::to_string).collect();
-        assert_eq!(names.len(), 16);
+        assert_eq!(names.len(), 20);
         assert!(drawn.iter().all(|features| features.to_string().parse() == Ok(*features)));
         assert!("mirrors".parse::<Features>().is_err());
     }

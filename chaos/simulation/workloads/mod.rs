@@ -6,6 +6,7 @@ mod features;
 mod files;
 mod links;
 mod quotas;
+mod take_over;
 
 use anyhow::{Context, Result, bail};
 use ratoon_core::state::read;
@@ -14,6 +15,7 @@ use crate::cluster::{Cluster, Entry, collection};
 use crate::world::{Site, World};
 
 pub use features::Features;
+pub use take_over::TakeOver;
 
 /// Mean time between two actions of each workload.
 const TICK_US: u64 = 100_000;
@@ -83,6 +85,11 @@ impl Workloads {
         Ok(())
     }
 
+    /// Their checks know only one history of each cluster, so a take-over ends them.
+    fn end_all(&mut self) {
+        self.all.clear();
+    }
+
     /// Brings all workloads to their end, after all faults have ended.
     pub fn finish(&mut self, world: &mut World) -> Result<()> {
         if self.all.is_empty() {
@@ -142,8 +149,12 @@ impl Workloads {
     }
 }
 
-/// The checks of the records expect the collection of the clients to be the first.
 fn is_set_up(world: &World, workloads: &[Box<dyn Workload>]) -> bool {
+    !workloads.is_empty() && has_collections_of_clients(world)
+}
+
+/// The checks of the records expect the collection of the clients to be the first.
+fn has_collections_of_clients(world: &World) -> bool {
     let mut references = world.clusters.iter().map(|cluster| cluster.reference().newest());
-    !workloads.is_empty() && references.all(|view| read::describe(&*view, &collection()).is_ok())
+    references.all(|view| read::describe(&*view, &collection()).is_ok())
 }

@@ -42,6 +42,8 @@ pub struct State {
     pub unmounted_until_us: u64,
     /// Requests for objects that may still take effect.
     pub requests_under_way: u64,
+    /// A cluster that has lost its majority, and the one that has taken over.
+    pub successor: Option<(Site, Site)>,
     pub(super) hosts: BTreeMap<(Site, NodeId), Arc<NodeHost>>,
     packs: BTreeMap<(Site, NodeId), Arc<MemoryObjects>>,
     /// See `raft::Input::DiskSpace`. A disk that is not listed has no limit.
@@ -49,6 +51,13 @@ pub struct State {
     /// By URL.
     stores: BTreeMap<String, Arc<MemoryObjects>>,
     violation: Option<anyhow::Error>,
+}
+
+impl State {
+    /// The site that the other cluster takes this one for.
+    pub(super) fn place_of(&self, site: Site) -> Site {
+        self.successor.filter(|(_, new)| *new == site).map_or(site, |(old, _)| old)
+    }
 }
 
 impl Environment {
@@ -60,6 +69,7 @@ impl Environment {
             cut_until_us: 0,
             unmounted_until_us: 0,
             requests_under_way: 0,
+            successor: None,
             hosts: BTreeMap::new(),
             packs: BTreeMap::new(),
             spare_disk_bytes: BTreeMap::new(),
@@ -90,6 +100,14 @@ impl Environment {
 
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.executor.spawn(None, work.boxed());
+    }
+
+    /// The running node with this API address in the cluster that was taken over.
+    pub(super) fn old_node_at(&self, endpoint: &str) -> Option<Arc<NodeHost>> {
+        let state = self.lock();
+        let (old, _) = state.successor?;
+        let mut hosts = state.hosts.values();
+        hosts.find(|host| host.owner.site == old && host.api_address() == endpoint).cloned()
     }
 
     /// The packs on the disk of a node.

@@ -12,15 +12,17 @@ use ratoon_core::host::{
 use ratoon_core::integrity::{Damage, ScrubAnswer, ScrubCall};
 use ratoon_core::kv::{Batch, KvError, View};
 use ratoon_core::links::Direct;
+use ratoon_core::memory::Machine;
 use ratoon_core::objects::Objects;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input, LogStore};
+use ratoon_core::recovery;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::snapshots::{MemorySnapshotStore, SnapshotStore};
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_core::storage::{Generations, StateStorage, Storage, StorageError};
-use ratoon_core::types::{Code, CommitTime, Failure, Index, NodeId, Now};
+use ratoon_core::types::{Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
 use slog::Logger;
 
 use super::objects::{FaultyObjects, Location};
@@ -43,6 +45,8 @@ pub enum Effect {
     /// To an attempt of the operator.
     Respond(u64, Response),
     Restart,
+    /// See `Host::end_replaced`.
+    Replaced,
     /// The node has handed over its leadership, or has given that up.
     Stop,
 }
@@ -124,6 +128,10 @@ impl NodeHost {
             effects: Mutex::default(),
             is_immediate: true,
         })
+    }
+
+    pub(super) fn api_address(&self) -> String {
+        self.parts.book.own().api
     }
 
     pub fn set_readings(&self, readings: Readings) {
@@ -216,6 +224,34 @@ impl Host for NodeHost {
         self.effects.lock().push(Effect::Restart);
     }
 
+    fn end_replaced(&self, _: Index) {
+        self.effects.lock().push(Effect::Replaced);
+    }
+
+    fn cluster_secret(&self, keyring: &Keyring) -> Result<[u8; 32], Failure> {
+        Ok(Machine::secret_of(keyring))
+    }
+
+    async fn announce(
+        &self,
+        endpoint: &str,
+        notices: &[v1::TakeOverNotice],
+    ) -> Result<Vec<String>, Failure> {
+        let environment = &self.environment;
+        environment.delay(1, 2_000).await;
+        let receiver = environment.old_node_at(endpoint).filter(|_| !environment.has_fault());
+        let (reply, answer) = oneshot::channel();
+        if let Some(receiver) = receiver {
+            let (host, notices) = (receiver.as_host(), notices.to_vec());
+            // The sender may have gone.
+            let serving = async move { drop(reply.send(recovery::accept_notice(&host, &notices))) };
+            receiver.start(Priority::Normal, Box::pin(serving));
+        } else {
+            drop(reply);
+        }
+        answer.await.unwrap_or(Err(Failure::new(Code::Unavailable, "no answer")))
+    }
+
     fn report(&self, input: Input) {
         self.effects.lock().push(Effect::Report(input));
     }
@@ -254,7 +290,8 @@ impl Host for NodeHost {
     }
 
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
-        let wire = FaultyWire { environment: self.environment.clone(), to: 1 - self.owner.site };
+        let to = 1 - self.environment.lock().place_of(self.owner.site);
+        let wire = FaultyWire { environment: self.environment.clone(), to };
         Ok(Arc::new(Direct::new(self.this(), Arc::new(wire), profile.clone())))
     }
 

@@ -28,7 +28,7 @@ impl FaultyWire {
 
     fn some_host(&self) -> Option<Arc<dyn Host>> {
         let mut state = self.environment.lock();
-        let running = state.hosts.iter().filter(|((site, _), _)| *site == self.to);
+        let running = state.hosts.iter().filter(|((site, _), _)| state.place_of(*site) == self.to);
         // A client leaves a node that has no state, or that is quarantined.
         let serving = running.filter(|(_, host)| host.live().admitted_view().is_ok());
         let hosts: Vec<_> = serving.map(|(_, host)| host.clone()).collect();

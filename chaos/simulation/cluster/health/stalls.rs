@@ -111,11 +111,17 @@ impl Run {
         world.clusters.iter_mut().for_each(|cluster| cluster.freeze_faults(length_us));
         // These two faults are too short to be met by chance.
         let (is_cut, is_unmounted) = (world.random.chance(400), world.random.chance(400));
+        // Before the first manifest, nothing tells the volume from the directory below it.
+        let has_manifest = world.clusters.iter().any(|cluster| {
+            let view = cluster.reference().newest();
+            let all = backups::list(&*view, read::time(&*view).unwrap()).unwrap();
+            all.into_iter().filter_map(|backup| backup.progress).any(|done| done.manifest > 0)
+        });
         let mut environment = world.environment.lock();
         if is_cut {
             environment.cut_until_us = now_us + length_us;
         }
-        if is_unmounted {
+        if is_unmounted && has_manifest {
             environment.unmounted_until_us = now_us + length_us;
         }
         drop(environment);

@@ -1,0 +1,222 @@
+//! One of two clusters loses its majority, and a survivor takes over. The old nodes return at any moment, and
+//! go on as a cluster until they learn of it. The other cluster reaches both at random: unlike a real one, it
+//! is not protected by certificates.
+
+mod mirror;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use ratoon_core::kv::View;
+use ratoon_core::proto::v1::LinkState;
+use ratoon_core::state::{backups, epochs, files, read};
+use ratoon_core::types::{Action, Command, Condition, Index, Moment, Write};
+
+use self::mirror::{COPY, Content, Follower, LOST, SOURCE, content};
+use super::backups::Backups;
+use super::{Workloads, has_collections_of_clients};
+use crate::cluster::Cluster;
+use crate::world::{Site, World};
+
+const CENTRE: Site = 0;
+const SITE: Site = 1;
+const SUCCESSOR: Site = 2;
+const TICK_US: u64 = 100_000;
+/// Besides the time for a recovery.
+const CALM_MS_MAX: u64 = 300_000;
+
+pub struct TakeOver {
+    workloads: Workloads,
+    next_tick_us: u64,
+    /// The cluster that has lost its majority.
+    old: Option<Site>,
+    follower: Option<Follower>,
+    /// The last entry of the receiver that the follower has checked.
+    checked: Index,
+}
+
+impl TakeOver {
+    /// Runs until a successor has recovered, or returns early if there is no survivor.
+    pub fn play(world: &mut World, workloads: Workloads, steps: u64) -> Result<()> {
+        let mut run =
+            TakeOver { workloads, next_tick_us: 0, old: None, follower: None, checked: 0 };
+        run.while_faults(world, |world| world.steps() < steps)?;
+        let old = if world.random.chance(750) { CENTRE } else { SITE };
+        let isolation_us = world.random.magnitude(100_000, 6_000_000);
+        let Some(survivor) = world.clusters[old].choose_survivor(isolation_us) else {
+            return Ok(());
+        };
+        let until_us = world.now_us() + isolation_us;
+        run.while_faults(world, |world| world.now_us() < until_us)?;
+        world.clusters[old].lose_majority()?;
+        let Some(successor) = world.clusters[old].recover(survivor, SUCCESSOR)? else {
+            return Ok(());
+        };
+        run.begin_epoch(world, old, successor)?;
+        let until = world.steps() + steps / 2;
+        run.while_faults(world, |world| world.steps() < until)?;
+        world.end_faults();
+        run.finish(world, old)?;
+        versions_mean_one_thing(&world.clusters[old], &world.clusters[SUCCESSOR])?;
+        world.clusters[SUCCESSOR].judge()
+    }
+
+    fn begin_epoch(&mut self, world: &mut World, old: Site, successor: Cluster) -> Result<()> {
+        let receiver = world.clusters[SITE].reference();
+        if old == CENTRE {
+            self.follower =
+                Some(Follower::new(successor.reference().index(), &*receiver.newest())?);
+            self.checked = receiver.index();
+        }
+        self.old = Some(old);
+        self.workloads.end_all();
+        world.clusters.push(successor);
+        let mut environment = world.environment.lock();
+        environment.successor = Some((old, SUCCESSOR));
+        environment.figures.take_overs += 1;
+        Ok(())
+    }
+
+    /// The cluster that now stands for a site.
+    fn current(&self, site: Site) -> Site {
+        if self.old == Some(site) { SUCCESSOR } else { site }
+    }
+
+    /// Returns whether a tick was due.
+    fn step(&mut self, world: &mut World) -> Result<bool> {
+        self.workloads.step(world)?;
+        while let Some(follower) = &mut self.follower
+            && let Some(entry) = world.clusters[SITE].reference().entry(self.checked + 1)
+        {
+            self.checked = entry.index;
+            let [old, _, new] = &world.clusters[..] else { unreachable!("there is a successor") };
+            follower.check(&entry, |index, content| has_had(old, new, index, content))?;
+        }
+        let is_due = world.now_us() >= self.next_tick_us;
+        if is_due {
+            self.next_tick_us = world.now_us() + world.random.interval(TICK_US);
+            if self.old.is_none() && !has_collections_of_clients(world) {
+                return Ok(false);
+            }
+            if world.random.chance(300) {
+                mirror::set_up(&mut world.clusters[self.current(SITE)]);
+            }
+        }
+        Ok(is_due)
+    }
+
+    fn while_faults(&mut self, world: &mut World, goes_on: impl Fn(&World) -> bool) -> Result<()> {
+        while goes_on(world) {
+            if self.step(world)? {
+                for site in BTreeSet::from([CENTRE, self.current(CENTRE)]) {
+                    mirror::write_something(&mut world.clusters[site], &mut world.random);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, world: &mut World, old: Site) -> Result<()> {
+        let recovery_ms = world.clusters.iter().map(Cluster::recovery_ms_max).max().unwrap_or(0);
+        let ends_us = world.now_us() + (recovery_ms + CALM_MS_MAX) * 1_000;
+        let has_backups = |world: &World| {
+            let view = world.clusters[SUCCESSOR].reference().newest();
+            Ok::<_, anyhow::Error>(!backups::list(&*view, read::time(&*view)?)?.is_empty())
+        };
+        let mut backups = has_backups(world)?.then(|| Backups::of_successor(SUCCESSOR, old));
+        loop {
+            while !self.step(world)? {}
+            ensure!(
+                !world.clusters[SUCCESSOR].has_replaced_node(),
+                "a node of the new epoch stops"
+            );
+            delete_incomplete_files(world, self.current(CENTRE))?;
+            let missing = match (self.missing(world, old)?, &mut backups) {
+                (None, Some(backups)) => backups.verify(world)?,
+                (missing, _) => missing,
+            };
+            match missing {
+                None => break,
+                Some(missing) if world.now_us() > ends_us => {
+                    bail!("after the take-over, {missing}")
+                }
+                Some(_) => {}
+            }
+        }
+        let receiver = world.clusters[self.current(SITE)].reference().newest();
+        world.environment.lock().figures.lost_clones += u64::from(mirror::exists(&*receiver, LOST));
+        Ok(())
+    }
+
+    fn missing(&self, world: &mut World, old: Site) -> Result<Option<String>> {
+        let [source, receiver] =
+            [CENTRE, SITE].map(|site| world.clusters[self.current(site)].reference().newest());
+        let successor = &world.clusters[SUCCESSOR];
+        if let Some(node) = world.clusters[old].unstopped_node(successor) {
+            return Ok(Some(format!("the old node {node} still runs")));
+        }
+        let link = mirror::link(&*receiver).unwrap_or_default();
+        let is_current =
+            self.follower.is_none() || link.source_index >= successor.reference().first_index();
+        // Only an operator can help a mirror of a namespace that was created in the lost past.
+        let inherited = if old == CENTRE { successor.reference().first() } else { source.clone() };
+        let follows = link.state() == LinkState::Following
+            && is_current
+            && content(&*source, SOURCE)? == content(&*receiver, COPY)?;
+        if mirror::exists(&*inherited, SOURCE) && !follows {
+            return Ok(Some(format!("the mirror does not follow: {link:?}")));
+        }
+        Ok(successor.is_recovered().err())
+    }
+}
+
+/// Whether the successor has inherited the content that the old cluster had at an index.
+fn has_had(old: &Cluster, new: &Cluster, index: Index, had: &Content) -> bool {
+    let last_common = epochs::last_common_index(&*new.reference().first()).expect("it is intact");
+    let common = old
+        .reference()
+        .entry(last_common)
+        .and_then(|entry| content(&*entry.state.view(), SOURCE).ok());
+    index <= last_common || common.is_some_and(|common| common == *had)
+}
+
+/// Does what the operator's page says. The old cluster may have deleted packs in an object store before it
+/// learned of the take-over.
+fn delete_incomplete_files(world: &mut World, site: Site) -> Result<()> {
+    let view = world.clusters[site].reference().newest();
+    let (cluster, _) = read::cluster(&*view)?;
+    let lost = files::packs(&*view, |id, row| {
+        let store = || world.environment.store(&files::packs_url(&row.store, cluster));
+        row.is_damaged
+            || (!row.store.is_empty() && !store().content().contains_key(&id.to_string()))
+    })?;
+    let lost = lost.into_iter().map(|(id, _)| id).collect();
+    for (collection, key) in files::incomplete_files(&*view, &lost)? {
+        let write = Write { collection, key, condition: Condition::Always, action: Action::Delete };
+        world.clusters[site].propose(Command::write(vec![write].into()));
+    }
+    Ok(())
+}
+
+/// The new indexes are above all old ones, and a version that both clusters show has the same value in both.
+fn versions_mean_one_thing(old: &Cluster, new: &Cluster) -> Result<()> {
+    let (old, epoch) = (old.reference(), new.reference().first_index());
+    ensure!(
+        epoch > old.index(),
+        "the new epoch begins at {epoch}, but the old one has reached {}",
+        old.index()
+    );
+    let first = new.reference().first();
+    for namespace in [SOURCE, "default"] {
+        for (collection, record) in mirror::records(&*first, namespace)? {
+            let Some(entry) = old.entry(record.version) else { continue };
+            let view: &dyn View = &*entry.state.view();
+            let Ok(Some(rival)) = read::get(view, &collection, &record.key, &Moment::Now) else {
+                continue;
+            };
+            let is_issued_twice = rival.version == record.version && rival.value != record.value;
+            ensure!(!is_issued_twice, "version {} of {collection} is issued twice", record.version);
+        }
+    }
+    Ok(())
+}
