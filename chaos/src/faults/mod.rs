@@ -9,6 +9,7 @@ mod boot;
 mod files;
 mod membership;
 mod pulls;
+mod recovery;
 mod repair;
 mod running;
 mod scenarios;
@@ -114,6 +115,7 @@ async fn run_scenario(
         CrashScenario::DeletePack => files::delete_pack(test, failpoint).await,
         CrashScenario::Backup => files::backup(test, failpoint).await,
         CrashScenario::Restore => files::restore(test, failpoint).await,
+        CrashScenario::Recover => recovery::recover(test, failpoint).await,
         CrashScenario::Repair => repair::repair(test, failpoint).await,
         CrashScenario::WrongEntry => repair::wrong_entry(test, failpoint).await,
         CrashScenario::TornLog => boot::torn_log(test, failpoint).await,

@@ -42,6 +42,8 @@ pub enum CrashScenario {
     Backup,
     /// `init --from` crashes, and is run again.
     Restore,
+    /// `recover` crashes, and is run again.
+    Recover,
     /// A node whose state cannot be opened crashes during its repair.
     Repair,
     /// Instead of crashing, the leader applies an entry wrongly.
@@ -197,6 +199,21 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
     (
         CrashScenario::Restore,
         &["restore.part.written:2", "restore.replayed", "restore.pack.written"],
+    ),
+    (
+        CrashScenario::Recover,
+        &[
+            "recovery.checkpointed",
+            "recovery.replayed",
+            "genesis.flushed",
+            "identity.staged",
+            "identity.named",
+            "recovery.file.moved",
+            "recovery.file.moved:3",
+            "recovery.file.moved:8",
+            "recovery.file.moved:11",
+            "recovery.file.moved:15",
+        ],
     ),
     (
         CrashScenario::Repair,
