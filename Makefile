@@ -197,8 +197,6 @@ applications-long: wheel ## The same with 20 faults, and ten minutes of schemath
 	LONG=1 $(WITH_WHEEL) tests/applications/requirements-long.txt $(PYTEST) -s $(ARGS)
 
 .PHONY: health
-health: prepare ## Cause every health condition on real nodes, and test the alerts and the dashboard. Arguments: ARGS='-k mirror -rP'.
-	$(BUILD) --bin ratoon
+health: wheel ## Cause every health condition on real nodes, test the alerts and the dashboard, and recover lost clusters. Arguments: ARGS='-k mirror -rP'.
 	@.ci/prepare --health
-	venv=$$(.ci/venv tests/health/requirements.txt); RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 \
-	  "$$venv/bin/python" -m pytest -q -p no:cacheprovider tests/health $(ARGS)
+	$(WITH_WHEEL) tests/health/requirements.txt python -m pytest -q -p no:cacheprovider tests/health $(ARGS)

@@ -13,11 +13,7 @@ fn points() -> Vec<String> {
 #[test]
 fn the_released_program_contains_no_failpoints() {
     let program = std::fs::read(env!("CARGO_BIN_EXE_ratoon")).expect("the program was built");
-    let contains = |text: &str| {
-        let first = text.as_bytes()[0];
-        let mut candidates = program.iter().enumerate().filter(|(_, byte)| **byte == first);
-        candidates.any(|(at, _)| program[at..].starts_with(text.as_bytes()))
-    };
+    let contains = |text: &str| memchr::memmem::find(&program, text.as_bytes()).is_some();
     assert!(contains("RATOON_CONFIG_DIR"), "the search does not find a known string");
     let points = points();
     assert!(points.len() > 50, "only {} failpoints are listed", points.len());

@@ -213,7 +213,9 @@ class Cluster:
         return [node for node in self.nodes if node is not leader]
 
     def try_put(self, key: str, value: bytes = b"1") -> str:
-        return self.running()[0].call(f"PUT /v1/records/{COLLECTION}/{key}", value)
+        running = self.running()
+        assert running, "no node runs"
+        return running[0].call(f"PUT /v1/records/{COLLECTION}/{key}", value)
 
     def put(self, value: bytes = b"1", query: str = "") -> None:
         """Writes a new record, and repeats that after a failure."""
