@@ -36,6 +36,8 @@ const CHECK_ENDPOINT: &str = "check that the cluster runs and that the endpoint 
 /// Pause after every endpoint has failed once; doubles from then on.
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// See `Times::permit_another`.
+const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(300);
 
 /// A call that takes longer than this reports what it waits for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -209,8 +211,18 @@ impl Times {
         Times { is_one_round: true, ..self }
     }
 
-    fn permit_another(&self, attempts: u32, endpoints: usize, pause: Duration) -> bool {
-        let left = |end: Instant| end.saturating_duration_since(Instant::now());
+    /// An attempt that the deadline cuts short would turn a certain failure into an unknown outcome. So none
+    /// starts in the last tenth of the time limit, or in its last `DEADLINE_MARGIN_MAX` if that is shorter.
+    fn permit_another(
+        &self,
+        began: Instant,
+        attempts: u32,
+        endpoints: usize,
+        pause: Duration,
+    ) -> bool {
+        let margin = (self.end.saturating_duration_since(began) / 10).min(DEADLINE_MARGIN_MAX);
+        let left =
+            |end: Instant| end.min(self.end - margin).saturating_duration_since(Instant::now());
         match self.is_one_round {
             // The next round begins at the same endpoint, so a slow one must not use up this one.
             true => (attempts as usize) < endpoints && left(self.end) > pause,
@@ -339,14 +351,18 @@ impl Client {
             troubles.add(choice.position, attempts, &attempt);
             let (pause, is_outage) = (pause(attempts, endpoints), troubles.is_outage(endpoints));
             let is_over = is_outage && began.elapsed() + pause >= self.options.outage_timeout;
-            if is_over || !times.permit_another(attempts, endpoints, pause) {
-                let failure = final_failure(kind, troubles.explain(), may_have_run);
-                return Err(Failed { failure, earlier_may_have_run });
+            if !is_over && times.permit_another(began, attempts, endpoints, pause) {
+                if is_outage || began.elapsed() >= SILENCE_MAX {
+                    self.report(&troubles.explain().message);
+                }
+                tokio::time::sleep(pause).await;
+                // On a busy machine, the pause may have taken much longer.
+                if times.permit_another(began, attempts, endpoints, Duration::ZERO) {
+                    continue;
+                }
             }
-            if is_outage || began.elapsed() >= SILENCE_MAX {
-                self.report(&troubles.explain().message);
-            }
-            tokio::time::sleep(pause).await;
+            let failure = final_failure(kind, troubles.explain(), may_have_run);
+            return Err(Failed { failure, earlier_may_have_run });
         }
     }
 
