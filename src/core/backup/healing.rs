@@ -23,6 +23,9 @@ use crate::types::{Code, Failure};
 /// Each inspection reads this share of the objects, so that hourly ones read all in 30 days.
 const READ_SHARE: u64 = 720;
 const READ_BYTES_MIN: u64 = 16 * MIB as u64;
+/// How often an object that seems lost is read again, and the pause before each reading.
+const CONFIRMATIONS: usize = 3;
+const CONFIRMATION_PAUSE_MS: u64 = 300;
 
 /// The objects for one inspection, after the one with the name `last`. `objects` are sorted.
 pub(super) fn next_to_read(mut objects: Vec<ObjectRef>, last: &str) -> Vec<ObjectRef> {
@@ -63,6 +66,10 @@ impl Writer {
                 Err(failure) => failures.push((object, failure)),
             }
         }
+        if !suspects.is_empty() {
+            let needed = self.timeline.objects();
+            suspects.retain(|object| needed.contains(object));
+        }
         let lost = self.confirm_lost(suspects).await?;
         let points_before = restore_points(&self.timeline.summaries()).len();
         for object in &lost {
@@ -83,21 +90,27 @@ impl Writer {
         Ok(names)
     }
 
-    /// An unmounted volume seems to have lost everything. An object counts only if it is missing both
-    /// before and after a moment in which the store was the right one.
-    async fn confirm_lost(&self, suspects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, BackupError> {
-        let mut lost = Vec::new();
-        if suspects.is_empty() {
-            return Ok(lost);
-        }
-        self.require_witness().await?;
-        let needed = self.timeline.objects();
-        for object in suspects {
-            if needed.contains(&object) && self.uploader.store.is_lost(&object).await? {
-                lost.push(object);
+    /// The suspects that stay lost. Dropping a restore point cannot be undone, so each is read several times
+    /// with pauses. An unmounted volume seems to have lost everything, so the store must be the right one
+    /// before and after each reading.
+    pub async fn confirm_lost(
+        &self,
+        mut suspects: Vec<ObjectRef>,
+    ) -> Result<Vec<ObjectRef>, BackupError> {
+        for _ in 0..CONFIRMATIONS {
+            if suspects.is_empty() {
+                break;
             }
+            self.host.sleep(CONFIRMATION_PAUSE_MS).await;
+            self.require_witness().await?;
+            for object in std::mem::take(&mut suspects) {
+                if self.uploader.store.is_lost(&object).await? {
+                    suspects.push(object);
+                }
+            }
+            self.require_witness().await?;
         }
-        self.require_witness().await.map(|()| lost)
+        Ok(suspects)
     }
 
     async fn heal(&mut self, object: &ObjectRef) -> Result<(), Failure> {

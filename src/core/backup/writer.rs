@@ -303,17 +303,16 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Like `confirm_lost`, it reads twice before it does without the contents of a point.
+    /// Does without the contents of a point only if their loss is confirmed.
     async fn load(&self, points: Vec<BackupPoint>) -> Result<Timeline, BackupError> {
         let store = &self.uploader.store;
         let (timeline, suspects) = store.load(points.clone()).await?;
         if suspects.is_empty() {
             return Ok(timeline);
         }
-        self.require_witness().await?;
+        let confirmed = self.confirm_lost(suspects).await?;
         let (timeline, lost) = store.load(points).await?;
-        self.require_witness().await?;
-        if let Some(new) = lost.iter().find(|object| !suspects.contains(object)) {
+        if let Some(new) = lost.iter().find(|object| !confirmed.contains(object)) {
             return Err(BackupError::Vanished(data_name(new.id())));
         }
         if !lost.is_empty() {
