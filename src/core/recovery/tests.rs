@@ -151,6 +151,31 @@ fn a_mirror_follows_the_new_source_and_keeps_what_that_has_lost_in_a_clone() {
 }
 
 #[test]
+fn a_mirror_also_keeps_a_clone_if_its_source_has_lost_only_a_change_of_collections() {
+    let old = Cluster::of(1);
+    old.edit("a=1");
+    let mut site = old.neighbour().with_jobs();
+    site.connect("centre", &old);
+    let named = |namespace, name| CollectionName::parse(namespace, name).unwrap();
+    let has = |site: &Cluster, namespace, name| {
+        read::describe(&*site.view(), &named(namespace, name)).is_ok()
+    };
+    site.run(Command::create_namespace(named("copy", "c").namespace)).unwrap();
+    let (source, scope, remote) = ("default".to_owned(), "copy".to_owned(), "centre".to_owned());
+    let start = StartLinkRequest { source, scope, remote, mirror: true, ..Default::default() };
+    site.run(start).unwrap();
+    site.until(|| has(&site, "copy", "c"));
+    let disk = Disk::of(&old, &[]);
+    old.run(Command::create_collection(named("default", "new"))).unwrap();
+    site.until(|| has(&site, "copy", "new"));
+    let new = disk.take_over(&old);
+    site.connect("centre", &new);
+    site.restart_jobs();
+    site.until(|| !has(&site, "copy", "new"));
+    assert!(has(&site, "copy.lost", "new"));
+}
+
+#[test]
 fn backups_continue_in_their_store_and_stop_the_old_cluster_there() {
     let mut old = Cluster::of(1).with_jobs();
     old.write_file("f", &noise(1, 600));

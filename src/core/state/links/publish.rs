@@ -31,7 +31,9 @@ impl Execution<'_> {
         link: &mut Link,
         time: CommitTime,
     ) -> Result<(), RequestError> {
+        let members_before = link.members.len();
         let renamed = self.publish_names(scope, link)?;
+        let mut has_changes = link.members.len() < members_before || !renamed.is_empty();
         let phase = link.phase();
         for member in &mut link.members {
             let id = member.layer;
@@ -39,11 +41,7 @@ impl Execution<'_> {
             let has_new_settings = adopt_settings(&mut layer, member);
             // A layer saves its `published_counts` when the first row is staged.
             let has_staged = layer.frozen.is_some_and(|frozen| frozen.published_counts.is_some());
-            if has_staged {
-                // Remember the source's index of the last change. A failover compares it to find
-                // lost writes.
-                link.changed_index = link.contact_index;
-            }
+            has_changes |= has_staged || member.is_hidden || has_new_settings;
             // Records expire by the time of the cut, so it must move even if nothing was staged.
             let may_expire = layer.stored.has_expiry || !layer.below.is_empty();
             let needs_new_cut = has_staged || may_expire || member.is_hidden || has_new_settings;
@@ -66,6 +64,10 @@ impl Execution<'_> {
                 let place = catalog::placement(&self.transaction, layer.collection_id)?;
                 self.put_event(layer.collection_id, place)?;
             }
+        }
+        if has_changes {
+            // A failover or a recovery of the source compares this index to find lost writes.
+            link.changed_index = link.contact_index;
         }
         Ok(())
     }
