@@ -16,7 +16,7 @@ use s3s::dto::*;
 use s3s::header::X_AMZ_DELETE_MARKER;
 
 use super::error::{Outcome, Refusal, refusal};
-use super::keys::{Location, Reserved, VersionId};
+use super::keys::{Location, PastKey, Reserved, VersionId};
 use super::{listing, versions};
 use crate::node::{Chunks, Handle};
 use ratoon_core::files::{FILE_TYPE, File, User};
@@ -96,8 +96,16 @@ impl Bucket {
         self.handle.chunks(User { namespace: self.name.clone(), client: Some(self.client.clone()) })
     }
 
-    pub fn locate(&self, key: &str) -> Location {
-        Location::of_object(&self.name, key)
+    /// The record that a write of this key changes. Fails for a key in the past.
+    pub fn locate(&self, key: &str) -> Outcome<Location> {
+        match PastKey::parse(&self.name, key) {
+            None => Ok(Location::of_object(&self.name, key)),
+            Some(PastKey { collection, directory, .. }) => Err(refusal!(
+                AccessDenied,
+                "{directory} is an earlier moment of {collection}, and cannot be changed; write to \
+                 a clone of it"
+            )),
+        }
     }
 
     pub fn find(&self, location: &Location) -> Outcome<Option<Stored>> {
@@ -106,13 +114,29 @@ impl Bucket {
 
     /// The current or an earlier version of an object. Fails if there is none.
     pub fn object(&self, key: &str, version_id: Option<&str>) -> Outcome<Stored> {
-        let location = self.locate(key);
+        if let Some(past) = PastKey::parse(&self.name, key) {
+            return match VersionId::parse(version_id) {
+                Some(VersionId::Current) => self.past_object(&past),
+                _ => Err(refusal!(InvalidArgument, "name either a moment or a version")),
+            };
+        }
+        let location = Location::of_object(&self.name, key);
         let stored = match VersionId::parse(version_id) {
             Some(VersionId::Current) => return self.find(&location)?.ok_or_else(no_such_key),
             Some(VersionId::At(index)) => versions::at(&*self.handle.state()?, &location, index)?,
             None => None,
         };
         stored.ok_or_else(|| refusal!(NoSuchVersion, "the history does not have this version"))
+    }
+
+    fn past_object(&self, past: &PastKey<'_>) -> Outcome<Stored> {
+        if past.rest.is_empty() {
+            return Err(no_such_key());
+        }
+        let (view, key) = (self.handle.state()?, past.rest.as_bytes());
+        require_past(&*view, past)?;
+        let record = or_empty(read::get(&*view, &past.collection, key, &past.moment))?;
+        Stored::new(&*view, &past.collection, &record.ok_or_else(no_such_key)?)
     }
 
     /// Applies all writes or none. S3 has no command for directories, so a put first creates its
@@ -201,7 +225,19 @@ pub(super) fn or_empty<T: Default>(result: Result<T, RequestError>) -> Outcome<T
         Err(RequestError::Refused(Failure { code: Code::CollectionNotFound, .. })) => {
             Ok(T::default())
         }
+        // The request has waited for all committed entries, so a repetition would not help.
+        Err(RequestError::NotReached { .. }) => {
+            Err(refusal!(NoSuchVersion, "this moment is in the future"))
+        }
         result => Ok(result?),
+    }
+}
+
+/// Otherwise a misspelt name would be an empty directory, and a `sync --delete` from it would delete all.
+pub(super) fn require_past(view: &dyn View, past: &PastKey<'_>) -> Outcome<()> {
+    match or_empty(read::describe(view, &past.collection).map(|_| true))? {
+        true => Ok(()),
+        false => Err(refusal!(NoSuchVersion, "there is no collection {}", past.collection)),
     }
 }
 
@@ -235,7 +271,7 @@ fn require_empty(view: &dyn View, namespace: &Name) -> Outcome<Index> {
         if Reserved::of(&name) == Some(Reserved::Uploads) {
             continue;
         }
-        if listing::first_record(view, &name, b"", b"")?.is_some()
+        if listing::first_record(view, &name, &Moment::Now, b"", b"")?.is_some()
             || !read::list_tags(view, &name)?.is_empty()
         {
             return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));

@@ -61,7 +61,7 @@ fn s3_code(failure: &Failure) -> S3ErrorCode {
         Code::PermissionDenied | Code::Unauthenticated | Code::ClientNotFound | Code::ReadOnly => {
             S3ErrorCode::AccessDenied
         }
-        Code::BelowGcHorizon | Code::IndexLost => S3ErrorCode::NoSuchVersion,
+        Code::BelowGcHorizon | Code::IndexLost | Code::TagNotFound => S3ErrorCode::NoSuchVersion,
         Code::QuotaExceeded => S3ErrorCode::AccessDenied,
         Code::Overloaded => S3ErrorCode::SlowDown,
         Code::Corrupt | Code::Internal | Code::LocalFault | Code::ChunkMissing => {

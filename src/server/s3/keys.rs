@@ -5,12 +5,14 @@
 //! | `photos/2024/a.jpg` | `photos` | `2024/a.jpg` |
 //! | `readme` | `s3.root` | `readme` |
 //! | `photos/` | `s3.root` | `photos/` |
+//! | `photos@v1/a.jpg` | `photos` at its tag `v1`, only for reads | `a.jpg` |
 
 use std::fmt;
 
 use bytes::Bytes;
 
-use ratoon_core::types::{Action, CollectionName, Index, Name, Write};
+use ratoon_cli::address;
+use ratoon_core::types::{Action, CollectionName, Index, Moment, Name, Write};
 
 /// A collection that belongs to the endpoint. It does not appear as a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +28,17 @@ pub(super) enum Reserved {
 pub(super) struct Location {
     pub collection: CollectionName,
     pub key: Bytes,
+}
+
+/// A key or a prefix that begins with `COLLECTION@MOMENT/`.
+#[derive(PartialEq, Debug)]
+pub(super) struct PastKey<'a> {
+    pub collection: CollectionName,
+    pub moment: Moment,
+    /// The first directory, with its slash.
+    pub directory: &'a str,
+    /// The key of the record; it may be empty.
+    pub rest: &'a str,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +84,19 @@ impl Location {
 
     pub fn write(self, action: Action) -> Write {
         Write::new(&self.collection, self.key, action)
+    }
+}
+
+impl PastKey<'_> {
+    /// Like a `Location`, it does not depend on which collections and tags exist.
+    pub fn parse<'a>(namespace: &Name, key: &'a str) -> Option<PastKey<'a>> {
+        let (first, rest) = key.split_once('/')?;
+        let (name, moment) = first.split_once('@')?;
+        let collection = CollectionName::parse(namespace.as_str(), name).ok()?;
+        let moment = address::bare_moment(moment).ok()?;
+        let directory = &key[..=first.len()];
+        let is_reserved = Reserved::of(&collection).is_some();
+        (!is_reserved).then_some(PastKey { collection, moment, directory, rest })
     }
 }
 
@@ -120,6 +146,18 @@ mod tests {
     fn no_key_names_the_record_of_an_upload_or_of_another_object() {
         for key in ["s3.uploads/parts/1/00001", "s3.root/readme"] {
             assert_located(key, "s3.root", key);
+        }
+    }
+
+    #[test]
+    fn a_first_directory_with_a_moment_names_the_past_of_a_collection() {
+        let namespace = Name::parse("bucket", "media").unwrap();
+        let past = PastKey::parse(&namespace, "photos@17/2026/a.jpg").unwrap();
+        assert_eq!((past.directory, past.rest), ("photos@17/", "2026/a.jpg"));
+        assert_eq!((past.collection.name.as_str(), past.moment), ("photos", Moment::Index(17)));
+        assert_eq!(PastKey::parse(&namespace, "photos@v1/").unwrap().rest, "");
+        for key in ["photos@v1", "photos/a@2x/b", "photos@/a", "My Photos@v1/a", "s3.uploads@7/a"] {
+            assert_eq!(PastKey::parse(&namespace, key), None, "{key}");
         }
     }
 

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! So a listing merges two cursors: one goes through the directories in turn, and one through the
-//! root.
+//! root. A prefix that begins with `COLLECTION@MOMENT/` has only that directory, which no other listing
+//! shows.
 
 use std::collections::VecDeque;
 
@@ -22,14 +23,14 @@ use data_encoding::BASE64URL_NOPAD;
 use s3s::S3Request;
 use s3s::dto::*;
 
-use super::bucket::{Bucket, Stored, or_empty};
+use super::bucket::{Bucket, Stored, or_empty, require_past};
 use super::error::{Outcome, refusal};
-use super::keys::{Location, Reserved, VersionId};
+use super::keys::{Location, PastKey, Reserved, VersionId};
 use super::{etag, owner, timestamp};
 use ratoon_core::files::File;
 use ratoon_core::kv::View;
 use ratoon_core::state::read;
-use ratoon_core::types::{CollectionName, Index, Name, Record, ScanOptions};
+use ratoon_core::types::{CollectionName, Index, Moment, Name, Record, ScanOptions};
 
 const PAGE_ENTRIES_MAX: i32 = 1_000;
 
@@ -101,7 +102,13 @@ impl Page {
         if query.count == 0 {
             return Ok(page);
         }
-        let mut cursors = Cursor::all(view, namespace)?;
+        let mut cursors = match PastKey::parse(namespace, query.prefix) {
+            Some(past) => {
+                require_past(view, &past)?;
+                vec![Cursor::of_past(past)]
+            }
+            None => Cursor::all(view, namespace)?.into(),
+        };
         let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
         while let Some(found) = seek_all(&mut cursors, view, query.prefix, &start)? {
             start = successor(&found.key);
@@ -294,12 +301,14 @@ pub(super) fn successor(key: &[u8]) -> Vec<u8> {
 pub(super) fn first_record(
     view: &dyn View,
     collection: &CollectionName,
+    moment: &Moment,
     prefix: &[u8],
     start: &[u8],
 ) -> Outcome<Option<Record>> {
     let mut options = ScanOptions {
         prefix: Bytes::copy_from_slice(prefix),
         start: Bytes::copy_from_slice(start),
+        moment: moment.clone(),
         limit: 1,
         ..ScanOptions::default()
     };
@@ -326,7 +335,11 @@ impl Found {
     /// collection under a key that names another one.
     fn s3_key(&self, namespace: &Name) -> Option<&str> {
         let key = std::str::from_utf8(&self.key).ok()?;
-        (Location::of_object(namespace, key).collection == self.collection).then_some(key)
+        let named = match PastKey::parse(namespace, key) {
+            Some(past) => past.collection,
+            None => Location::of_object(namespace, key).collection,
+        };
+        (named == self.collection).then_some(key)
     }
 }
 
@@ -334,9 +347,14 @@ impl Found {
 struct Directory {
     path: String,
     collection: CollectionName,
+    moment: Moment,
 }
 
 impl Directory {
+    fn present(path: String, collection: CollectionName) -> Directory {
+        Directory { path, collection, moment: Moment::Now }
+    }
+
     /// Like `first_record`, with S3 keys as `prefix` and `start`.
     fn first(&self, view: &dyn View, prefix: &str, start: &[u8]) -> Outcome<Option<Found>> {
         let path = self.path.as_bytes();
@@ -352,7 +370,7 @@ impl Directory {
             None if start < path => b"",
             None => return Ok(None),
         };
-        Ok(first_record(view, &self.collection, prefix, start)?.map(|record| Found {
+        Ok(first_record(view, &self.collection, &self.moment, prefix, start)?.map(|record| Found {
             key: [path, &record.key].concat(),
             collection: self.collection.clone(),
             record,
@@ -372,13 +390,17 @@ impl Cursor {
         let mut named: Vec<_> = read::collection_names(view, namespace)?
             .into_iter()
             .filter(|collection| Reserved::of(collection).is_none())
-            .map(|collection| Directory { path: format!("{}/", collection.name), collection })
+            .map(|collection| Directory::present(format!("{}/", collection.name), collection))
             .collect();
         // The slash changes the order: `a` is less than `a-b`, but `a/` is greater than `a-b/`.
         named.sort_by(|left, right| left.path.cmp(&right.path));
-        let root =
-            Directory { path: String::new(), collection: Reserved::Root.collection(namespace) };
+        let root = Directory::present(String::new(), Reserved::Root.collection(namespace));
         Ok([named, vec![root]].map(|sorted| Cursor { directories: sorted.into(), next: None }))
+    }
+
+    fn of_past(PastKey { collection, moment, directory, .. }: PastKey<'_>) -> Cursor {
+        let only = Directory { path: directory.to_owned(), collection, moment };
+        Cursor { directories: [only].into(), next: None }
     }
 
     /// Sets `next` to the first record with the prefix whose S3 key is not less than `start`.

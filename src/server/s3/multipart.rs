@@ -27,7 +27,7 @@ use super::listing::{KeyEncoding, first_record, page_size, successor};
 use super::{etag, timestamp};
 use ratoon_core::files::{File, concatenate};
 use ratoon_core::limits::MIB;
-use ratoon_core::types::{Action, Consistency, Expiry, Index, Write};
+use ratoon_core::types::{Action, Consistency, Expiry, Index, Moment, Write};
 
 const PARTS_MAX: i32 = 10_000;
 /// The smallest size of every part but the last.
@@ -78,7 +78,7 @@ impl Bucket {
         let id = format!("{:012x}{:016x}", file.modified_unix_ms, rand::random::<u64>());
         file.headers.insert(UPLOAD_ID_HEADER.to_owned(), id.clone());
         // A client that may not create the collection learns this before it sends any part.
-        self.ensure_collection(&self.locate(&input.key).collection).await?;
+        self.ensure_collection(&self.locate(&input.key)?.collection).await?;
         let location = self.pending(upload_key(&input.key, &id));
         self.write(vec![location.write(file.put()).expires(LIFETIME)]).await?;
         Ok(CreateMultipartUploadOutput {
@@ -320,7 +320,9 @@ impl Bucket {
         let collection = Reserved::Uploads.collection(&self.name);
         let mut page = PendingPage::default();
         let mut start = after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
-        while let Some(record) = first_record(&*view, &collection, prefix.as_bytes(), &start)? {
+        while let Some(record) =
+            first_record(&*view, &collection, &Moment::Now, prefix.as_bytes(), &start)?
+        {
             if page.files.len() == count {
                 page.is_truncated = true;
                 break;

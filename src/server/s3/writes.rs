@@ -62,6 +62,8 @@ impl Bucket {
         mut request: S3Request<PutObjectInput>,
     ) -> Outcome<PutObjectOutput> {
         let key = request.input.key.clone();
+        // A refusal must come before the content is stored.
+        self.locate(&key)?;
         let headers = request.headers.clone();
         let attributes = attributes(&headers, request.input.metadata.take())?;
         let request =
@@ -76,7 +78,7 @@ impl Bucket {
 
     /// The write of an object, under the conditions in the headers of its request.
     pub fn conditional_put(&self, key: &str, headers: &HeaderMap, file: &File) -> Outcome<Write> {
-        let location = self.locate(key);
+        let location = self.locate(key)?;
         let condition = Preconditions::of_target(headers).for_write(|| self.find(&location))?;
         Ok(Write { condition, ..location.write(put_action(file)) })
     }
@@ -209,7 +211,7 @@ impl Bucket {
                 "earlier versions are deleted when they leave the history"
             ));
         }
-        let location = self.locate(key);
+        let location = self.locate(key)?;
         let Some(stored) = self.find(&location)? else { return Ok(None) };
         let delete = location.write(Action::Delete);
         let write = match if_match {

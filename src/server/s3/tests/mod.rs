@@ -4,6 +4,7 @@
 
 mod access;
 mod listings;
+mod moments;
 mod multipart;
 mod objects;
 mod server;

@@ -23,7 +23,7 @@ use crate::s3::admission::CONTENT_SHA256;
 use crate::s3::header_text;
 use crate::service::{self, Ended, InitOptions};
 use ratoon_client::{Client, Profile};
-use ratoon_core::types::{CollectionName, Failure, Grants, Name, ScanOptions};
+use ratoon_core::types::{CollectionName, CreateTag, Failure, Grants, Moment, Name, ScanOptions};
 
 pub struct Server {
     /// An administrator's client of the native API.
@@ -89,6 +89,12 @@ impl Server {
             .set_quota(&Name::parse("namespace", "media").unwrap(), bytes_max as u64)
             .await
             .unwrap();
+    }
+
+    pub async fn create_tag(&self, collection: &str, tag: &str) {
+        let collection = CollectionName::parse("media", collection).unwrap();
+        let tag = Name::parse("tag", tag).unwrap();
+        self.native.create_tag(&CreateTag { collection, tag, moment: Moment::Now }).await.unwrap();
     }
 
     pub async fn drop_client(&self, name: &str) {
