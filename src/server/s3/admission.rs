@@ -22,7 +22,7 @@ const SKEW_SECONDS_MAX: u64 = 15 * 60;
 /// Extensions of Ceph. The library would ignore them.
 const UNSUPPORTED_PARAMETERS: [&str; 3] = ["allow-unordered", "read-stats", "usage"];
 /// Prefixes of the headers for unsupported features, such as ACLs, locks and encryption.
-const UNSUPPORTED_HEADERS: [&str; 12] = [
+const UNSUPPORTED_HEADERS: [&str; 14] = [
     "x-amz-acl",
     "x-amz-bucket-object-lock",
     "x-amz-copy-source-server-side",
@@ -32,13 +32,40 @@ const UNSUPPORTED_HEADERS: [&str; 12] = [
     "x-amz-object-lock",
     "x-amz-object-ownership",
     "x-amz-server-side-encryption",
+    "x-amz-source-expected-bucket-owner",
+    "x-amz-storage-class",
     "x-amz-tagging",
     "x-amz-website-",
     "x-amz-write-offset",
 ];
 /// With these values, such headers ask for nothing.
-const NEUTRAL_VALUES: [&str; 7] =
-    ["", "COPY", "REPLACE", "false", "private", "bucket-owner-full-control", "BucketOwnerEnforced"];
+const NEUTRAL_VALUES: [&str; 8] = [
+    "",
+    "STANDARD",
+    "COPY",
+    "REPLACE",
+    "false",
+    "private",
+    "bucket-owner-full-control",
+    "BucketOwnerEnforced",
+];
+
+/// The `x-amz-` parameters of a URL that belong to its signature, or ask for nothing that must be done.
+const KNOWN_PARAMETERS: [&str; 11] = [
+    "x-amz-algorithm",
+    "x-amz-checksum-mode",
+    CONTENT_SHA256,
+    "x-amz-credential",
+    "x-amz-date",
+    "x-amz-expires",
+    "x-amz-sdk-checksum-algorithm",
+    "x-amz-security-token",
+    "x-amz-signature",
+    "x-amz-signedheaders",
+    "x-amz-user-agent",
+];
+/// The SDKs of AWS put the checksum of an empty body into the URL for every upload.
+const PLACEHOLDER_CHECKSUM: (&str, &str) = ("x-amz-checksum-crc32", "AAAAAA==");
 
 /// The checks before the library sees a request.
 pub(super) fn screen(head: &Parts, now_unix_seconds: u64) -> Outcome<()> {
@@ -50,6 +77,7 @@ pub(super) fn screen(head: &Parts, now_unix_seconds: u64) -> Outcome<()> {
     require_unambiguous(&head.headers)?;
     require_version_4(&head.headers)?;
     require_timely_expiry(&head.uri, now_unix_seconds)?;
+    require_no_header_in_query(head)?;
     match UNSUPPORTED_PARAMETERS.iter().find(|name| parameter(&head.uri, name).is_some()) {
         Some(name) => Err(refusal!(NotImplemented, "the parameter {name} is not supported")),
         None => Ok(()),
@@ -144,6 +172,29 @@ fn require_timely_expiry(uri: &Uri, now_unix_seconds: u64) -> Outcome<()> {
     Ok(())
 }
 
+/// S3 also takes `x-amz-` headers from the query, but the library does not.
+fn require_no_header_in_query(head: &Parts) -> Outcome<()> {
+    let query = head.uri.query().unwrap_or_default();
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        let (name, value) = (&*name.to_ascii_lowercase(), &*value);
+        let is_ignored = name.starts_with("x-amz-")
+            && !KNOWN_PARAMETERS.contains(&name)
+            && (name, value) != PLACEHOLDER_CHECKSUM
+            && header_text(&head.headers, name) != Some(value);
+        if is_ignored && !(is_unsupported(name) && NEUTRAL_VALUES.contains(&value)) {
+            return Err(match is_unsupported(name) {
+                true => refusal!(NotImplemented, "the parameter {name} is not supported"),
+                false => refusal!(NotImplemented, "send {name} as a signed header"),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn is_unsupported(header: &str) -> bool {
+    UNSUPPORTED_HEADERS.iter().any(|prefix| header.starts_with(prefix))
+}
+
 fn require_supported(name: &str, value: &HeaderValue) -> Outcome<()> {
     // The library refuses such a source too, but does not say why.
     if name == "x-amz-copy-source"
@@ -155,8 +206,7 @@ fn require_supported(name: &str, value: &HeaderValue) -> Outcome<()> {
             "copies need a namespace whose name has 3 to 63 lower-case letters, digits and hyphens"
         ));
     }
-    let is_unsupported = UNSUPPORTED_HEADERS.iter().any(|prefix| name.starts_with(prefix));
-    if is_unsupported && !NEUTRAL_VALUES.iter().any(|neutral| value == neutral) {
+    if is_unsupported(name) && !NEUTRAL_VALUES.iter().any(|neutral| value == neutral) {
         return Err(refusal!(NotImplemented, "the header {name} is not supported"));
     }
     Ok(())
@@ -228,6 +278,24 @@ mod tests {
     fn a_parameter_that_would_be_ignored_is_refused() {
         assert_eq!(screened("GET /media?allow-unordered=true"), "NotImplemented");
         assert_eq!(screened("GET /media?prefix=usage"), "OK");
+    }
+
+    #[test]
+    fn what_is_refused_in_a_header_is_refused_in_the_query() {
+        for name in UNSUPPORTED_HEADERS {
+            assert_eq!(checked(&format!("PUT /media/a?Signature=3\n{name}: x")), "NotImplemented");
+            let upper = name.to_ascii_uppercase();
+            assert_eq!(screened(format!("PUT /media/a?{upper}=x")), "NotImplemented", "{name}");
+            assert_eq!(screened(format!("PUT /media/a?{name}=")), "OK", "{name}");
+        }
+    }
+
+    #[test]
+    fn a_supported_header_in_the_query_is_refused_unless_it_is_also_sent_as_a_header() {
+        assert_eq!(screened("PUT /media/a?x-amz-meta-by=ada"), "NotImplemented");
+        assert_eq!(screened("PUT /media/a?x-amz-meta-by=ada\nx-amz-meta-by: ada"), "OK");
+        assert_eq!(screened("PUT /media/a?x-amz-checksum-crc32=y%2FQ5Jg%3D%3D"), "NotImplemented");
+        assert_eq!(screened("PUT /media/a?x-amz-checksum-crc32=AAAAAA%3D%3D&x-id=PutObject"), "OK");
     }
 
     #[test]
