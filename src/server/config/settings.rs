@@ -192,7 +192,7 @@ settings! {
         key_file: String = String::new();
         /// A proxy ends TLS before this node, so access tokens are accepted over plain HTTP.
         behind_tls_proxy: bool = false;
-        /// The origins of the web pages that may call the API, separated by commas.
+        /// The origins of the web pages that may call the API and S3, separated by commas.
         cors_origins: String = String::new();
     }
 

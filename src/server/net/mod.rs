@@ -10,6 +10,7 @@ mod certificate_files;
 mod channel;
 mod congestion;
 mod connection;
+mod cors;
 mod echo;
 mod endpoint;
 mod error;
@@ -32,6 +33,7 @@ pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_cer
 pub use certificate_files::{CertificateFiles, ServedCertificate};
 pub use channel::Channel;
 pub use connection::Connection;
+pub use cors::cors;
 pub use endpoint::Endpoint;
 pub use error::NetError;
 pub use frame::FrameAssembler;

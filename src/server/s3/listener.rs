@@ -28,11 +28,13 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
+use tower::{Layer, ServiceExt};
+use tower_http::cors::{Any, CorsLayer};
 
 use super::{Endpoint, admission, content};
-use crate::config;
+use crate::config::Config;
 use crate::meters::{Protocol, Requests, trace};
-use crate::net::{CertificateFiles, LogLimit, Slots, accept_tcp};
+use crate::net::{CertificateFiles, LogLimit, Slots, accept_tcp, cors};
 use crate::node::{Handle, spawn};
 use ratoon_core::limits::{ANONYMOUS_REQUEST_MS_MAX, API_IDLE_MS_MAX, MIB, S3_CONNECTIONS_MAX};
 use ratoon_core::types::{Code, Failure, Name};
@@ -59,6 +61,7 @@ impl Authenticated {
 struct Service {
     library: S3Service,
     requests: Arc<Requests>,
+    cors: Option<CorsLayer>,
 }
 
 /// Every namespace is a bucket, even if S3 would not permit its name.
@@ -72,10 +75,11 @@ impl NameValidation for NamespaceNames {
 
 /// Serves until the result is dropped. None: the endpoint is not configured.
 pub async fn serve(
-    settings: &config::S3,
+    config: &Config,
     handle: Handle,
     logger: Logger,
 ) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
+    let settings = &config.s3;
     if settings.listen.is_empty() {
         return Ok(None);
     }
@@ -93,8 +97,9 @@ pub async fn serve(
     let tcp = TcpListener::bind(address).await.map_err(|error| unusable(error.to_string()))?;
     info!(logger, "S3 listens";
         "address" => %tcp.local_addr().unwrap_or(address), "tls" => tls.is_some());
-    let service =
-        Service { requests: handle.requests().clone(), library: service(Endpoint { handle }) };
+    let origins: Vec<String> = config.http.origins().map(str::to_owned).collect();
+    let (requests, cors) = (handle.requests().clone(), cors(&origins, Any));
+    let service = Service { requests, cors, library: service(Endpoint { handle }) };
     Ok(Some(spawn(accept_all(tcp, tls, service, LogLimit::new(logger, 1)))))
 }
 
@@ -157,11 +162,20 @@ async fn serve_connection(
     };
     let responder = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(authenticated.clone());
-        respond(service.clone(), request)
+        respond_with_cors(service.clone(), request)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     http.serve_connection(TokioIo::new(stream), responder).await.ok()
+}
+
+async fn respond_with_cors(
+    service: Service,
+    request: Request<Incoming>,
+) -> Result<HttpResponse, Infallible> {
+    let Some(cors) = service.cors.clone() else { return respond(service, request).await };
+    let inner = tower::service_fn(move |request| respond(service.clone(), request));
+    cors.layer(inner).oneshot(request).await
 }
 
 async fn respond(service: Service, request: Request<Incoming>) -> Result<HttpResponse, Infallible> {

@@ -378,7 +378,7 @@ async fn serve(
         listeners.clone(),
     );
     let api::Servers { grpc: api, http } = serving.await.map_err(of_api)?;
-    let s3 = crate::s3::serve(&config.s3, node.handle(), logger.clone()).await?;
+    let s3 = crate::s3::serve(config, node.handle(), logger.clone()).await?;
     info!(logger, "serving"; "api" => %api.address, "http" => %http.address);
     let (mut api_task, mut http_task) = (api.task, http.task);
     let ended = |listener: &str, result: String| {

@@ -26,12 +26,12 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Layer, ServiceExt};
-use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
+use tower_http::cors::CorsLayer;
 
 use super::Api;
 use crate::api::listener::{CHECK_EVERY, ConnectionInfo, GRACE};
 use crate::api::shares::{Resource, Share, Units};
-use crate::net::{Slot, Slots, accept_tcp};
+use crate::net::{Slot, Slots, accept_tcp, cors};
 
 /// Longer than the minute after which load balancers give up an idle connection: if the node closed it
 /// first, they could send a request into the closing connection.
@@ -39,7 +39,6 @@ const IDLE: Duration = Duration::from_secs(75);
 const WINDOW_BYTES: u32 = limits::MIB as u32;
 const STREAMS_MAX: u32 = 256;
 const BUFFER_BYTES_MAX: usize = 4 * limits::API_HEADER_BYTES_MAX as usize;
-const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(3600);
 const EXPOSED_HEADERS: [HeaderName; 4] =
     [header::ETAG, header::CONTENT_RANGE, header::ACCEPT_RANGES, header::RETRY_AFTER];
 
@@ -83,7 +82,8 @@ struct Listener {
 /// Serves connections until `shutdown`, then gives their requests a few seconds.
 pub(super) async fn serve(tcp: TcpListener, api: Arc<Api>, shutdown: CancellationToken) {
     let anonymous = Slots::new(limits::HTTP_CONNECTIONS_MAX, limits::HTTP_CONNECTION_MS_MAX);
-    let listener = Arc::new(Listener { cors: cors(&api.options.cors_origins), api, anonymous });
+    let cors = cors(&api.options.cors_origins, EXPOSED_HEADERS);
+    let listener = Arc::new(Listener { cors, api, anonymous });
     let (tasks, log) = (TaskTracker::new(), &listener.api.middleware.anonymous_log);
     while let Some((socket, from)) = shutdown.run_until_cancelled(accept_tcp(&tcp, log)).await {
         let slot = listener.anonymous.take(from.ip());
@@ -93,18 +93,6 @@ pub(super) async fn serve(tcp: TcpListener, api: Arc<Api>, shutdown: Cancellatio
     tasks.close();
     // Later requests end with the process.
     let _late = timeout(GRACE, tasks.wait()).await;
-}
-
-fn cors(origins: &[String]) -> Option<CorsLayer> {
-    // The configuration has checked that each is an origin, and so a valid header.
-    let allowed = origins.iter().filter_map(|origin| origin.parse().ok());
-    let layer = CorsLayer::new()
-        .allow_origin(AllowOrigin::list(allowed))
-        .allow_methods(AllowMethods::mirror_request())
-        .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers(EXPOSED_HEADERS)
-        .max_age(PREFLIGHT_MAX_AGE);
-    (!origins.is_empty()).then_some(layer)
 }
 
 impl Listener {

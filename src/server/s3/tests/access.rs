@@ -1,5 +1,6 @@
 //! Signatures, grants, and buckets as a whole.
 
+use super::server::ORIGIN;
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,5 +76,21 @@ async fn buckets_are_listed_in_pages() {
     let last = s3.ok(&format!("GET /?prefix=media&continuation-token={token}"), "").await;
     assert_eq!(last.all("Name"), ["media-3"]);
     assert!(last.all("ContinuationToken").is_empty());
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_pages_of_a_listed_origin_may_upload_and_read_the_answer() {
+    const ALLOWED: &str = "access-control-allow-origin";
+    let (server, s3) = Server::start().await;
+    for (origin, allowed) in [(ORIGIN, Some(ORIGIN)), ("https://evil.example", None)] {
+        let preflight =
+            format!("OPTIONS /media/c/k\norigin: {origin}\naccess-control-request-method: PUT");
+        assert_eq!(s3.send_unsigned(&preflight).await.header(ALLOWED), allowed);
+        let put = s3.ok(&format!("PUT /media/c/k\norigin: {origin}"), "1").await;
+        assert_eq!(put.header(ALLOWED), allowed);
+        let unsigned = s3.send_unsigned(&format!("GET /media/c/k\norigin: {origin}")).await;
+        assert_eq!((&*unsigned.code(), unsigned.header(ALLOWED)), ("AccessDenied", allowed));
+    }
     server.stop().await;
 }

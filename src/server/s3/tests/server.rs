@@ -25,6 +25,9 @@ use crate::service::{self, Ended, InitOptions};
 use ratoon_client::{Client, Profile};
 use ratoon_core::types::{CollectionName, CreateTag, Failure, Grants, Moment, Name, ScanOptions};
 
+/// Its pages may call the node.
+pub const ORIGIN: &str = "https://shop.example";
+
 pub struct Server {
     /// An administrator's client of the native API.
     native: Client,
@@ -264,6 +267,7 @@ fn config(data: &Path) -> Config {
     let flags: Vec<_> = udp
         .chain(tcp)
         .map(|(setting, address)| (setting.to_string(), address.unwrap().to_string()))
+        .chain([("http.cors_origins".to_owned(), ORIGIN.to_owned())])
         .collect();
     Config::load(data, [], &flags).unwrap()
 }
