@@ -272,6 +272,33 @@ async fn an_import_adds_a_prefix_and_an_export_removes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_export_of_a_prefix_as_jsonl_is_imported_under_the_same_keys() {
+    let stage = Stage::new().await;
+    assert_eq!(stage.run("collection create lab/c").await, 0);
+    for key in ["eu/1", "us/1"] {
+        assert_eq!(stage.run(&format!("put lab/c {key} value")).await, 0);
+    }
+    assert_eq!(stage.run("export lab/c {out} --format jsonl --prefix eu/").await, 0);
+    stage.node.0.lock().unwrap().records.clear();
+    assert_eq!(stage.run("import {out} lab/c --format jsonl").await, 0);
+    assert!(stage.node.0.lock().unwrap().records.keys().map(|key| &key[..]).eq([b"eu/1"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_markers_are_exported_as_directories() {
+    let stage = Stage::new().await;
+    fs::write(stage.path("value"), "").unwrap();
+    assert_eq!(stage.run("collection create lab/c").await, 0);
+    for key in ["t/", "t/empty/", "t/full/", "t/full/f"] {
+        assert_eq!(stage.run(&format!("put lab/c {key} --file {{value}}")).await, 0);
+    }
+    assert_eq!(stage.run("export lab/c {out} --prefix t/").await, 0);
+    assert!(stage.path("out").join("empty").is_dir() && stage.path("out").join("full/f").is_file());
+    assert_eq!(stage.run("put lab/c t/empty/ content").await, 0);
+    assert_eq!(stage.run("export lab/c {out} --prefix t/ --force").await, 6, "it is not dropped");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_on_single_records_have_their_exit_codes() {
     let stage = Stage::new().await;
     fs::write(stage.path("value"), b"\x00\xff").unwrap();

@@ -42,7 +42,11 @@ pub async fn export(context: &Context, arguments: export::Arguments) -> Result<P
     let (mut existing, mut bytes) = (Listing::default(), 0);
     while let Some(record) = records.try_next().await? {
         let relative = &record.key[prefix.len()..];
-        if let Some(problem) = export::unsafe_path(relative) {
+        if export::is_root_marker(&record.key, &prefix) {
+            continue;
+        }
+        let named = export::directory_of_marker(relative).unwrap_or(relative);
+        if let Some(problem) = export::unsafe_path(named) {
             let message =
                 format!("the key {} is no safe path: {problem}", text::escape(&record.key));
             let refusal = CliError::refused("unsafe_keys", message, "use --format jsonl");

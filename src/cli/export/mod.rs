@@ -31,14 +31,14 @@ use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::types::{CollectionName, Moment, ScanOptions, ScanPage, ScanShow};
 use ratoon_client::{Client, Pages};
 
-pub use self::path::unsafe_path;
+pub use self::path::{directory_of_marker, unsafe_path};
 pub use self::sink::check as check_target;
 
 const EXAMPLES: &str = "\
 Formats:
   tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
          '..', empty components or NUL, too long, or below another key), nothing is written: exit
-         code 3.
+         code 3. An empty record whose key ends with '/' becomes a directory.
   lines  One value per line, unchanged: the inverse of importing JSON lines.
   jsonl  One record per line with key, value and content type; supports any bytes. `import --format
          jsonl` reads it.
@@ -68,7 +68,7 @@ pub struct Arguments {
     /// Form of the output.
     #[arg(long, default_value = "tree")]
     pub format: Format,
-    /// Only keys with this prefix, which is removed from their names.
+    /// Only keys with this prefix. A tree omits it from the names of its files.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: OsString,
     /// Write into a directory that is not empty, or replace a file.
@@ -172,6 +172,9 @@ async fn check_keys(context: &Context, source: &Source, root: &Path) -> Result<(
     while let Some(page) = pages.next(u64::MAX).await? {
         for record in &page.records {
             progress.add(record.key.len() as u64);
+            if is_root_marker(&record.key, &source.prefix) {
+                continue;
+            }
             let Err(problem) = checker.check(strip(&record.key, &source.prefix)?) else { continue };
             bad.push(|| format!("{} ({problem})", text::escape(&record.key)));
         }
@@ -185,6 +188,11 @@ async fn check_keys(context: &Context, source: &Source, root: &Path) -> Result<(
         format!("{count} cannot be file names; nothing was written\n{}", bad.text()),
         "--format jsonl supports any key",
     ))
+}
+
+/// Whether the key is the folder marker of the target directory itself.
+pub fn is_root_marker(key: &[u8], prefix: &[u8]) -> bool {
+    key == prefix && directory_of_marker(key).is_some()
 }
 
 fn strip<'a>(key: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], CliError> {
@@ -235,8 +243,12 @@ async fn copy(
                     .file()
                     .map(|_| client.read_file(&collection, &record, &moment))
                     .transpose()?;
-                strip(&record.key, &prefix)?;
-                record.key = record.key.slice(prefix.len()..);
+                if matches!(sink, Sink::Tree(..)) {
+                    if is_root_marker(&record.key, &prefix) && record.content_bytes() == 0 {
+                        continue;
+                    }
+                    record.key = record.key.slice_ref(strip(&record.key, &prefix)?);
+                }
                 counts.unchanged += u64::from(
                     !sink.write(&record, file.map(|it| RemoteFile(it, stopped.clone())))?,
                 );

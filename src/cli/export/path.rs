@@ -30,10 +30,10 @@ impl PathChecker {
         PathChecker { root_bytes, chain: Vec::new() }
     }
 
-    /// Checks whether `key` can be a file; the error is the reason. Keys must be passed in
-    /// ascending order.
+    /// Checks whether `key` can be a file, or a directory if it ends with a slash; the error is the reason.
+    /// Keys must be passed in ascending order.
     pub fn check(&mut self, key: &[u8]) -> Result<(), &'static str> {
-        if let Some(problem) = unsafe_path(key) {
+        if let Some(problem) = unsafe_path(directory_of_marker(key).unwrap_or(key)) {
             return Err(problem);
         }
         if self.root_bytes + 1 + key.len() > PATH_BYTES_MAX {
@@ -51,6 +51,11 @@ impl PathChecker {
             false => Ok(()),
         }
     }
+}
+
+/// Programs for S3 write an empty record `a/b/`, a *folder marker*, for the directory `a/b`.
+pub fn directory_of_marker(key: &[u8]) -> Option<&[u8]> {
+    key.strip_suffix(b"/")
 }
 
 /// Why `key` is not a safe relative path; None if it is.
@@ -83,6 +88,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_folder_marker_is_a_directory_unless_a_file_has_its_name() {
+        let mut checker = PathChecker::new(0);
+        let keys = ["/", "../", "a/", "a//", "a/b", "a/b/", "a/c/", "a/c/d"];
+        let accepted = keys.into_iter().filter(|key| checker.check(key.as_bytes()).is_ok());
+        assert_eq!(accepted.collect::<Vec<_>>(), ["a/", "a/b", "a/c/", "a/c/d"]);
+    }
 
     #[test]
     fn unsafe_paths_are_refused_with_a_reason() {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use super::path::PathChecker;
+use super::path::{PathChecker, directory_of_marker};
 use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::failure::CliError;
 use crate::format::Format;
@@ -127,6 +127,13 @@ impl Sink {
                     // The key was written after all keys were checked.
                     tree.skip(&record.key, problem);
                     return Ok(false);
+                }
+                if let Some(directory) = directory_of_marker(&record.key) {
+                    match record.content_bytes() {
+                        0 => tree.create_directory(directory)?,
+                        _ => tree.skip(&record.key, "ends with a slash, but has content"),
+                    }
+                    return Ok(true);
                 }
                 match file {
                     Some(file) => tree.write(&record.key, file),

@@ -111,14 +111,31 @@ impl TreeWriter {
         let (Some(parent), Some(name)) = (relative.parent(), relative.file_name()) else {
             unreachable!("a safe path has a name");
         };
+        self.create_in(parent, key, |tree| tree.store(parent, name, value))
+    }
+
+    /// Creates the directory `key`, which stays even if it gets no files.
+    pub fn create_directory(&mut self, key: &[u8]) -> Result<(), CliError> {
+        assert!(unsafe_path(key).is_none(), "keys are checked before they are written");
+        let relative = Path::new(OsStr::from_bytes(key));
+        self.create_in(relative, key, |tree| tree.enter(relative).map(|()| true)).map(drop)
+    }
+
+    /// Leaves the directories that do not contain `parent`. Skips `key` if only it cannot be created.
+    fn create_in(
+        &mut self,
+        parent: &Path,
+        key: &[u8],
+        create: impl FnOnce(&mut Self) -> io::Result<bool>,
+    ) -> Result<bool, CliError> {
         while let Some(left) = self.open.pop_if(|directory| !parent.starts_with(&directory.path)) {
             self.check(left)?;
         }
-        match self.store(parent, name, value).map_err(io::Error::downcast::<CliError>) {
+        match create(self).map_err(io::Error::downcast::<CliError>) {
             Ok(is_written) => Ok(is_written),
             Err(Ok(error)) => Err(error),
             Err(Err(error)) if concerns_all_files(&error) => {
-                let path = self.root.join(relative);
+                let path = self.root.join(OsStr::from_bytes(key));
                 Err(CliError::file(format!("could not write {}", path.display()))(error))
             }
             Err(Err(error)) => {
