@@ -89,3 +89,25 @@ fn a_writer_replaces_more_than_a_batch_atomically_and_leaves_no_draft() {
     assert!(printed.contains(r#""atomic":true"#), "{printed}");
     assert_eq!(cluster.ok(&["collection", "list"])["collections"].as_array().unwrap().len(), 1);
 }
+
+#[test]
+fn a_review_counts_by_directory_and_shows_what_changed_within_records_and_files() {
+    let cluster = Cluster::of_one(&[]);
+    let setup = r#"
+        ratoon collection create c; seq 100000 >text; ratoon file put c docs/text text
+        ratoon put c eu/1 '{"name":"Ada","price":1}'; ratoon put c us/1 gone; ratoon clone c d
+        sed -i 's/^70000$/seventy/' text; ratoon file put d docs/text text; ratoon put d docs/ ''
+        ratoon patch d eu/1 '{"price":2}'; ratoon delete d us/1"#;
+    script(&cluster, setup);
+    let review = |flags: &str| {
+        let outcome = cluster.script(&format!("ratoon diff d {flags}"));
+        assert_eq!(outcome.code, Some(1), "{outcome:?}");
+        outcome.stdout
+    };
+    assert_eq!(review("--patch --prefix eu/"), "change\teu/1\n-/price: 1\n+/price: 2\n");
+    let of_file = review("--patch --prefix docs/");
+    assert!(of_file.contains("\n 69999\n-70000\n+seventy\n 70001\n"), "{of_file}");
+    assert!(of_file.ends_with("not shown: 1 folder marker\n"), "{of_file}");
+    let stat: serde_json::Value = serde_json::from_str(&review("--stat --json")).unwrap();
+    assert_eq!(["added", "changed", "deleted"].map(|name| &stat["total"][name]), [0, 2, 1]);
+}

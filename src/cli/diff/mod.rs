@@ -1,18 +1,25 @@
 //! `diff`, `merge` and `collection reset`.
 
+mod content;
+mod fields;
+mod print;
+mod screen;
+mod stat;
+
 use clap::Args;
 use serde_json::json;
 
+use self::print::{Form, Printer};
 use super::address::{self, Address};
 use super::context::Context;
 use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
 use super::range_flags::RangeFlags;
-use super::{fetch, record_json, text};
+use super::{fetch, text};
 use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
-    CloneCollection, Code, CollectionName, Failure, LinkAction, Moment, Name, OnConflict,
-    SettingsChange,
+    CloneCollection, Code, CollectionName, Failure, KeyBounds, LinkAction, Moment, Name,
+    OnConflict, SettingsChange,
 };
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -23,8 +30,13 @@ argument. Records differ by value, content type or expiry. The exit code is 1 if
 
 With one argument, a clone: what `ratoon merge` would change in its source, with conflicts marked.
 
+On a terminal, the output has colours and goes through `less`; NO_COLOR and PAGER change that. Empty
+records whose key ends with '/' stand for directories, and only --json lists them.
+
 Examples:
   ratoon diff lab/users                        before a merge
+  ratoon diff lab/users --stat
+  ratoon diff lab/users --patch --prefix eu/
   ratoon diff prod/users@-1h prod/users        what has changed in the last hour
   ratoon diff prod/users lab/users --values
   ratoon diff central:prod/users shop/users    with a remote";
@@ -62,9 +74,28 @@ pub struct Arguments {
     /// The new content.
     #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
     second: Option<Address>,
-    /// Also print the old and the new value. Only --json shows content types and expiry times.
-    #[arg(long)]
+    /// Only count the differences, by directory.
+    #[arg(long, group = "form")]
+    stat: bool,
+    /// Show what has changed within each record: JSON by field, text by line.
+    #[arg(long, short, group = "form")]
+    patch: bool,
+    /// Print the old and the new value in the line of each key.
+    #[arg(long, group = "form")]
     values: bool,
+    #[command(flatten)]
+    range: RangeFlags,
+}
+
+impl Arguments {
+    fn form(&self) -> Form {
+        match self {
+            Arguments { stat: true, .. } => Form::Stat,
+            Arguments { patch: true, .. } => Form::Patch,
+            Arguments { values: true, .. } => Form::Values,
+            _ => Form::Keys,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -113,8 +144,9 @@ impl ResetArguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let Arguments { first, second, values } = arguments;
-    let print = Printer { context, values, conflicts_only: false };
+    let (form, bounds) = (arguments.form(), arguments.range.bounds()?.unwrap_or_default());
+    let print = Printer { output: context.output, form, bounds };
+    let Arguments { first, second, .. } = arguments;
     let count = match &second {
         None => print.all(&context.client(&first)?, None, &first).await?,
         Some(second) if fetch::is_remote(context, &first.profile, &second.profile).await? => {
@@ -193,54 +225,28 @@ async fn temporary_clone(
         .collection_id)
 }
 
-struct Printer<'a> {
-    context: &'a Context,
-    values: bool,
-    conflicts_only: bool,
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Operation {
+    Add,
+    Change,
+    Delete,
 }
 
-impl Printer<'_> {
-    /// Returns the number of lines.
-    async fn all(
-        &self,
-        client: &Client,
-        from: Option<&Address>,
-        to: &Address,
-    ) -> Result<u64, CliError> {
-        let from = from.map(|from| (&from.collection, &from.moment));
-        let (mut diff, mut count) =
-            (client.diff(from, (&to.collection, &to.moment), !self.values), 0);
-        while let Some(page) = diff.next().await? {
-            let shown = page.differences.iter().filter(|it| it.conflict || !self.conflicts_only);
-            let lines: Vec<String> = shown.map(|difference| self.line(difference)).collect();
-            count += lines.len() as u64;
-            self.context.output.line(&lines.join("\n"))?;
+impl Operation {
+    fn of(difference: &v1::Difference) -> Operation {
+        match (&difference.from, &difference.to) {
+            (None, _) => Operation::Add,
+            (_, None) => Operation::Delete,
+            _ => Operation::Change,
         }
-        Ok(count)
     }
 
-    fn line(&self, v1::Difference { key, from, to, conflict }: &v1::Difference) -> String {
-        let op = match (from, to) {
-            (None, _) => "add",
-            (_, None) => "delete",
-            _ => "change",
-        };
-        if self.context.output.json {
-            let [from, to] =
-                [from, to].map(|it| it.as_ref().map(|it| record_json::encode(it, self.values)));
-            let mut document = json!({"op": op, "from": from, "to": to, "conflict": conflict});
-            record_json::set_key(&mut document, "key", key);
-            return document.to_string();
+    fn name(self) -> &'static str {
+        match self {
+            Operation::Add => "add",
+            Operation::Change => "change",
+            Operation::Delete => "delete",
         }
-        let mut line =
-            format!("{}\t{}", if *conflict { "conflict" } else { op }, text::escape(key));
-        for side in [from, to].into_iter().filter(|_| self.values) {
-            line += &format!(
-                "\t{}",
-                side.as_ref().map_or("-".to_owned(), |it| text::value(it, text::escape))
-            );
-        }
-        line
     }
 }
 
@@ -249,7 +255,8 @@ pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<(), C
     let (client, name) = (context.patient(&context.client(&clone)?), &clone.collection);
     let merged = match client.merge(name, on_conflict).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let print = Printer { context, values: false, conflicts_only: true };
+            let (output, bounds) = (context.output, KeyBounds::default());
+            let print = Printer { output, form: Form::Conflicts, bounds };
             let conflicts = text::counted(print.all(&client, None, &clone).await?, "conflict");
             let message = format!("{name} has {conflicts} with its source; nothing was merged");
             return Err(Failure { message, ..failure }.into());

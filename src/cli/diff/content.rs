@@ -1,0 +1,250 @@
+//! What has changed within one record: its attributes, and its content by field, by line, or as a whole.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use similar::{ChangeTag, TextDiff};
+
+use super::fields::{self, FieldChange};
+use crate::text;
+use ratoon_api::limits::MIB;
+use ratoon_api::types::Record;
+
+/// Larger content is not downloaded, and counts as binary.
+pub const COMPARED_BYTES_MAX: u64 = 16 * MIB as u64;
+const LINE_CHARACTERS_MAX: usize = 200;
+const CONTEXT_LINES: usize = 3;
+
+/// After it, a comparison settles for a result that is correct, but longer than necessary.
+pub fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(2)
+}
+
+/// A record on one side of a diff. The default is an absent record.
+#[derive(Default)]
+pub struct Side {
+    attributes: BTreeMap<String, String>,
+    size: u64,
+    /// None: too large.
+    content: Option<Bytes>,
+}
+
+impl Side {
+    pub fn new(record: &Record, content: Option<Bytes>) -> Side {
+        let mut attributes = BTreeMap::from([("content type".into(), record.content_type.clone())]);
+        attributes.extend(record.expires_unix_ms.map(|time| ("expiry".into(), text::time(time))));
+        if let Some(file) = record.file() {
+            attributes.insert("content type".into(), file.content_type);
+            let metadata = file.metadata.into_iter();
+            attributes.extend(metadata.map(|(name, value)| (format!("metadata {name}"), value)));
+            attributes.extend(file.headers);
+        }
+        attributes.retain(|_, value| !value.is_empty());
+        Side { attributes, size: record.content_bytes(), content }
+    }
+
+    fn text(&self) -> Option<&str> {
+        if self.size == 0 {
+            return Some("");
+        }
+        std::str::from_utf8(self.content.as_ref()?).ok().filter(|text| !text.contains('\0'))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Style {
+    Plain,
+    /// Names a record.
+    Heading,
+    /// Says where the next lines are.
+    Position,
+    Removed,
+    Added,
+}
+
+/// Text that is safe for a terminal.
+pub struct Line(pub Style, pub String);
+
+pub struct Patch<'a> {
+    from: &'a Side,
+    to: &'a Side,
+    content: Content<'a>,
+}
+
+enum Content<'a> {
+    Equal,
+    Fields(Vec<FieldChange<'a>>),
+    /// JSON documents with the same fields.
+    Layout,
+    Lines(&'a str, &'a str),
+    Binary,
+}
+
+impl<'a> Patch<'a> {
+    pub fn new(from: &'a Side, to: &'a Side) -> Patch<'a> {
+        let content = match (from.text(), to.text()) {
+            _ if from.content.is_some() && from.content == to.content => Content::Equal,
+            (Some(old), Some(new)) => match fields::compare(old, new) {
+                Some(changes) if changes.is_empty() => Content::Layout,
+                Some(changes) => Content::Fields(changes),
+                None => Content::Lines(old, new),
+            },
+            _ => Content::Binary,
+        };
+        Patch { from, to, content }
+    }
+
+    /// The name, the old and the new value of each attribute that differs.
+    fn attributes(&self) -> Vec<(&str, Option<&String>, Option<&String>)> {
+        let (from, to) = (&self.from.attributes, &self.to.attributes);
+        let names = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name)));
+        let both = names.map(|name| (name.as_str(), from.get(name), to.get(name)));
+        both.filter(|(_, old, new)| old != new).collect()
+    }
+
+    /// Long lines are shortened; `json` has them whole.
+    pub fn lines(&self) -> Vec<Line> {
+        let mut lines = Vec::new();
+        let mut pair = |name: &str, old: Option<String>, new: Option<String>| {
+            lines.extend(old.map(|old| line(Style::Removed, &format!("-{name}: {old}"))));
+            lines.extend(new.map(|new| line(Style::Added, &format!("+{name}: {new}"))));
+        };
+        for (name, old, new) in self.attributes() {
+            pair(&format!("({name})"), old.cloned(), new.cloned());
+        }
+        let remark = |text: &str| line(Style::Plain, &format!("({text})"));
+        match &self.content {
+            Content::Fields(changes) => {
+                changes.iter().for_each(|FieldChange { path, from, to }| {
+                    pair(path, from.map(one_line), to.map(one_line));
+                })
+            }
+            Content::Lines(old, new) => lines.extend(hunks(old, new)),
+            Content::Equal => lines.push(remark("the content is equal")),
+            Content::Layout => lines.push(remark("only the layout of the JSON differs")),
+            Content::Binary => {
+                let (from, to) = (text::size(self.from.size), text::size(self.to.size));
+                lines.push(remark(&format!("binary or large content: {from}, now {to}")));
+            }
+        }
+        lines
+    }
+
+    /// Adds `content`, `attributes`, and `fields` or `unified` to the document of a difference.
+    pub fn describe(&self, document: &mut Value) {
+        let attribute = |(name, from, to)| json!({"name": name, "from": from, "to": to});
+        document["attributes"] = self.attributes().into_iter().map(attribute).collect();
+        document["content"] = json!(match &self.content {
+            Content::Equal => "equal",
+            Content::Fields(_) | Content::Layout => "json",
+            Content::Lines(..) => "text",
+            Content::Binary => "binary",
+        });
+        // Values stay text, because a `Value` would round long numbers.
+        let field = |FieldChange { path, from, to }: &FieldChange<'_>| json!({"path": path, "from": from.map(RawValue::get), "to": to.map(RawValue::get)});
+        match &self.content {
+            Content::Fields(changes) => document["fields"] = changes.iter().map(field).collect(),
+            Content::Layout => document["fields"] = json!([]),
+            Content::Lines(old, new) => {
+                document["unified"] = by_line(old, new).unified_diff().to_string().into();
+            }
+            Content::Equal | Content::Binary => {}
+        }
+    }
+}
+
+fn by_line<'a>(old: &'a str, new: &'a str) -> TextDiff<'a, 'a, 'a, str> {
+    TextDiff::configure().deadline(deadline()).diff_lines(old, new)
+}
+
+fn hunks(old: &str, new: &str) -> Vec<Line> {
+    let (diff, mut lines) = (by_line(old, new), Vec::new());
+    for hunk in diff.unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
+        lines.push(line(Style::Position, &hunk.header().to_string()));
+        for change in hunk.iter_changes() {
+            let style = match change.tag() {
+                ChangeTag::Equal => Style::Plain,
+                ChangeTag::Delete => Style::Removed,
+                ChangeTag::Insert => Style::Added,
+            };
+            let text = change.value().strip_suffix('\n').unwrap_or(change.value());
+            lines.push(line(style, &format!("{}{text}", change.tag())));
+            if change.missing_newline() {
+                lines.push(line(Style::Plain, "(no newline at the end)"));
+            }
+        }
+    }
+    lines
+}
+
+/// A line break cannot be inside a JSON string, so this changes no value.
+fn one_line(value: &RawValue) -> String {
+    value.get().lines().map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+fn line(style: Style, whole: &str) -> Line {
+    let end = whole.char_indices().nth(LINE_CHARACTERS_MAX).map_or(whole.len(), |(at, _)| at);
+    let (start, rest) = whole.split_at(end);
+    let cells: Vec<String> =
+        start.split('\t').map(|cell| text::printable(cell.as_bytes())).collect();
+    let more = match rest.chars().count() {
+        0 => String::new(),
+        count => format!(" (and {count} more characters)"),
+    };
+    Line(style, cells.join("\t") + &more)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn side(content: impl AsRef<[u8]>, content_type: &str) -> Side {
+        let value = Bytes::copy_from_slice(content.as_ref());
+        let record =
+            Record { value: value.clone(), content_type: content_type.into(), ..Record::default() };
+        Side::new(&record, Some(value))
+    }
+
+    fn shown(from: &Side, to: &Side) -> Vec<String> {
+        Patch::new(from, to).lines().into_iter().map(|Line(_, text)| text).collect()
+    }
+
+    fn between(from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Vec<String> {
+        shown(&side(from, ""), &side(to, ""))
+    }
+
+    #[test]
+    fn text_is_shown_by_line_json_by_field_and_the_rest_in_one_line() {
+        assert_eq!(between("a\nb\n", "a\nc\n"), ["@@ -1,2 +1,2 @@", " a", "-b", "+c"]);
+        assert_eq!(between(r#"{"a":1,"b":2}"#, r#"{"a":1,"b":3}"#), ["-/b: 2", "+/b: 3"]);
+        assert_eq!(between(b"\0", b"\xff\xff"), ["(binary or large content: 1 B, now 2 B)"]);
+        assert_eq!(shown(&Side::default(), &side("new\n", "")), ["@@ -0,0 +1 @@", "+new"]);
+    }
+
+    #[test]
+    fn a_change_that_is_not_in_the_content_is_named() {
+        assert_eq!(
+            shown(&side("1", "text/csv"), &side("1", "")),
+            ["-(content type): text/csv", "(the content is equal)"]
+        );
+        assert_eq!(between("[1,2]", "[1, 2]"), ["(only the layout of the JSON differs)"]);
+    }
+
+    #[test]
+    fn content_can_neither_control_the_terminal_nor_fill_it_with_one_line() {
+        let lines = between("", format!("\x1b[2J\t{}\n", "é".repeat(10_000)));
+        assert!(!lines[1].contains('\x1b') && lines[1].contains('\t'), "{lines:?}");
+        assert!(lines[1].ends_with("é (and 9806 more characters)"), "{lines:?}");
+    }
+
+    #[test]
+    fn json_has_the_whole_change() {
+        let (from, to) = (side(r#"{"a":null}"#, ""), side("{}", ""));
+        let mut document = json!({});
+        Patch::new(&from, &to).describe(&mut document);
+        assert_eq!(document["fields"], json!([{"path": "/a", "from": "null", "to": null}]));
+    }
+}

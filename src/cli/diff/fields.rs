@@ -1,0 +1,145 @@
+//! Compares two JSON documents field by field.
+//!
+//! Scalars are compared as text. So no digit of a long number is lost, and `1` differs from `1.0`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::value::RawValue;
+use similar::{Algorithm, capture_diff_slices_deadline};
+
+use super::content::deadline;
+
+/// Deeper values are compared as a whole.
+const DEPTH_MAX: usize = 32;
+
+#[derive(Debug)]
+pub struct FieldChange<'a> {
+    /// A JSON pointer (RFC 6901). An element of an array has its new position, unless it was removed.
+    pub path: String,
+    /// None: the field is absent on this side, which differs from `null`.
+    pub from: Option<&'a RawValue>,
+    pub to: Option<&'a RawValue>,
+}
+
+/// None unless both are JSON objects or arrays. Empty: they differ only in layout or in the order of fields.
+pub fn compare<'a>(from: &'a str, to: &'a str) -> Option<Vec<FieldChange<'a>>> {
+    let document = |text: &'a str| {
+        let value: &RawValue = serde_json::from_str(text).ok()?;
+        value.get().starts_with(['{', '[']).then_some(value)
+    };
+    let mut changes = Vec::new();
+    collect(String::new(), Some(document(from)?), Some(document(to)?), &mut changes);
+    Some(changes)
+}
+
+fn collect<'a>(
+    path: String,
+    from: Option<&'a RawValue>,
+    to: Option<&'a RawValue>,
+    changes: &mut Vec<FieldChange<'a>>,
+) {
+    if from.map(RawValue::get) == to.map(RawValue::get) {
+        return;
+    }
+    let may_descend = path.matches('/').count() < DEPTH_MAX;
+    match from.zip(to).filter(|_| may_descend).and_then(|(from, to)| children(from, to)) {
+        Some(children) => {
+            for Child { name, from, to } in children {
+                collect(format!("{path}/{name}"), from, to, changes);
+            }
+        }
+        None => changes.push(FieldChange { path, from, to }),
+    }
+}
+
+/// A field or an element, on both sides.
+struct Child<'a> {
+    /// As in a JSON pointer.
+    name: String,
+    from: Option<&'a RawValue>,
+    to: Option<&'a RawValue>,
+}
+
+/// None unless both are objects, or both are arrays.
+fn children<'a>(from: &'a RawValue, to: &'a RawValue) -> Option<Vec<Child<'a>>> {
+    if let (Some(from), Some(to)) = (parse(from), parse(to)) {
+        return Some(fields(&from, &to));
+    }
+    Some(elements(&parse::<Vec<_>>(from)?, &parse::<Vec<_>>(to)?))
+}
+
+/// None: the value has another type.
+fn parse<'a, T: serde::Deserialize<'a>>(value: &'a RawValue) -> Option<T> {
+    serde_json::from_str(value.get()).ok()
+}
+
+type Object<'a> = BTreeMap<String, &'a RawValue>;
+
+fn fields<'a>(from: &Object<'a>, to: &Object<'a>) -> Vec<Child<'a>> {
+    let names: BTreeSet<&String> = from.keys().chain(to.keys()).collect();
+    let child = |name: &String| Child {
+        name: name.replace('~', "~0").replace('/', "~1"),
+        from: from.get(name).copied(),
+        to: to.get(name).copied(),
+    };
+    names.into_iter().map(child).collect()
+}
+
+/// Aligns equal elements first, so that one insertion does not change all that follow it.
+fn elements<'a>(from: &[&'a RawValue], to: &[&'a RawValue]) -> Vec<Child<'a>> {
+    let texts = |all: &[&'a RawValue]| all.iter().map(|value| value.get()).collect::<Vec<_>>();
+    let mut children = Vec::new();
+    let steps =
+        capture_diff_slices_deadline(Algorithm::Myers, &texts(from), &texts(to), Some(deadline()));
+    for step in steps {
+        let (mut old, mut new) = (step.old_range(), step.new_range());
+        loop {
+            let (old, new) = (old.next(), new.next());
+            let Some(position) = new.or(old) else { break };
+            let (from, to) = (old.map(|at| from[at]), new.map(|at| to[at]));
+            children.push(Child { name: position.to_string(), from, to });
+        }
+    }
+    children
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn changes(from: &str, to: &str) -> Vec<String> {
+        let shown = |side: Option<&RawValue>| side.map_or("absent", RawValue::get).to_owned();
+        let line = |FieldChange { path, from, to }| format!("{path} {} {}", shown(from), shown(to));
+        compare(from, to).unwrap().into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn only_the_fields_that_differ_are_named() {
+        let (from, to) = (r#"{"a":{"b":1,"c":2},"x/y":null}"#, r#"{"n":[], "a":{"c":2,"b":3}}"#);
+        assert_eq!(changes(from, to), ["/a/b 1 3", "/n absent []", "/x~1y null absent"]);
+    }
+
+    #[test]
+    fn an_insertion_into_an_array_is_one_change() {
+        assert_eq!(changes("[1,2,3]", "[0,1,2,3]"), ["/0 absent 0"]);
+        assert_eq!(changes(r#"[1,{"a":1,"b":1}]"#, r#"[1,{"a":2,"b":1}]"#), ["/1/a 1 2"]);
+    }
+
+    #[test]
+    fn numbers_that_a_float_cannot_tell_apart_differ() {
+        assert_eq!(changes("[100000000000000000001]", "[100000000000000000002]").len(), 1);
+    }
+
+    #[test]
+    fn layout_is_no_change_and_scalars_have_no_fields() {
+        assert!(changes(r#"{"a":[1,2]}"#, "{\n  \"a\": [1, 2]\n}\n").is_empty());
+        assert!(compare("1", "2").is_none() && compare("{}", "{").is_none());
+    }
+
+    #[test]
+    fn a_deep_document_does_not_exhaust_the_stack() {
+        let nested = |value: &str| format!("{}{value}{}", "[".repeat(9_999), "]".repeat(9_999));
+        assert_eq!(changes(&nested("1"), &nested("2")).len(), 1);
+    }
+}

@@ -1,0 +1,182 @@
+//! `diff --stat`: counts differences by directory, in a table that fits a screen.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Operation;
+use crate::{record_json, text};
+use ratoon_api::types::Record;
+use ratoon_api::v1::Difference;
+
+const ROWS_MAX: usize = 18;
+/// With fewer rows, the table goes one level deeper.
+const ROWS_MIN: usize = 4;
+const DEPTH_MAX: usize = 8;
+/// With more directories, the deepest level is forgotten, so that memory is bounded.
+const DIRECTORIES_MAX: usize = 100_000;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
+struct Counts {
+    added: u64,
+    changed: u64,
+    deleted: u64,
+    /// They are also in one of the others.
+    conflicts: u64,
+    /// Of the content of these records, before and after.
+    from_bytes: u64,
+    to_bytes: u64,
+}
+
+impl Counts {
+    fn of(difference: &Difference) -> Counts {
+        let is = |operation| u64::from(Operation::of(difference) == operation);
+        let bytes = |side: &Option<Record>| side.as_ref().map_or(0, Record::content_bytes);
+        Counts {
+            added: is(Operation::Add),
+            changed: is(Operation::Change),
+            deleted: is(Operation::Delete),
+            conflicts: difference.conflict.into(),
+            from_bytes: bytes(&difference.from),
+            to_bytes: bytes(&difference.to),
+        }
+    }
+
+    fn records(&self) -> u64 {
+        self.added + self.changed + self.deleted
+    }
+
+    fn row(&self, name: String) -> Vec<String> {
+        let sign = if self.to_bytes < self.from_bytes { '-' } else { '+' };
+        let growth = format!("{sign}{}", text::size(self.to_bytes.abs_diff(self.from_bytes)));
+        let counts = [self.added, self.changed, self.deleted, self.conflicts];
+        [name].into_iter().chain(counts.map(|count| count.to_string())).chain([growth]).collect()
+    }
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, more: Counts) {
+        self.added += more.added;
+        self.changed += more.changed;
+        self.deleted += more.deleted;
+        self.conflicts += more.conflicts;
+        self.from_bytes += more.from_bytes;
+        self.to_bytes += more.to_bytes;
+    }
+}
+
+/// By directory, with its slash. The top one is empty.
+type Directories = BTreeMap<Vec<u8>, Counts>;
+
+pub struct Stat {
+    directories: Directories,
+    depth: usize,
+    total: Counts,
+}
+
+impl Stat {
+    pub fn new() -> Stat {
+        Stat { directories: Directories::new(), depth: DEPTH_MAX, total: Counts::default() }
+    }
+
+    pub fn add(&mut self, difference: &Difference) {
+        let (directory, counts) = (directory(&difference.key, self.depth), Counts::of(difference));
+        *self.directories.entry(directory.to_vec()).or_default() += counts;
+        self.total += counts;
+        while self.directories.len() > DIRECTORIES_MAX {
+            self.depth -= 1;
+            self.directories = self.at_depth(self.depth);
+        }
+    }
+
+    fn at_depth(&self, depth: usize) -> Directories {
+        let mut merged = Directories::new();
+        for (path, counts) in &self.directories {
+            *merged.entry(directory(path, depth).to_vec()).or_default() += *counts;
+        }
+        merged
+    }
+
+    /// The first level at which the differences spread.
+    fn level(&self) -> Directories {
+        let mut levels = (1..self.depth).map(|depth| self.at_depth(depth));
+        levels.find(|level| level.len() >= ROWS_MIN).unwrap_or_else(|| self.directories.clone())
+    }
+
+    /// With all directories of the level.
+    pub fn json(&self) -> Value {
+        let entry = |(path, counts): (Vec<u8>, Counts)| {
+            let mut document = json!(counts);
+            record_json::set_key(&mut document, "prefix", &path);
+            document
+        };
+        let directories: Vec<Value> = self.level().into_iter().map(entry).collect();
+        json!({"total": self.total, "directories": directories})
+    }
+
+    /// With the directories that have the most differences.
+    pub fn text(&self) -> String {
+        let mut shown: Vec<_> = self.level().into_iter().collect();
+        shown.sort_by_key(|(_, counts)| (Reverse(counts.conflicts), Reverse(counts.records())));
+        let others = shown.split_off(ROWS_MAX.min(shown.len()));
+        shown.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let name = |path: &[u8]| if path.is_empty() { "(top)".into() } else { text::escape(path) };
+        let mut rows: Vec<_> = shown.iter().map(|(path, counts)| counts.row(name(path))).collect();
+        if !others.is_empty() {
+            let mut rest = Counts::default();
+            others.iter().for_each(|(_, counts)| rest += *counts);
+            rows.push(rest.row(format!("({} more)", others.len())));
+        }
+        if rows.len() != 1 {
+            rows.push(self.total.row("(total)".to_owned()));
+        }
+        let header = ["DIRECTORY", "ADDED", "CHANGED", "DELETED", "CONFLICTS", "SIZE"];
+        text::table(&header, &[1, 2, 3, 4, 5], rows)
+    }
+}
+
+/// The key up to its slash number `depth`, or up to its last one.
+fn directory(key: &[u8], depth: usize) -> &[u8] {
+    let last_slash = memchr::memchr_iter(b'/', key).take(depth).last();
+    &key[..last_slash.map_or(0, |at| at + 1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn added(keys: impl IntoIterator<Item = String>) -> Stat {
+        let mut stat = Stat::new();
+        for key in keys {
+            let to = Some(Record { value: "12345".into(), ..Record::default() });
+            stat.add(&Difference { key: key.into(), to, ..Difference::default() });
+        }
+        stat
+    }
+
+    fn words(stat: &Stat) -> Vec<String> {
+        let text = stat.text();
+        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    #[test]
+    fn the_table_shows_the_level_at_which_the_changes_spread_and_fits_a_screen() {
+        let services = (0..400).map(|number| format!("data/{number:03}/2026/a.json"));
+        let stat = added(services.chain(["data/399/b".to_owned(), "readme".to_owned()]));
+        let rows = words(&stat);
+        assert_eq!((rows.len(), &*rows[1]), (21, "(top) 1 0 0 0 +5 B"));
+        assert_eq!(rows[18], "data/399/ 2 0 0 0 +10 B");
+        assert_eq!(rows[19..], ["(383 more) 383 0 0 0 +1.87 KiB", "(total) 402 0 0 0 +1.96 KiB"]);
+        assert_eq!(stat.json()["directories"].as_array().map(Vec::len), Some(401));
+    }
+
+    #[test]
+    fn a_directory_for_each_key_is_not_kept_in_memory() {
+        let stat = added((0..=DIRECTORIES_MAX).map(|number| format!("users/{number}/name")));
+        assert_eq!(stat.directories.keys().collect::<Vec<_>>(), [b"users/"]);
+        assert_eq!(stat.total.added, DIRECTORIES_MAX as u64 + 1);
+    }
+}
