@@ -111,3 +111,10 @@ fn a_review_counts_by_directory_and_shows_what_changed_within_records_and_files(
     let stat: serde_json::Value = serde_json::from_str(&review("--stat --json")).unwrap();
     assert_eq!(["added", "changed", "deleted"].map(|name| &stat["total"][name]), [0, 2, 1]);
 }
+
+#[test]
+fn a_file_that_both_sides_have_written_alike_is_neither_a_difference_nor_a_conflict() {
+    let both = "ratoon collection create c; ratoon clone c d; seq 100000 >text
+                ratoon file put c f text; ratoon file put d f text; ratoon diff c d; ratoon merge d";
+    assert!(script(&Cluster::of_one(&[]), both).contains("0 records changed"));
+}

@@ -38,6 +38,8 @@ pub use writer::{FileWriter, concatenate};
 
 /// The content type of a record that is a file.
 pub const FILE_TYPE: &str = "application/vnd.ratoon.file";
+/// A file from a multipart upload of S3 keeps the id of that in this header, which downloads do not return.
+pub const UPLOAD_ID_HEADER: &str = "upload-id";
 const LIST_CONTEXT: &str = "ratoon chunk list 1";
 
 /// A chunk whose reference was computed from its bytes.
@@ -214,6 +216,17 @@ impl File {
     /// The action that writes this file. Its chunks must be stored.
     pub fn put(&self) -> Action {
         Action::put(self.encode_to_vec(), FILE_TYPE)
+    }
+
+    /// Whether both have the same content and metadata, whenever and by whichever upload they were written.
+    /// It compares the chunks, because a writer may state any digest of the whole.
+    pub fn is_equal_to(&self, other: &File) -> bool {
+        let compared = |file: &File| {
+            let mut file = File { modified_unix_ms: 0, checksum: None, ..file.clone() };
+            file.headers.remove(UPLOAD_ID_HEADER);
+            file
+        };
+        compared(self) == compared(other)
     }
 
     pub fn without_content(self) -> File {

@@ -121,3 +121,19 @@ fn a_copy_counts_what_the_sink_has_as_arrived() {
     let awaited = meter.take_progress().unwrap().awaited;
     assert_eq!((awaited.is_files, awaited.arrived_bytes, awaited.bytes), (true, 20_001, 60_000));
 }
+
+#[test]
+fn files_are_equal_if_their_content_and_metadata_are() {
+    let file = File { size: 1, inline: "a".into(), ..File::default() };
+    let with = |name: &str| [(name.to_owned(), "1".to_owned())].into();
+    let again = File { modified_unix_ms: 7, headers: with(UPLOAD_ID_HEADER), ..file.clone() };
+    assert!(file.is_equal_to(&again));
+    for other in [
+        File { inline: "b".into(), ..file.clone() },
+        File { content_type: "text/plain".into(), ..file.clone() },
+        File { metadata: with("owner"), ..file.clone() },
+        File { headers: with("cache-control"), ..file.clone() },
+    ] {
+        assert!(!file.is_equal_to(&other), "{other:?}");
+    }
+}

@@ -10,6 +10,7 @@ use similar::{ChangeTag, TextDiff};
 
 use super::fields::{self, FieldChange};
 use crate::text;
+use ratoon_api::files::UPLOAD_ID_HEADER;
 use ratoon_api::limits::MIB;
 use ratoon_api::types::Record;
 
@@ -40,7 +41,8 @@ impl Side {
             attributes.insert("content type".into(), file.content_type);
             let metadata = file.metadata.into_iter();
             attributes.extend(metadata.map(|(name, value)| (format!("metadata {name}"), value)));
-            attributes.extend(file.headers);
+            let headers = file.headers.into_iter();
+            attributes.extend(headers.filter(|(name, _)| name != UPLOAD_ID_HEADER));
         }
         attributes.retain(|_, value| !value.is_empty());
         Side { attributes, size: record.content_bytes(), content }

@@ -25,7 +25,7 @@ use super::error::{Outcome, refusal};
 use super::keys::{Location, Reserved};
 use super::listing::{KeyEncoding, first_record, page_size, successor};
 use super::{etag, timestamp};
-use ratoon_core::files::{File, concatenate};
+use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
 use ratoon_core::limits::MIB;
 use ratoon_core::types::{Action, Consistency, Expiry, Index, Moment, Write};
 
@@ -37,8 +37,6 @@ const LIFETIME: Expiry = Expiry::AfterMs(7 * 24 * 3_600_000);
 const UPLOADS_PREFIX: &str = "uploads/";
 /// Sorts after every id, which has only hexadecimal digits.
 const AFTER_ALL_IDS: &str = "~";
-/// A completed file keeps the id of its upload in this header, which downloads do not return.
-const UPLOAD_ID_HEADER: &str = "upload-id";
 
 /// An upload that was neither completed nor aborted when it was read.
 struct OpenUpload {

@@ -18,6 +18,8 @@
 use bytes::Bytes;
 
 use crate::codec::stored::{Commit, Layer, RunningTime, Tag};
+use ratoon_api::files::{FILE_TYPE, File};
+
 use crate::kv::View;
 use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use crate::proto::v1;
@@ -96,9 +98,14 @@ impl Comparison {
 fn is_same(one: &Option<Value>, other: &Option<Value>) -> bool {
     let (Some(one), Some(other)) = (one, other) else { return one == other };
     let is_shifted = one.version == other.version && one.expires.and(other.expires).is_some();
-    one.bytes == other.bytes
+    (one.bytes == other.bytes || are_equal_files(one, other))
         && one.content_type == other.content_type
         && (one.expires == other.expires || is_shifted)
+}
+
+fn are_equal_files(one: &Value, other: &Value) -> bool {
+    let file = |value: &Value| (value.content_type == FILE_TYPE).then(|| File::parse(&value.bytes));
+    matches!((file(one), file(other)), (Some(Ok(one)), Some(Ok(other))) if one.is_equal_to(&other))
 }
 
 /// The collection that a clone is merged into.
