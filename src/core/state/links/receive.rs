@@ -250,8 +250,7 @@ impl Execution<'_> {
         } else {
             // This cluster has copied from the former source, as the promoted one has.
             let was_ahead_of_promoted = link.changed_index > handover_index;
-            let has_clone_already = !link.lost.is_empty();
-            old_phase.is_mirror() && was_ahead_of_promoted && !has_clone_already
+            old_phase.is_mirror() && was_ahead_of_promoted
         };
         if has_lost_writes {
             link.lost = self.clone_lost(scope)?.to_string();
