@@ -110,6 +110,7 @@ def test_two_of_three_nodes_are_lost(lab):
     assert "has taken over already" in centre.run("recover --take-over --data", lost[0].data).stderr
     (lost[0].data / "REPLACED").unlink()
     survivor.stop()
+    assert "has run" in centre.run("recover --undo --data", survivor.data).stderr
     lost[0].launch()
     wait_for("the old node", lambda: lost[0].call("GET /metrics"))
     distrust = centre.run(f"get {COLLECTION} orders --stale --timeout 3s --endpoint {lost[0].api}")

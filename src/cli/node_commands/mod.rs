@@ -131,10 +131,11 @@ pub struct RecoverArguments {
     #[arg(long)]
     pub take_over: bool,
     /// Go on even if other nodes run, if another cluster has taken over, or if the state is damaged.
+    /// With --undo: even if the recovered node has run.
     #[arg(long)]
     pub force: bool,
     /// Put back the node as it was before the last recovery, and keep the recovered one beside it.
-    #[arg(long, conflicts_with_all = ["take_over", "force"])]
+    #[arg(long, conflicts_with = "take_over")]
     pub undo: bool,
     #[command(flatten)]
     pub node: NodeFlags,

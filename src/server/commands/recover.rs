@@ -18,7 +18,11 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
     let RecoverArguments { take_over, force, undo, node } = arguments;
     let (config, dry_run) = (settings::of(&node)?, context.global.dry_run);
     if undo {
-        return run_undo(context, &config);
+        return run_undo(context, &config, force);
+    }
+    if storage::is_undo_due(&config.data) {
+        let message = "the undo of an earlier recovery was interrupted";
+        return Err(Failure::new(Code::NotReady, message).hint("complete it with --undo").into());
     }
     let options = InitOptions {
         profile: context.global.profile.clone(),
@@ -60,12 +64,12 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
     complete(context, (&config, &options), succession, document)
 }
 
-fn run_undo(context: &Context, config: &Config) -> Result<(), CliError> {
-    let undone = service::undo_recovery(config)?.display().to_string();
+fn run_undo(context: &Context, config: &Config, force: bool) -> Result<(), CliError> {
+    let undone = service::undo_recovery(config, force)?.display().to_string();
     let data = config.data.display().to_string();
     let text = format!(
-        "the old node is back in {data}
-  recovered node  {undone}"
+        "the old node is back in {data}\n  recovered node  {undone}\n\nif the recovery has created a \
+         profile, delete it: it trusts only the recovered node"
     );
     context.output.result(json!({"data": data, "undone_data": undone}), &text)
 }
@@ -143,7 +147,8 @@ fn findings_text(found: &Findings) -> String {
     }
     lines.extend(found.later_backups.iter().map(|LaterBackup { url, index, unix_ms, .. }| {
         let reached = describe::moment(*index, *unix_ms);
-        format!("  backup    {url} has more: all writes up to {reached}")
+        let has = if *index > found.index { "has" } else { "may have" };
+        format!("  backup    {url} {has} more: all writes up to {reached}")
     }));
     lines.extend(found.log_damage.iter().map(|damage| format!("  log       {damage}")));
     lines.extend(found.state_damage.iter().map(|damage| format!("  state     {damage}")));

@@ -20,10 +20,11 @@ use ratoon_core::files::PackId;
 use ratoon_core::kv::View;
 use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::internal::v1::Authority;
+use ratoon_core::raft::LogStore;
 use ratoon_core::recovery::{Survivor, replay_log};
 use ratoon_core::state::epochs::Tail;
 use ratoon_core::state::{StateError, backups, files, read};
-use ratoon_core::storage::{Generations, StateStorage, StorageError};
+use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
 use ratoon_core::types::{ClusterId, Code, CollectionName, Failure, Index, NodeId, Term};
 
 /// What a survivor has, after its whole log.
@@ -51,7 +52,7 @@ pub struct Findings {
     pub later_backups: Vec<LaterBackup>,
 }
 
-/// A backup that has more than the survivor.
+/// A backup that has more than the survivor knows to be committed.
 pub struct LaterBackup {
     pub url: String,
     /// Of its last restore point.
@@ -119,17 +120,19 @@ async fn find_lost_packs(
     Ok((lost, unchecked))
 }
 
-/// Reads the newest manifest of each backup. Adds the stores that do not answer to `unchecked`.
+/// The backups with a point after the index `committed`. The survivor's own entries after it may be other
+/// ones. Adds the stores that do not answer to `unchecked`.
 async fn find_later_backups(
     view: &dyn View,
+    committed: Index,
     unchecked: &mut Vec<String>,
 ) -> Result<Vec<LaterBackup>, Failure> {
-    let (applied, mut later) = (read::applied(view)?, Vec::new());
+    let mut later = Vec::new();
     for backup in backups::list(view, read::time(view)?)? {
         let key = backups::destination(view, &backup.url)?.key;
         match async { BackupReader::open(&backup.url, &key, &|_| ())?.manifest().await }.await {
             Ok(manifest) => {
-                let point = manifest.points.last().filter(|point| point.index > applied);
+                let point = manifest.points.last().filter(|point| point.index > committed);
                 later.extend(point.map(|point| LaterBackup {
                     url: backup.url,
                     index: point.index,
@@ -149,8 +152,9 @@ pub fn complete_recovery(config: &Config) -> Result<PathBuf, Failure> {
     Ok(storage::last_old_node(data.path()).map_err(of_storage)?.unwrap_or_default())
 }
 
-/// Puts back the node that the last recovery has replaced. Returns where the recovered one is now.
-pub fn undo_recovery(config: &Config) -> Result<PathBuf, Failure> {
+/// Puts back the node that the last recovery has replaced, or completes an undo that was interrupted.
+/// Returns where the recovered node is now. `is_forced`: even if that has run.
+pub fn undo_recovery(config: &Config, is_forced: bool) -> Result<PathBuf, Failure> {
     let nothing = || {
         let message = format!("{} has no node from before a recovery", config.data.display());
         Failure::new(Code::InvalidArgument, message).hint("nothing was changed; check --data")
@@ -158,10 +162,30 @@ pub fn undo_recovery(config: &Config) -> Result<PathBuf, Failure> {
     if !config.data.exists() {
         return Err(nothing());
     }
+    let was_interrupted = storage::is_undo_due(&config.data);
     let data = open_data(config)?;
-    let old = storage::last_old_node(data.path()).map_err(of_storage)?;
-    let old = old.filter(|old| old.join("identity").exists()).ok_or_else(nothing)?;
-    storage::undo_recovery(&data, &old).map_err(of_storage)
+    if !was_interrupted {
+        let old = storage::last_old_node(data.path()).map_err(of_storage)?;
+        let old = old.filter(|old| old.join("identity").exists()).ok_or_else(nothing)?;
+        if !is_forced {
+            require_unused(&data, config)?;
+        }
+        storage::undo_recovery(&data, &old).map_err(of_storage)?;
+    }
+    Ok(storage::last_undone_node(data.path()).map_err(of_storage)?.unwrap_or_default())
+}
+
+/// A node that has run has voted, or has entries.
+fn require_unused(data: &DataDir, config: &Config) -> Result<(), Failure> {
+    let options = storage_options(config);
+    let databases = storage::Shared::new(&options, Logger::root(Discard, o!()));
+    databases.stop_waiting();
+    let (log, _) = RaftLog::open(&data.raft(), &databases, &options).map_err(of_storage)?;
+    if log.last_index() == log.start().index && log.hard_state().vote == 0 {
+        return Ok(());
+    }
+    let message = "the recovered node has run: it may have writes, and clients that trust only it";
+    Err(Failure::new(Code::InvalidArgument, message).hint("pass --force to undo it all the same"))
 }
 
 impl Recovery {
@@ -200,7 +224,8 @@ impl Recovery {
         let cluster = identity.cluster();
         let (lost_packs, mut unchecked_stores) =
             find_lost_packs(&*view, cluster, &packs_in(&work.new_node())?).await?;
-        let later_backups = find_later_backups(&*view, &mut unchecked_stores).await?;
+        let committed = tail.after.unwrap_or(index);
+        let later_backups = find_later_backups(&*view, committed, &mut unchecked_stores).await?;
         let epoch = read::cluster(&*view)?.1.epoch();
         let findings = Findings {
             cluster,
@@ -212,7 +237,7 @@ impl Recovery {
             term,
             index,
             unix_ms: read::time(&*view)?.unix_ms,
-            committed: tail.after.unwrap_or(index),
+            committed,
             log_damage: damage.or(locked.check_not_lost().err().map(|error| error.to_string())),
             state_damage: old.saved_damage().map_err(of_storage)?.map(|damage| damage.reason),
             unchecked_stores,

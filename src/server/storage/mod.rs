@@ -29,7 +29,9 @@ pub use data_dir::{DataDir, free_bytes};
 pub use open_files::raise_open_files_max;
 pub use options::{Options, Shared};
 pub use raft_log::RaftLog;
-pub use recovery::{RecoveryDirectory, is_swap_due, last_old_node, undo_recovery};
+pub use recovery::{
+    RecoveryDirectory, is_swap_due, is_undo_due, last_old_node, last_undone_node, undo_recovery,
+};
 pub use reserve::Reserve;
 pub use state_db::{LiveFile, MemoryUse, StateDb};
 pub use state_view::LatestView;

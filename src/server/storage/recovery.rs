@@ -79,13 +79,17 @@ fn copy_tree(
             if entry.file_type().is_dir() {
                 create(&target)?;
             } else if !is_immutable(entry.path()) || fs::hard_link(entry.path(), &target).is_err() {
-                fs::copy(entry.path(), &target)?;
-                fs::File::open(&target)?.sync_all()?;
+                copy_file(entry.path(), &target)?;
             }
         }
         fs::File::open(to)?.sync_all()
     };
     copy().map_err(StorageError::io_at("copying", from))
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    fs::File::open(to)?.sync_all()
 }
 
 fn move_if_there(name: &str, from: &Path, to: &Path) -> Result<(), StorageError> {
@@ -105,6 +109,10 @@ fn last_number(data: &Path, prefix: &str) -> Result<Option<u32>, StorageError> {
     Ok(entries.map_err(StorageError::io_at("listing", data))?.iter().filter_map(number).max())
 }
 
+fn last_name(data: &Path, prefix: &str) -> Result<Option<PathBuf>, StorageError> {
+    Ok(last_number(data, prefix)?.map(|number| data.join(format!("{prefix}{number}"))))
+}
+
 fn next_name(data: &Path, prefix: &str) -> Result<PathBuf, StorageError> {
     Ok(data.join(format!("{prefix}{}", last_number(data, prefix)?.unwrap_or(0) + 1)))
 }
@@ -114,6 +122,11 @@ pub fn is_swap_due(data: &Path) -> bool {
     data.join("recovering/new").join(IDENTITY).exists()
 }
 
+/// Whether the swap that is due is that of an undo.
+pub fn is_undo_due(data: &Path) -> bool {
+    is_swap_due(data) && data.join(UNDO_MARK).exists()
+}
+
 /// Puts a complete new node in its place. The caller has locked `data`. The old identity goes first and the
 /// new one comes last, so the directory is no node in between.
 pub(super) fn swap(data: &Path) -> Result<(), StorageError> {
@@ -121,7 +134,7 @@ pub(super) fn swap(data: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let (work, partial) = (data.join("recovering"), data.join("before-recovery.partial"));
-    let others = || NODE_FILES.into_iter().chain([SETTINGS, set_aside::RECORD_NAME]);
+    let others = || NODE_FILES.into_iter().chain([set_aside::RECORD_NAME]);
     if data.join(IDENTITY).exists() {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&partial);
         created.map_err(StorageError::io_at("creating", &partial))?;
@@ -130,10 +143,16 @@ pub(super) fn swap(data: &Path) -> Result<(), StorageError> {
         for name in [IDENTITY].into_iter().chain(others()) {
             move_if_there(name, data, &partial)?;
         }
+        // The settings never leave, because a start reads them before it completes the swap.
+        if data.join(SETTINGS).exists() {
+            let copied = copy_file(&data.join(SETTINGS), &partial.join(SETTINGS));
+            copied.map_err(StorageError::io_at("copying the settings to", &partial))?;
+            durable_file::sync_directory(&partial)?;
+        }
         let prefix = if data.join(UNDO_MARK).exists() { UNDONE_PREFIX } else { OLD_PREFIX };
         durable_file::rename(&partial, &next_name(data, prefix)?)?;
     }
-    for name in others().chain([IDENTITY]) {
+    for name in others().chain([SETTINGS, IDENTITY]) {
         move_if_there(name, &work.join("new"), data)?;
     }
     durable_file::remove_directory(&work)
@@ -141,23 +160,26 @@ pub(super) fn swap(data: &Path) -> Result<(), StorageError> {
 
 /// Where the last recovery has left the old node.
 pub fn last_old_node(data: &Path) -> Result<Option<PathBuf>, StorageError> {
-    Ok(last_number(data, OLD_PREFIX)?.map(|number| data.join(format!("{OLD_PREFIX}{number}"))))
+    last_name(data, OLD_PREFIX)
 }
 
-/// Puts the node in `old` back. Returns where the recovered node is now.
-pub fn undo_recovery(data: &DataDir, old: &Path) -> Result<PathBuf, StorageError> {
+/// Where the last undo has left the recovered node.
+pub fn last_undone_node(data: &Path) -> Result<Option<PathBuf>, StorageError> {
+    last_name(data, UNDONE_PREFIX)
+}
+
+/// Puts the node in `old` back.
+pub fn undo_recovery(data: &DataDir, old: &Path) -> Result<(), StorageError> {
     // Fails if a node runs there.
     let _locked = DataDir::open(old)?;
     let (data, work) = (data.path(), data.path().join("recovering"));
-    let undone = next_name(data, UNDONE_PREFIX)?;
     durable_file::remove_directory(&work)?;
     let marked = fs::create_dir(&work).and_then(|()| fs::File::create(data.join(UNDO_MARK)));
     marked.map_err(StorageError::io_at("creating", &work))?;
     durable_file::sync_directory(&work)?;
     durable_file::sync_directory(data)?;
     durable_file::rename(old, &work.join("new"))?;
-    swap(data)?;
-    Ok(undone)
+    swap(data)
 }
 
 #[cfg(test)]
@@ -208,7 +230,8 @@ mod tests {
         write_node(&top.path().join("before-recovery-2"), "older");
         write_node(&top.path().join("before-recovery-10"), "old");
         let old = last_old_node(top.path()).unwrap().unwrap();
-        let undone = undo_recovery(&DataDir::open(top.path()).unwrap(), &old).unwrap();
+        undo_recovery(&DataDir::open(top.path()).unwrap(), &old).unwrap();
+        let undone = last_undone_node(top.path()).unwrap().unwrap();
         assert_eq!(manifest(top.path()), "old");
         assert_eq!(manifest(&undone), "recovered");
         assert_eq!(manifest(&last_old_node(top.path()).unwrap().unwrap()), "older");
