@@ -16,7 +16,8 @@ use ratoon_api::types::Record;
 
 /// Larger content is not downloaded, and counts as binary.
 pub const COMPARED_BYTES_MAX: u64 = 16 * MIB as u64;
-const LINE_CHARACTERS_MAX: usize = 200;
+/// Of a line that has not changed. The others are shown whole, so that no change is hidden.
+const CONTEXT_CHARACTERS_MAX: usize = 200;
 const CONTEXT_LINES: usize = 3;
 
 /// After it, a comparison settles for a result that is correct, but longer than necessary.
@@ -35,16 +36,19 @@ pub struct Side {
 
 impl Side {
     pub fn new(record: &Record, content: Option<Bytes>) -> Side {
-        let mut attributes = BTreeMap::from([("content type".into(), record.content_type.clone())]);
-        attributes.extend(record.expires_unix_ms.map(|time| ("expiry".into(), text::time(time))));
-        if let Some(file) = record.file() {
-            attributes.insert("content type".into(), file.content_type);
-            let metadata = file.metadata.into_iter();
-            attributes.extend(metadata.map(|(name, value)| (format!("metadata {name}"), value)));
-            let headers = file.headers.into_iter();
-            attributes.extend(headers.filter(|(name, _)| name != UPLOAD_ID_HEADER));
+        let file = record.file();
+        let content_type = file.as_ref().map_or(&record.content_type, |file| &file.content_type);
+        let mut attributes = BTreeMap::new();
+        if !content_type.is_empty() {
+            attributes.insert("content type".to_owned(), content_type.clone());
         }
-        attributes.retain(|_, value| !value.is_empty());
+        attributes.extend(record.expires_unix_ms.map(|time| ("expiry".into(), text::time(time))));
+        let mut file = file.unwrap_or_default();
+        file.headers.remove(UPLOAD_ID_HEADER);
+        for (kind, all) in [("metadata", file.metadata), ("header", file.headers)] {
+            attributes
+                .extend(all.into_iter().map(|(name, value)| (format!("{kind} {name}"), value)));
+        }
         Side { attributes, size: record.content_bytes(), content }
     }
 
@@ -107,7 +111,6 @@ impl<'a> Patch<'a> {
         both.filter(|(_, old, new)| old != new).collect()
     }
 
-    /// Long lines are shortened; `json` has them whole.
     pub fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         let mut pair = |name: &str, old: Option<String>, new: Option<String>| {
@@ -125,7 +128,7 @@ impl<'a> Patch<'a> {
                 })
             }
             Content::Lines(old, new) => lines.extend(hunks(old, new)),
-            Content::Equal => lines.push(remark("the content is equal")),
+            Content::Equal => lines.push(remark("the bytes are equal")),
             Content::Layout => lines.push(remark("only the layout of the JSON differs")),
             Content::Binary => {
                 let (from, to) = (text::size(self.from.size), text::size(self.to.size));
@@ -188,7 +191,8 @@ fn one_line(value: &RawValue) -> String {
 }
 
 fn line(style: Style, whole: &str) -> Line {
-    let end = whole.char_indices().nth(LINE_CHARACTERS_MAX).map_or(whole.len(), |(at, _)| at);
+    let excess = whole.char_indices().nth(CONTEXT_CHARACTERS_MAX).filter(|_| style == Style::Plain);
+    let end = excess.map_or(whole.len(), |(at, _)| at);
     let (start, rest) = whole.split_at(end);
     let cells: Vec<String> =
         start.split('\t').map(|cell| text::printable(cell.as_bytes())).collect();
@@ -230,16 +234,23 @@ mod tests {
     fn a_change_that_is_not_in_the_content_is_named() {
         assert_eq!(
             shown(&side("1", "text/csv"), &side("1", "")),
-            ["-(content type): text/csv", "(the content is equal)"]
+            ["-(content type): text/csv", "(the bytes are equal)"]
         );
         assert_eq!(between("[1,2]", "[1, 2]"), ["(only the layout of the JSON differs)"]);
     }
 
     #[test]
-    fn content_can_neither_control_the_terminal_nor_fill_it_with_one_line() {
-        let lines = between("", format!("\x1b[2J\t{}\n", "é".repeat(10_000)));
-        assert!(!lines[1].contains('\x1b') && lines[1].contains('\t'), "{lines:?}");
-        assert!(lines[1].ends_with("é (and 9806 more characters)"), "{lines:?}");
+    fn content_cannot_control_the_terminal() {
+        let lines = between("", "\x1b[2J\ta\n");
+        assert!(!lines[1].contains('\x1b') && lines[1].ends_with("\ta"), "{lines:?}");
+    }
+
+    #[test]
+    fn a_long_line_is_shortened_only_if_it_has_not_changed() {
+        let long = "é".repeat(1_000);
+        let lines = between(format!("{long}\n"), format!("{long}\n{long}!\n"));
+        assert!(lines[1].ends_with("é (and 801 more characters)"), "{lines:?}");
+        assert_eq!(lines[2], format!("+{long}!"));
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //! Scalars are compared as text. So no digit of a long number is lost, and `1` differs from `1.0`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use similar::{Algorithm, capture_diff_slices_deadline};
 
@@ -69,13 +71,38 @@ fn children<'a>(from: &'a RawValue, to: &'a RawValue) -> Option<Vec<Child<'a>>> 
 }
 
 /// None: the value has another type.
-fn parse<'a, T: serde::Deserialize<'a>>(value: &'a RawValue) -> Option<T> {
+fn parse<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Option<T> {
     serde_json::from_str(value.get()).ok()
 }
 
-type Object<'a> = BTreeMap<String, &'a RawValue>;
+/// An object in which no name is repeated. Parsers differ in which of two values they take, so other objects
+/// are compared as a whole.
+struct Object<'a>(BTreeMap<String, &'a RawValue>);
 
-fn fields<'a>(from: &Object<'a>, to: &Object<'a>) -> Vec<Child<'a>> {
+impl<'a> Deserialize<'a> for Object<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Object(BTreeMap::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Object<'a> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut entries: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = entries.next_entry()? {
+            if self.0.insert(name, value).is_some() {
+                return Err(A::Error::custom("a name is repeated"));
+            }
+        }
+        Ok(self)
+    }
+}
+
+fn fields<'a>(Object(from): &Object<'a>, Object(to): &Object<'a>) -> Vec<Child<'a>> {
     let names: BTreeSet<&String> = from.keys().chain(to.keys()).collect();
     let child = |name: &String| Child {
         name: name.replace('~', "~0").replace('/', "~1"),
@@ -129,6 +156,11 @@ mod tests {
     #[test]
     fn numbers_that_a_float_cannot_tell_apart_differ() {
         assert_eq!(changes("[100000000000000000001]", "[100000000000000000002]").len(), 1);
+    }
+
+    #[test]
+    fn a_repeated_name_is_not_taken_for_layout() {
+        assert_eq!(changes(r#"{"admin":false}"#, r#"{"admin":true,"admin":false}"#).len(), 1);
     }
 
     #[test]

@@ -26,7 +26,8 @@ use ratoon_client::Client;
 
 const DIFF_EXAMPLES: &str = "\
 Prints one line for each key that differs, in key order: add, change or delete, as seen from the first
-argument. Records differ by value, content type or expiry. The exit code is 1 if there is a difference.
+argument. Records differ by value, content type or expiry; files by content, metadata or expiry. The exit
+code is 1 if there is a difference.
 
 With one argument, a clone: what `ratoon merge` would change in its source, with conflicts marked.
 

@@ -68,8 +68,7 @@ impl Printer {
         to: &Address,
     ) -> Result<u64, CliError> {
         let from = from.map(|from| (&from.collection, &from.moment));
-        // Only its value tells a folder marker from another record.
-        let keys_only = self.form == Form::Conflicts;
+        let keys_only = matches!(self.form, Form::Keys | Form::Conflicts);
         let diff = client.diff(from, (&to.collection, &to.moment), keys_only);
         let mut diff = diff.within(&self.bounds);
         let (mut screen, mut stat) = (None, Stat::new());
@@ -100,7 +99,9 @@ impl Printer {
         }
         drop(screen);
         if self.form == Form::Stat {
-            self.output.result(stat.json(), &stat.text())?;
+            let mut document = stat.json();
+            document["folder_markers"] = markers.into();
+            self.output.result(document, &stat.text())?;
         }
         if markers > 0 {
             self.output.note(&format!("not shown: {}", text::counted(markers, "folder marker")));
@@ -140,10 +141,10 @@ impl Printer {
     }
 }
 
-/// Like git, a diff shows no directories. It does show one that blocks a merge.
+/// Like git, a diff does not show that a directory comes or goes. It shows any other change of a marker.
 fn is_marker(Difference { key, from, to, conflict }: &Difference) -> bool {
-    let is_empty = from.iter().chain(to).all(|record| record.content_bytes() == 0);
-    directory_of_marker(key).is_some() && is_empty && !conflict
+    let ((Some(only), None) | (None, Some(only))) = (from, to) else { return false };
+    directory_of_marker(key).is_some() && only.content_bytes() == 0 && !conflict
 }
 
 fn document(difference: &Difference, has_values: bool) -> Value {

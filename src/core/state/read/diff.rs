@@ -18,12 +18,11 @@
 use bytes::Bytes;
 
 use crate::codec::stored::{Commit, Layer, RunningTime, Tag};
-use ratoon_api::files::{FILE_TYPE, File};
-
 use crate::kv::View;
 use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use crate::proto::v1;
 use crate::types::{Code, CollectionId, CollectionName, Failure, KeyBounds, Moment, Name};
+use ratoon_api::files::{FILE_TYPE, File};
 
 use super::diff_candidates::Candidates;
 use super::lookup::{Lookup, Value};
@@ -242,7 +241,8 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
     let differences = differences.into_iter().map(|difference| {
         let record = |value: Option<Value>, time| {
             let record = value?.into_record(difference.key.clone(), time);
-            Some(if options.keys_only {
+            // Only its value tells a folder marker from another record.
+            Some(if options.keys_only && !record.key.ends_with(b"/") {
                 v1::Record { value: Bytes::new(), ..record }
             } else {
                 record
