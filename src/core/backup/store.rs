@@ -168,10 +168,17 @@ impl ObjectSnapshotStore {
 
     /// Fails if there are manifests, and none is intact.
     pub async fn manifests(&self, known: u64) -> Result<Manifests, Failure> {
-        let found = self.search_manifests(known).await?;
-        let is_complete = found.damaged.is_empty() && found.last_number >= known;
-        // If a volume was away for a moment, only the beginning of the search has missed it.
-        if is_complete { Ok(found) } else { self.search_manifests(known).await }
+        let mut previous_number = None;
+        loop {
+            let found = self.search_manifests(known).await?;
+            let is_complete = found.damaged.is_empty() && found.last_number >= known;
+            // If a volume returns during a search, that misses the newest manifest and finds an older one.
+            // So an incomplete result counts only once the next search has found no more.
+            if is_complete || previous_number >= Some(found.last_number) {
+                return Ok(found);
+            }
+            previous_number = Some(found.last_number);
+        }
     }
 
     async fn search_manifests(&self, known: u64) -> Result<Manifests, Failure> {
