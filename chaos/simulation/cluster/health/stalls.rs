@@ -21,6 +21,8 @@ const SEEDS: u64 = 40;
 const SETTLE_SECONDS: u64 = 10;
 /// A minute, and the interval of the slowest report.
 const STALL_SECONDS: u64 = 80;
+/// Conditions count during this last part of it, because a new leader reports none for some seconds.
+const WATCH_SECONDS: u64 = 20;
 
 /// Something that progresses in a healthy cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -191,19 +193,26 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         let mut run = Run::with_frozen_faults(seed);
         run.pass(SETTLE_SECONDS);
         let before = [0, 1].map(|site| run.progress(site));
-        run.pass(STALL_SECONDS);
+        run.pass(STALL_SECONDS - WATCH_SECONDS);
+        let mut reported = [Vec::new(), Vec::new()];
+        for _ in 0..WATCH_SECONDS {
+            run.pass(1);
+            for (cluster, conditions) in run.world.clusters.iter().zip(&mut reported) {
+                let nodes = cluster.responsive_nodes().into_iter();
+                conditions.extend(nodes.flat_map(|node| cluster.conditions(node)));
+            }
+        }
         for (site, cluster) in run.world.clusters.iter().enumerate() {
-            let nodes = cluster.responsive_nodes();
             // The status reports by itself that no node answers.
-            if nodes.is_empty() {
+            if cluster.responsive_nodes().is_empty() {
                 continue;
             }
-            let conditions: Vec<_> =
-                nodes.into_iter().flat_map(|node| cluster.conditions(node)).collect();
+            let conditions = &reported[site];
             for activity in run.stalled(site, &before[site]) {
                 seen.insert(activity.kind());
                 if !conditions.iter().any(|condition| activity.is_named_by(condition)) {
-                    let messages: Vec<_> = conditions.iter().map(|found| &found.message).collect();
+                    let messages: BTreeSet<_> =
+                        conditions.iter().map(|found| &found.message).collect();
                     unnamed.push(format!("seed {seed}, site {site}: {activity:?}; {messages:?}"));
                 }
             }
