@@ -72,6 +72,10 @@ pub async fn run(options: &FailpointOptions, mut on_row: impl FnMut(&Row)) -> Re
             let kept = test.keep();
             outcome = outcome.with_context(|| format!("files are kept in {}", kept.display()));
         }
+        if scenario == CrashScenario::Recover {
+            // It has ended the cluster.
+            test = None;
+        }
         let row = Row::new(scenario, failpoint, outcome, started.elapsed());
         on_row(&row);
         table.rows.push(row);

@@ -212,7 +212,7 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
             "recovery.file.moved:3",
             "recovery.file.moved:8",
             "recovery.file.moved:11",
-            "recovery.file.moved:15",
+            "recovery.file.moved:13",
         ],
     ),
     (
