@@ -277,6 +277,9 @@ impl Writer {
             0 => None,
             newest if newest <= known || !is_recorded => Some(newest),
             _ if store.contains(&manifest_name(known)).await? => Some(known),
+            // The record is out of date, and its manifest is pruned. A wrong store gets only one
+            // manifest before that is noticed, so the one before the newest proves the store.
+            newest if newest > known + 1 => Some(newest - 1),
             _ => Some(known - 1),
         };
         let points = std::mem::take(&mut manifest.points);
