@@ -148,7 +148,9 @@ impl Replacement {
         let mut replacement = Replacement::default();
         while let Some(page) = diff.next().await? {
             for v1::Difference { key, from, to, conflict } in page.differences {
-                replacement.conflicts += u64::from(conflict);
+                if conflict {
+                    replacement.conflicts += 1;
+                }
                 if from.is_none() || (conflict && on_conflict == OnConflict::Ours) {
                     continue;
                 }

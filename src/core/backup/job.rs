@@ -519,7 +519,9 @@ impl Session {
         let Inspection { missing, unreferenced } = writer.inspect().await?;
         if !missing.is_empty() {
             let is_known = writer.read_first(missing);
-            self.lossy_rounds += u32::from(!is_known);
+            if !is_known {
+                self.lossy_rounds += 1;
+            }
             if self.lossy_rounds > LOSSY_ROUNDS_MAX {
                 self.lossy_rounds = 0;
                 return Err(keeps_losing());

@@ -166,7 +166,7 @@ impl dyn Host {
 
     /// Applies the rules of health to the status of this node, and returns its conditions.
     pub fn conditions(&self, status: &v1::NodeStatus) -> Vec<v1::HealthCondition> {
-        // The status says why a node has no usable state.
+        // The error is not needed: the status already says why a node has no usable state.
         let state = self.state().ok();
         let observation = Observation {
             status,

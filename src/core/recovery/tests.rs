@@ -145,8 +145,10 @@ fn a_mirror_follows_the_new_source_and_keeps_what_that_has_lost_in_a_clone() {
         site.connect("centre", &new);
         site.restart_jobs();
         site.until(|| site.shown() == "a=1 b=1 d=1");
-        let kept = shown_in(&*site.view(), "c.lost").ok();
-        assert_eq!(kept.as_deref(), loses_writes.then_some("a=lost c=lost"));
+        let kept = shown_in(&*site.view(), "c.lost").map_err(|failure| failure.code);
+        let expected =
+            if loses_writes { Ok("a=lost c=lost") } else { Err(&Code::CollectionNotFound) };
+        assert_eq!(kept.as_deref(), expected);
     }
 }
 

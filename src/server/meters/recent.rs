@@ -50,7 +50,9 @@ impl Recent {
         }
         let sample = self.samples.back_mut().expect("there is a sample for now");
         sample.requests += 1;
-        sample.failures += u64::from(trace.failure.is_some_and(is_fault_of_node));
+        if trace.failure.is_some_and(is_fault_of_node) {
+            sample.failures += 1;
+        }
         if trace.pace == Pace::Prompt {
             sample.durations.observe(took);
         }
@@ -63,7 +65,9 @@ impl Recent {
             .or_default();
         load.requests += 1;
         load.busy += trace.attributed(took);
-        load.overloaded += u64::from(trace.failure == Some(Code::Overloaded));
+        if trace.failure == Some(Code::Overloaded) {
+            load.overloaded += 1;
+        }
     }
 
     /// All complete samples, including empty ones.

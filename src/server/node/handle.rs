@@ -363,8 +363,9 @@ impl Handle {
                 .repaired_packs
                 .load(std::sync::atomic::Ordering::Relaxed),
             links: links.into_iter().flatten().map(|(_, link)| link).collect(),
+            // Metrics must be served even if the slots cannot be read.
             slots: state
-                .and_then(|it| read::list_slots(&*it.view, it.now, |_| true).ok())
+                .and_then(|state| read::list_slots(&*state.view, state.now, |_| true).ok())
                 .unwrap_or_default(),
             status: status::local(&self.shared),
             leader_known,

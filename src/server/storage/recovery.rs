@@ -104,6 +104,7 @@ fn move_if_there(name: &str, from: &Path, to: &Path) -> Result<(), StorageError>
 /// The highest number of a directory `<prefix><number>`.
 fn last_number(data: &Path, prefix: &str) -> Result<Option<u32>, StorageError> {
     let entries = fs::read_dir(data).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    // A name without a number is not one of these directories.
     let number =
         |entry: &fs::DirEntry| entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok();
     Ok(entries.map_err(StorageError::io_at("listing", data))?.iter().filter_map(number).max())

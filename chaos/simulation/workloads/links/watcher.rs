@@ -79,7 +79,7 @@ impl Watcher {
             if !self.is_latest
                 || read::list_slots(&*view, read::time(&*view)?, |_| true)?
                     .iter()
-                    .any(|it| it.name == "watch")
+                    .any(|slot| slot.name == "watch")
             {
                 self.cursor = read::start_watch(&*view, &self.scope, &Moment::Now, true).ok();
                 (self.content, self.index, self.vouched, self.last_event) = Default::default();

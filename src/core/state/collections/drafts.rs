@@ -116,7 +116,9 @@ impl Execution<'_> {
         for row in rows::dropped(Some(namespace)).rows(&self.transaction) {
             let ((name, _), _) = row?;
             self.work_bytes.update(|bytes| bytes + ROW_COST_BYTES);
-            dropped += usize::from(name.name.as_str().starts_with(&prefix));
+            if name.name.as_str().starts_with(&prefix) {
+                dropped += 1;
+            }
         }
         if dropped >= DRAFTS_DROPPED_MAX {
             let message = format!("{dropped} dropped drafts of the client are not collected yet");
