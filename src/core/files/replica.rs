@@ -196,8 +196,8 @@ impl Packs {
     ) -> Result<NewPack, Failure> {
         let mut allowed_ms = self.options().grace_ms.max(PACK_ADD_MS_MIN);
         loop {
-            let began = self.host.now();
-            let deadline_ms = began.monotonic_ms + allowed_ms;
+            let began_ms = self.host.elapsed_ms();
+            let deadline_ms = self.host.now().monotonic_ms + allowed_ms;
             let pack = Pack::new(deadline_ms, chunks.clone());
             let holders = if store.is_empty() {
                 self.replicate(&pack).await?
@@ -205,7 +205,7 @@ impl Packs {
                 self.put(self.store_place(&store)?, &pack).await?;
                 Vec::new()
             };
-            if let Some(longer_ms) = longer_time_ms(allowed_ms, self.host.now().since(began).ms) {
+            if let Some(longer_ms) = longer_time_ms(allowed_ms, self.host.elapsed_ms() - began_ms) {
                 allowed_ms = longer_ms;
                 continue;
             }

@@ -31,7 +31,7 @@ impl Packs {
     /// Returns the nodes that have the pack, which are a majority of the voters.
     pub(super) async fn replicate(&self, pack: &Pack) -> Result<Vec<u64>, Failure> {
         let voters = read::conf_state(&*self.host.state()?)?.voters;
-        let began = self.host.now();
+        let began_ms = self.host.elapsed_ms();
         let other_voters = self.without_this_node(&voters);
         // The first piece of a pack is its index, and each further piece is a chunk.
         let is_small = pack.pieces.len() <= PIPELINE_CHUNKS_MIN;
@@ -41,13 +41,12 @@ impl Packs {
         let pipeline = &self.host.jobs().pipeline;
         // The guard counts this pack as being sent until the function returns.
         let (_queued, bytes) = pipeline.queue(pack.size() as u64);
-        match pipeline.route(&other_voters, bytes, began.monotonic_ms) {
+        match pipeline.route(&other_voters, bytes, began_ms) {
             PackRoute::Direct => self.send_to_each(&voters, pack, linger_ms).await,
             PackRoute::Trial => {
                 let holders = self.send_to_each(&voters, pack, patience_ms).await?;
-                let now = self.host.now();
-                let took_ms = now.since(began).ms;
-                pipeline.record(self.without_this_node(&holders), bytes, took_ms, now.monotonic_ms);
+                let now_ms = self.host.elapsed_ms();
+                pipeline.record(self.without_this_node(&holders), bytes, now_ms - began_ms, now_ms);
                 Ok(holders)
             }
             PackRoute::Pipeline { nodes, patience_ms } => {
@@ -91,7 +90,7 @@ impl Packs {
         pack: &Pack,
         wait_ms: fn(u64) -> u64,
     ) -> Result<Vec<u64>, Failure> {
-        let began = self.host.now();
+        let began_ms = self.host.elapsed_ms();
         let put = |node: u64| async move {
             self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
         };
@@ -111,7 +110,7 @@ impl Packs {
                 }
             }
         }
-        let majority_ms = self.host.now().since(began).ms;
+        let majority_ms = self.host.elapsed_ms() - began_ms;
         let mut late_puts = puts.take_until(self.host.sleep(wait_ms(majority_ms)));
         while let Some(result) = late_puts.next().await {
             // A failure does not matter any more, because a majority has the pack.

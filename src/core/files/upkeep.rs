@@ -331,13 +331,13 @@ impl Upkeep {
         let options = self.packs.options();
         let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
         while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty() {
-            let began = host.now();
+            let began_ms = host.elapsed_ms();
             let reply = self.commit(FileCommand::Sweep(sweep)).await?;
             if let Reply::Purged { done: true, .. } = reply {
                 break;
             }
             // Pause as long as the entry took, which leaves half of the time to clients.
-            host.sleep(host.now().since(began).ms).await;
+            host.sleep(host.elapsed_ms() - began_ms).await;
         }
         Ok(())
     }
@@ -345,19 +345,19 @@ impl Upkeep {
     /// Rewrites the sparse and the damaged packs.
     async fn repack(&mut self) -> Result<(), Failure> {
         let view = self.packs.host.state()?;
-        let began = self.packs.host.now();
+        let (now, began_ms) = (self.packs.host.now(), self.packs.host.elapsed_ms());
         let storage = files::storage(&*view)?;
         if storage.dead_bytes == 0 && storage.damaged_packs == 0 {
             return Ok(());
         }
         let upload_ms = self.packs.options().upload_ms;
-        let mut sparse = files::packs(&*view, |_, row| needs_rewrite(row, began, upload_ms))?;
+        let mut sparse = files::packs(&*view, |_, row| needs_rewrite(row, now, upload_ms))?;
         drop(view);
         // Only packs of the same store can be merged.
         sparse.sort_by(|(_, one), (_, other)| one.store.cmp(&other.store));
         let mut result = Ok(());
         while !sparse.is_empty() {
-            if self.packs.host.now().since(began).ms > REPACK_MS_MAX && result.is_ok() {
+            if self.packs.host.elapsed_ms() - began_ms > REPACK_MS_MAX && result.is_ok() {
                 // Continue in the next step, after the other work.
                 self.sweep_due_ms = 0;
                 break;

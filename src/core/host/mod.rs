@@ -56,7 +56,8 @@ pub trait Host: Clock {
     fn nodes(&self) -> Vec<NodeId>;
     /// A deposed leader believes this until it hears of its successor.
     fn leads(&self) -> bool;
-    /// An estimate of the commit time.
+    /// An estimate of the commit time. It jumps when the clock of the cluster is set forward, so the
+    /// duration of work is measured with `elapsed_ms`.
     fn now(&self) -> CommitTime;
     fn options(&self) -> &JobOptions;
     fn logger(&self) -> &Logger;

@@ -137,17 +137,20 @@ pub fn unreplicated(world: &World, site: Site) -> Result<Option<String>> {
 pub fn leftover(world: &World, site: Site) -> Result<Option<String>> {
     let (cluster, environment) = (&world.clusters[site], &world.environment);
     let (state, view) = (cluster.reference().state(), cluster.reference().newest());
-    let has_pack = |place: Arc<MemoryObjects>| {
-        place.content().keys().any(|name| PackId::from_name(name).is_some())
+    let any_pack =
+        |place: Arc<MemoryObjects>| place.content().keys().find_map(|name| PackId::from_name(name));
+    let now_ms = read::time(&*view)?.monotonic_ms;
+    let stays = |pack: PackId, place: &str| {
+        format!("the unreferenced pack {pack} stays at {place}, at the commit time {now_ms}")
     };
     for node in state.nodes().into_iter().filter(|node| cluster.is_running(node.id)) {
-        if has_pack(environment.packs(site, node.id)) {
-            return Ok(Some(format!("unreferenced packs stay at node {}", node.id)));
+        if let Some(pack) = any_pack(environment.packs(site, node.id)) {
+            return Ok(Some(stays(pack, &format!("node {}", node.id))));
         }
     }
     for url in files::stores(&*view)?.used {
-        if has_pack(environment.store(&files::packs_url(&url, state.cluster()))) {
-            return Ok(Some(format!("unreferenced packs stay at {url}")));
+        if let Some(pack) = any_pack(environment.store(&files::packs_url(&url, state.cluster()))) {
+            return Ok(Some(stays(pack, &url)));
         }
     }
     files::check_references(&*view)?;
