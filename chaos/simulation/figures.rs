@@ -64,6 +64,7 @@ figures! {
     Usual restores "restores",
     Usual take_overs "take-overs",
     Usual nodes_replaced "old nodes stopped",
+    Usual clients_moved "clients in a new epoch",
     Usual lost_clones "clones of lost writes",
     Usual unmounts "volumes unmounted",
     Usual wrong_answers "wrong answers",

@@ -1,8 +1,10 @@
 //! The keys of nodes, without cryptography: a key is the number of the node's join token, and an
-//! encrypted secret is the number of the rotation that made it.
+//! encrypted secret is the number of the rotation that made it. The certificate of an authority is its name,
+//! and a cross certificate is the name of the authority that has signed it.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use ratoon_core::limits::CROSS_CERTIFICATES_MAX;
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
@@ -24,11 +26,14 @@ fn secret(rotations: u64) -> Bytes {
 }
 
 pub fn first_keyring() -> Keyring {
-    rotated(&Keyring::of_node((FOUNDER, key(0))))
+    with_new_authority(Keyring::of_node((FOUNDER, key(0))).rotated(0))
 }
 
-pub fn rotated(keyring: &Keyring) -> Keyring {
-    let mut next = Keyring { rotations: keyring.rotations + 1, ..keyring.clone() };
+/// Completes a keyring that was rotated.
+pub fn with_new_authority(mut next: Keyring) -> Keyring {
+    next.ca_certificate = format!("{}.{}", next.epoch(), next.rotations).into();
+    next.cross_certificates.insert(0, next.previous_ca_certificate.clone());
+    next.cross_certificates.truncate(CROSS_CERTIFICATES_MAX);
     next.nodes.iter_mut().for_each(|node| node.encrypted_secret = secret(next.rotations));
     next
 }

@@ -137,8 +137,9 @@ async fn serve(
         }
         Operation::Rotate { old } => {
             let client = authorize(host, &operator_name()).await?;
-            admin::rotate_authority(host, &client, 0, |newest, _| {
-                Ok(keys::rotated(old.as_deref().unwrap_or(newest)))
+            admin::rotate_authority(host, &client, 0, |newest, grace_ends_unix_ms| {
+                let rotated = old.as_deref().unwrap_or(newest).rotated(grace_ends_unix_ms);
+                Ok(keys::with_new_authority(rotated))
             })
             .await?;
         }

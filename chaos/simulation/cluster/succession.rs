@@ -74,8 +74,8 @@ impl Cluster {
         let (view, now_unix_ms) = (db.view(), self.machine(survivor).now(self.now_us).unix_ms);
         let epoch = epochs::first_index(replayed.index, now_unix_ms);
         let id = epochs::first_node(old.last_node);
-        let take_over = Some(take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities));
-        let keyring = Keyring::of_node((id, keys::key(0)));
+        let take_over = take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities);
+        let keyring = old.taken_over(Keyring::of_node((id, keys::key(0))), take_over);
         let packs = self.environment.packs(self.site, survivor).content().clone();
         let is_lost =
             |id: PackId, store: &str| store.is_empty() && !packs.contains_key(&id.to_string());
@@ -83,7 +83,7 @@ impl Cluster {
         let new = NewEpoch {
             epoch,
             node: Node { id, addresses: addresses(id, 0), learner: false, lacks_packs: false },
-            keyring: keys::rotated(&Keyring { rotations: old.rotations, take_over, ..keyring }),
+            keyring: keys::with_new_authority(keyring),
             identity: ClusterIdentity::TakeOver,
             tail: replayed.tail,
             lost_packs: lost_packs.into_iter().map(|(id, _)| id).collect(),

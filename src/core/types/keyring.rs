@@ -14,6 +14,7 @@ use super::{
     AccessToken, BearerToken, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, TokenId,
 };
 
+use crate::messages::internal::v1::TakeOver;
 pub use crate::messages::internal::v1::{JoinKeys, Keyring, NodeKeys};
 
 /// Every key that the cluster accepts.
@@ -118,6 +119,38 @@ impl Keyring {
         Keyring { nodes, last_node: node.0, ..Keyring::default() }
     }
 
+    /// The keyring after a rotation, for which the caller still has to make the new authority. Until
+    /// `grace_ends_unix_ms`, client certificates of the present authority need no renewal.
+    pub fn rotated(&self, grace_ends_unix_ms: u64) -> Keyring {
+        let (rotations, previous_ca_certificate) =
+            (self.rotations + 1, self.ca_certificate.clone());
+        Keyring { rotations, previous_ca_certificate, grace_ends_unix_ms, ..self.clone() }
+    }
+
+    /// The keyring after a take-over, with only the nodes of `first`. It is a rotation without a grace
+    /// time: a client is served only after it has switched to the new authority, which no old node has.
+    pub fn taken_over(&self, first: Keyring, take_over: TakeOver) -> Keyring {
+        let Keyring { nodes, last_node, .. } = first;
+        Keyring { nodes, last_node, take_over: Some(take_over), ..self.rotated(0) }
+    }
+
+    /// The number of rotations before the authority that has signed a client's certificate. None: the
+    /// certificate must be renewed. `is_signed_by` gets the certificate of an authority.
+    pub fn accepted_issuer(
+        &self,
+        now_unix_ms: u64,
+        is_signed_by: impl Fn(&[u8]) -> bool,
+    ) -> Option<u64> {
+        let has_grace = now_unix_ms < self.grace_ends_unix_ms;
+        if is_signed_by(&self.ca_certificate) {
+            Some(self.rotations)
+        } else if has_grace && is_signed_by(&self.previous_ca_certificate) {
+            self.rotations.checked_sub(1)
+        } else {
+            None
+        }
+    }
+
     /// The first index after the last take-over; 0 if there was none.
     pub fn epoch(&self) -> u64 {
         self.take_over.as_ref().map_or(0, |take_over| take_over.epoch)
@@ -163,6 +196,20 @@ impl Keyring {
 mod tests {
     use super::Admission::*;
     use super::*;
+
+    #[test]
+    fn the_previous_authority_counts_during_a_grace_time_and_never_after_a_take_over() {
+        let old = Keyring { rotations: 3, ca_certificate: "old".into(), ..Keyring::default() };
+        let issuer = |keyring: Keyring, now_unix_ms| {
+            let new = Keyring { ca_certificate: "new".into(), ..keyring };
+            [b"old", b"new"].map(|signer| new.accepted_issuer(now_unix_ms, |ca| ca == signer))
+        };
+        assert_eq!(issuer(old.rotated(10), 9), [Some(3), Some(4)]);
+        assert_eq!(issuer(old.rotated(10), 10), [None, Some(4)]);
+        let in_grace = Keyring { grace_ends_unix_ms: 10, ..old };
+        let successor = in_grace.taken_over(Keyring::default(), TakeOver::default());
+        assert_eq!(issuer(successor, 9), [None, Some(4)]);
+    }
 
     #[test]
     fn a_peer_needs_a_registered_key_or_a_registered_sponsor() {

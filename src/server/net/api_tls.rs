@@ -62,14 +62,7 @@ impl ClientCertificate {
     }
 
     fn verify(&self, keyring: &Keyring, now_unix_ms: u64) -> Option<Issued> {
-        let has_grace = now_unix_ms < keyring.grace_ends_unix_ms;
-        let rotations = if is_signed_by(&self.der, &keyring.ca_certificate) {
-            keyring.rotations
-        } else if has_grace && is_signed_by(&self.der, &keyring.previous_ca_certificate) {
-            keyring.rotations.checked_sub(1)?
-        } else {
-            return None;
-        };
+        let rotations = keyring.accepted_issuer(now_unix_ms, |ca| is_signed_by(&self.der, ca))?;
         let (_, certificate) = X509Certificate::from_der(&self.der).ok()?;
         let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
         Some(Issued { rotations, expires_unix_ms: seconds.saturating_mul(1000) })

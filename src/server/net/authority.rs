@@ -63,21 +63,18 @@ impl CertificateAuthority {
         take_over: TakeOver,
     ) -> Result<Self, NetError> {
         let secret = old.secret[..].try_into().map_err(|_| NetError::CaKeyUndecryptable)?;
-        let Keyring { nodes, last_node, .. } = keyring_of(first)?;
-        let take_over = Some(take_over);
-        let keyring =
-            Keyring { nodes, last_node, take_over, ..old.keyring.clone().unwrap_or_default() };
-        CertificateAuthority::with_secret(first.cluster(), keyring, secret)?.rotate(0)
+        let keyring = old.keyring.clone().unwrap_or_default();
+        let next = keyring.taken_over(keyring_of(first)?, take_over);
+        CertificateAuthority::with_secret(first.cluster(), keyring, secret)?.hand_over_to(next)
     }
 
     /// The successor of this authority, with a new key and a new cluster secret.
     pub fn rotate(&self, grace_ends_unix_ms: u64) -> Result<Self, NetError> {
-        let keyring = Keyring {
-            rotations: self.keyring.rotations + 1,
-            previous_ca_certificate: self.keyring.ca_certificate.clone(),
-            grace_ends_unix_ms,
-            ..self.keyring.clone()
-        };
+        self.hand_over_to(self.keyring.rotated(grace_ends_unix_ms))
+    }
+
+    /// Makes the authority of a rotated keyring, and signs it with this one.
+    fn hand_over_to(&self, keyring: Keyring) -> Result<Self, NetError> {
         let mut next = CertificateAuthority::generate(self.cluster, keyring)?;
         let cross = self.sign(&ca_params(self.cluster, &next.keyring), &next.key.public())?;
         next.keyring.cross_certificates.insert(0, cross.into());

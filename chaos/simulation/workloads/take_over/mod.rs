@@ -1,7 +1,8 @@
 //! One of two clusters loses its majority, and a survivor takes over. The old nodes return at any moment, and
 //! go on as a cluster until they learn of it. The other cluster reaches both at random: unlike a real one, it
-//! is not protected by certificates.
+//! is not protected by certificates. Clients also reach both, and have only that protection.
 
+mod client;
 mod mirror;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use ratoon_core::proto::v1::LinkState;
 use ratoon_core::state::{backups, epochs, files, read};
 use ratoon_core::types::{Action, Command, Condition, Index, Moment, Write};
 
+use self::client::Client;
 use self::mirror::{COPY, Content, Follower, LOST, SOURCE, content};
 use super::backups::Backups;
 use super::{Workloads, has_collections_of_clients};
@@ -21,6 +23,7 @@ use crate::world::{Site, World};
 const CENTRE: Site = 0;
 const SITE: Site = 1;
 const SUCCESSOR: Site = 2;
+const CLIENTS: usize = 4;
 const TICK_US: u64 = 100_000;
 /// Besides the time for a recovery.
 const CALM_MS_MAX: u64 = 300_000;
@@ -31,6 +34,8 @@ pub struct TakeOver {
     /// The cluster that has lost its majority.
     old: Option<Site>,
     follower: Option<Follower>,
+    /// Those of the cluster that has lost its majority.
+    clients: Vec<Client>,
     /// The last entry of the receiver that the follower has checked.
     checked: Index,
 }
@@ -38,8 +43,14 @@ pub struct TakeOver {
 impl TakeOver {
     /// Runs until a successor has recovered, or returns early if there is no survivor.
     pub fn play(world: &mut World, workloads: Workloads, steps: u64) -> Result<()> {
-        let mut run =
-            TakeOver { workloads, next_tick_us: 0, old: None, follower: None, checked: 0 };
+        let mut run = TakeOver {
+            workloads,
+            next_tick_us: 0,
+            old: None,
+            follower: None,
+            clients: Vec::new(),
+            checked: 0,
+        };
         run.while_faults(world, |world| world.steps() < steps)?;
         let old = if world.random.chance(750) { CENTRE } else { SITE };
         let isolation_us = world.random.magnitude(100_000, 6_000_000);
@@ -68,6 +79,8 @@ impl TakeOver {
                 Some(Follower::new(successor.reference().index(), &*receiver.newest())?);
             self.checked = receiver.index();
         }
+        let keyring = &world.clusters[old].reference().state().register().keyring;
+        self.clients = (0..CLIENTS).map(|_| Client::new(keyring)).collect();
         self.old = Some(old);
         self.workloads.end_all();
         world.clusters.push(successor);
@@ -98,11 +111,26 @@ impl TakeOver {
             if self.old.is_none() && !has_collections_of_clients(world) {
                 return Ok(false);
             }
+            self.call_both_epochs(world)?;
             if world.random.chance(300) {
                 mirror::set_up(&mut world.clusters[self.current(SITE)]);
             }
         }
         Ok(is_due)
+    }
+
+    fn call_both_epochs(&mut self, world: &mut World) -> Result<()> {
+        let Some(old) = self.old else { return Ok(()) };
+        for client in &mut self.clients {
+            let site = *world.random.pick(&[old, SUCCESSOR]);
+            let Some(host) = world.clusters[site].some_host() else { continue };
+            let (keyring, epoch) = (host.live().register().keyring.clone(), client.epoch);
+            client.call(&keyring, host.local_time().unix_ms, &mut world.random)?;
+            if client.epoch > epoch {
+                world.environment.lock().figures.clients_moved += 1;
+            }
+        }
+        Ok(())
     }
 
     fn while_faults(&mut self, world: &mut World, goes_on: impl Fn(&World) -> bool) -> Result<()> {
@@ -154,6 +182,15 @@ impl TakeOver {
         let successor = &world.clusters[SUCCESSOR];
         if let Some(node) = world.clusters[old].unstopped_node(successor) {
             return Ok(Some(format!("the old node {node} still runs")));
+        }
+        // Only an operator can help a client that has followed a rotation of the old nodes.
+        let keyring = &successor.reference().state().register().keyring;
+        if self
+            .clients
+            .iter()
+            .any(|client| client.trusts(keyring) && client.epoch < keyring.epoch())
+        {
+            return Ok(Some("a client is not served by the new epoch".to_owned()));
         }
         let link = mirror::link(&*receiver).unwrap_or_default();
         let is_current =
