@@ -71,6 +71,12 @@ pub trait View: Send + Sync {
     /// The cursor has no position until the first seek.
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a>;
 
+    /// A cursor that only moves forward, and may miss the rows from `end` on. So a store need not
+    /// skip the deleted rows after a range, of which there can be any number.
+    fn cursor_before<'a>(&'a self, family: Family, _end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.cursor(family)
+    }
+
     /// A cursor over `Family::Records` that only supports `seek` and `next`. It may miss rows
     /// whose keys differ from the requested one in more than the version, so a store can skip files
     /// by their bloom filters.

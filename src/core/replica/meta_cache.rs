@@ -81,6 +81,10 @@ impl<V: View> View for CachedView<'_, V> {
         self.view.cursor(family)
     }
 
+    fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.view.cursor_before(family, end)
+    }
+
     fn version_cursor<'b>(&'b self) -> Box<dyn Cursor + 'b> {
         let idle = self.idle().take();
         let cursor = Some(idle.unwrap_or_else(|| self.view.version_cursor()));

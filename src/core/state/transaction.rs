@@ -104,6 +104,10 @@ impl View for Transaction<'_> {
         self.over(family, self.view.cursor(family))
     }
 
+    fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.over(family, self.view.cursor_before(family, end))
+    }
+
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.over(Family::Records, self.view.version_cursor())
     }

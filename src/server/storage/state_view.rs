@@ -44,6 +44,10 @@ impl View for SnapshotView {
         self.iterate(family, read_options(self.purpose))
     }
 
+    fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.iterate(family, bounded_options(self.purpose, end))
+    }
+
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.iterate(Family::Records, lookup_options(self.purpose))
     }
@@ -91,6 +95,10 @@ impl View for LatestView {
         self.iterate(family, read_options(Purpose::Serving))
     }
 
+    fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.iterate(family, bounded_options(Purpose::Serving, end))
+    }
+
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.iterate(Family::Records, lookup_options(Purpose::Serving))
     }
@@ -102,6 +110,12 @@ impl LatestView {
             self.inner.database().raw_iterator_cf_opt(self.inner.family(family), options);
         Box::new(RocksCursor { iterator, inner: &self.inner, is_latest: true })
     }
+}
+
+fn bounded_options(purpose: Purpose, end: &[u8]) -> ReadOptions {
+    let mut options = read_options(purpose);
+    options.set_iterate_upper_bound(end);
+    options
 }
 
 /// Options for seeks to the versions of one record: bloom filters skip files without that record.
