@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::str::FromStr;
 
 use super::{Code, Failure, Name};
 use crate::limits::GRANTS_MAX;
@@ -30,7 +31,17 @@ impl Right {
     }
 }
 
-/// Everything that a client may do. As text, each grant is `admin`, `operate`, or `NAMESPACE=RIGHT`.
+impl FromStr for Right {
+    type Err = Failure;
+
+    fn from_str(text: &str) -> Result<Right, Failure> {
+        let right = Right::ALL.into_iter().find(|known| known.as_str() == text);
+        right.ok_or_else(|| Failure::new(Code::InvalidArgument, "a right is read, write or own"))
+    }
+}
+
+/// Everything that a client may do. As text, each grant is `admin`, `operate`, `NAMESPACE=RIGHT`, or
+/// `PREFIX*=RIGHT`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Grants {
     /// Everything, including changes of nodes, clients and join tokens.
@@ -39,6 +50,8 @@ pub struct Grants {
     pub operate: bool,
     /// A right may refer to a namespace that does not exist yet.
     pub namespaces: BTreeMap<Name, Right>,
+    /// Rights in all namespaces whose names begin with a prefix, which may be empty.
+    pub prefixes: BTreeMap<String, Right>,
 }
 
 impl Grants {
@@ -64,10 +77,8 @@ impl Grants {
                 None if text == "admin" => grants.admin = true,
                 None if text == "operate" => grants.operate = true,
                 Some((namespace, right)) => {
-                    let namespace = Name::parse("namespace", namespace)?;
-                    let right = Right::ALL.into_iter().find(|known| known.as_str() == right);
-                    let right = right.ok_or_else(|| malformed(text))?;
-                    if grants.namespaces.insert(namespace.clone(), right).is_some() {
+                    let right = right.parse().map_err(|_| malformed(text))?;
+                    if grants.add(namespace, right)?.is_some() {
                         let message = format!("two grants concern the namespace {namespace}");
                         return Err(
                             invalid(message).hint("own includes write, and write includes read")
@@ -80,20 +91,40 @@ impl Grants {
         Ok(grants)
     }
 
+    /// Returns the right that the same name or pattern had before.
+    fn add(&mut self, pattern: &str, right: Right) -> Result<Option<Right>, Failure> {
+        let Some(prefix) = pattern.strip_suffix('*') else {
+            return Ok(self.namespaces.insert(Name::parse("namespace", pattern)?, right));
+        };
+        if !prefix.is_empty() {
+            Name::parse("namespace", prefix)?;
+        }
+        Ok(self.prefixes.insert(prefix.to_owned(), right))
+    }
+
+    /// The highest right that a grant gives in a namespace, without regard to `admin`.
+    pub fn right_in(&self, namespace: &Name) -> Option<Right> {
+        let by_prefix =
+            self.prefixes.iter().filter(|(prefix, _)| namespace.as_str().starts_with(*prefix));
+        by_prefix.map(|(_, right)| right).chain(self.namespaces.get(namespace)).max().copied()
+    }
+
     /// The inverse of `parse`, in a fixed order.
     pub fn to_texts(&self) -> Vec<String> {
         let cluster = [(self.admin, "admin"), (self.operate, "operate")];
         let cluster = cluster.into_iter().filter(|(granted, _)| *granted);
         let namespaces =
             self.namespaces.iter().map(|(name, right)| format!("{name}={}", right.as_str()));
-        cluster.map(|(_, text)| text.to_owned()).chain(namespaces).collect()
+        let prefixes =
+            self.prefixes.iter().map(|(prefix, right)| format!("{prefix}*={}", right.as_str()));
+        cluster.map(|(_, text)| text.to_owned()).chain(namespaces).chain(prefixes).collect()
     }
 }
 
 fn malformed(text: &str) -> Failure {
     let shown: String = text.chars().take(80).collect();
     Failure::new(Code::InvalidArgument, format!("{shown:?} is not a grant"))
-        .hint("grants are admin, operate, NAMESPACE=read, NAMESPACE=write and NAMESPACE=own")
+        .hint("grants are admin, operate, NAMESPACE=read, NAMESPACE=write and NAMESPACE=own; a namespace may end with *")
 }
 
 impl fmt::Display for Grants {
@@ -109,6 +140,18 @@ impl fmt::Display for Grants {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_matches_by_prefix_and_the_highest_right_counts() {
+        let texts = ["pr-7=read", "*=read", "pr-*=own"];
+        let grants = Grants::parse(&texts).unwrap();
+        let right_in = |name| grants.right_in(&Name::parse("namespace", name).unwrap());
+        assert_eq!(["pr-7", "prod"].map(right_in), [Some(Right::Own), Some(Right::Read)]);
+        assert_eq!(grants.to_texts(), texts);
+        for bad in ["*-test=own", "a*b=own", "a**=own", "A*=own"] {
+            assert!(Grants::parse(&[bad]).is_err(), "{bad:?} was accepted");
+        }
+    }
 
     #[test]
     fn grants_round_trip_and_malformed_ones_are_refused() {

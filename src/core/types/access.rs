@@ -82,8 +82,7 @@ impl RegisteredClient {
 
     /// Whether the client has this right in the namespace.
     pub fn has(&self, namespace: &Name, right: Right) -> bool {
-        self.grants.admin
-            || self.grants.namespaces.get(namespace).is_some_and(|held| *held >= right)
+        self.grants.admin || self.grants.right_in(namespace).is_some_and(|held| held >= right)
     }
 
     /// Whether the client may see the mirrors, slots and sizes of a namespace. They reveal names of
