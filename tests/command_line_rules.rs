@@ -24,7 +24,7 @@ const CALLING: &str = "
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
     increment a/b k
-    clone a/b a/c, diff a/b, merge a/b, import lines a/b --key id, export a/b out
+    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
     file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
     file copy a/b k a/c k, file move a/b k a/c k, file storage, file store a --nodes
@@ -66,6 +66,7 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("increment a/b k", "would overwrite 1 record in a/b"),
     ("delete a/b k", "would delete 1 record in a/b"),
     ("delete a/b --range j l", "would delete 2 records in a/b (5 B)\n  j\n  k\n"),
+    ("expire a/c 1h", "would drop clone a/c: in 1h"),
     ("merge a/c", "would delete 1 record in a/b\n  j\n"),
     ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
     ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),

@@ -46,6 +46,8 @@ pub const SCHEMA_LABEL_BYTES_MAX: usize = 255;
 /// Layers that a clone reads through.
 pub const CLONE_DEPTH_MAX: usize = 8;
 pub const CLONES_PER_COMMAND_MAX: usize = 1_000;
+/// Clients that get a right in a cloned namespace from its creator.
+pub const GUESTS_MAX: usize = 16;
 /// Clones that the error message lists if a collection cannot be dropped because of them.
 pub const DEPENDANTS_LISTED_MAX: usize = 20;
 /// Ancestors that the description of a clone lists.
@@ -153,7 +155,7 @@ pub const SESSIONS_MAX: usize = 10_000;
 /// Idempotency keys of one client; another one removes the oldest.
 pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
 pub const CLIENTS_MAX: usize = 10_000;
-/// Entries in each of the two parts of the audit; another one removes the oldest.
+/// Entries in each part of the audit; another one removes the oldest.
 pub const AUDIT_ENTRIES_MAX: u64 = 100_000;
 /// Audit entries in one page. An entry with all the grants of a client has up to 7 KiB.
 pub const AUDIT_PAGE_MAX: usize = 400;

@@ -3,6 +3,8 @@
 //! The syntax alone determines the kind of a moment: digits are a log index, a leading `-` is a
 //! duration before now, text with a `T` or a `:` is a time, and everything else is a tag.
 
+use std::fmt;
+
 use ratoon_api::types::{CollectionName, Failure, Moment, Name, Scope};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -47,11 +49,25 @@ pub struct Scoped {
 
 impl From<Location> for Scoped {
     fn from(Location { profile, what, moment }: Location) -> Scoped {
-        let scope = match &what {
+        Scoped { prefix: profile, scope: what.scope(), moment }
+    }
+}
+
+impl Named {
+    pub fn scope(&self) -> Scope {
+        match self {
             Named::Collection(name) => name.into(),
             Named::Namespace(name) => name.into(),
-        };
-        Scoped { prefix: profile, scope, moment }
+        }
+    }
+}
+
+impl fmt::Display for Named {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Named::Collection(name) => name.fmt(f),
+            Named::Namespace(name) => write!(f, "{name}/"),
+        }
     }
 }
 

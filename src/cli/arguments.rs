@@ -98,6 +98,8 @@ pub enum Verb {
     History(history::Arguments),
     /// Clone a collection or a whole namespace, as it is now or was at an earlier moment.
     Clone(clone::Arguments),
+    /// Change when a clone expires.
+    Expire(clone::ExpireArguments),
     /// Show the records that differ between two collections or moments.
     Diff(diff::Arguments),
     /// Write the changes of a clone to its source.
@@ -212,6 +214,7 @@ impl Verb {
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)
+            | Verb::Expire(_)
             | Verb::Import(_)
             | Verb::Export(_)
             | Verb::Ca(_)

@@ -1,4 +1,6 @@
-//! `clone`: clones a collection, or all collections of a namespace.
+//! `clone`: clones a collection, or all collections of a namespace. `expire`: changes how long a clone lives.
+
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -7,7 +9,7 @@ use super::address::{self, Location, Named};
 use super::context::Context;
 use super::failure::CliError;
 use super::settings_flags::SettingsFlags;
-use super::{fetch, text};
+use super::{fetch, parse, text};
 use ratoon_api::types::{CloneCollection, SettingsChange};
 
 const EXAMPLES: &str = "\
@@ -20,6 +22,7 @@ Examples:
   ratoon clone prod/users@-10m lab/users          as it was ten minutes ago
   ratoon clone prod/users@before-import lab/users as it was at a tag
   ratoon clone prod/ lab/                         all into a new namespace
+  ratoon clone prod/ pr-17/ --ttl 2d --grant app=write
   ratoon clone central:prod/users lab/users       from a remote: `ratoon fetch`";
 
 #[derive(Debug, Args)]
@@ -31,16 +34,67 @@ pub struct Arguments {
     /// The name of the clone, which must not exist.
     #[arg(value_name = "NS/NAME", value_parser = address::location)]
     target: Location,
+    /// Purge the clone after this time, for example 2h. `ratoon expire` changes it.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    ttl: Option<Duration>,
+    /// Give another client a right in a cloned namespace, until that is dropped.
+    #[arg(long, value_name = "CLIENT=RIGHT")]
+    grant: Vec<String>,
     #[command(flatten)]
     settings: SettingsFlags,
 }
 
+const EXPIRE_EXAMPLES: &str = "\
+A clone that expires is purged: it cannot be restored. A collection that is renamed no longer expires.
+
+Examples:
+  ratoon expire pr-17/ 2d
+  ratoon expire lab/users never";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXPIRE_EXAMPLES)]
+pub struct ExpireArguments {
+    /// The clone: a collection, or a whole namespace: NS/.
+    #[arg(value_name = "NS/NAME", value_parser = address::location)]
+    pub clone: Location,
+    /// The time from now on, or `never`.
+    #[arg(value_name = "DURATION", value_parser = lifetime)]
+    pub ttl: Lifetime,
+}
+
+/// None: for ever.
+#[derive(Clone, Copy, Debug)]
+pub struct Lifetime(pub Option<Duration>);
+
+fn lifetime(text: &str) -> Result<Lifetime, String> {
+    (text != "never").then(|| parse::duration(text)).transpose().map(Lifetime)
+}
+
+pub async fn expire(context: &Context, arguments: ExpireArguments) -> Result<(), CliError> {
+    let ExpireArguments { clone, ttl: Lifetime(ttl) } = arguments;
+    let client = context.client_of(clone.profile.as_deref())?;
+    let index = client.set_ttl(&clone.what.scope(), ttl).await?;
+    let (name, ttl_ms) = (clone.what.to_string(), ttl.map(parse::milliseconds));
+    let shown = match ttl_ms {
+        Some(ms) => format!("{name} expires in {}", text::duration(ms)),
+        None => format!("{name} does not expire"),
+    };
+    context.output.result(json!({"clone": name, "ttl_ms": ttl_ms, "index": index}), &shown)
+}
+
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let Arguments { source, target, settings } = arguments;
+    let Arguments { source, target, ttl, grant, settings } = arguments;
     let settings = settings.change();
+    if matches!(target.what, Named::Collection(_)) && !grant.is_empty() {
+        let hint = "end both names with a slash, to clone the namespace";
+        return Err(CliError::usage("a right concerns a whole namespace", hint));
+    }
+    let expiry = ttl.map_or_else(String::new, |ttl| {
+        format!("; it expires in {}", text::duration(parse::milliseconds(ttl)))
+    });
     if fetch::is_remote(context, &source.profile, &target.profile).await? {
-        if settings != SettingsChange::default() {
-            let hint = "change it afterwards with `ratoon collection set`";
+        if settings != SettingsChange::default() || ttl.is_some() || !grant.is_empty() {
+            let hint = "fetch it, and then clone the copy or use `ratoon collection set`";
             return Err(CliError::usage("a clone from a remote takes no settings", hint));
         }
         let (source, target) = (source.into(), target.into());
@@ -56,7 +110,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     match (source.what, target.what) {
         (Named::Collection(source), Named::Collection(target)) => {
             let clone = CloneCollection { source, moment, target, settings };
-            let made = client.clone_collection(&clone).await?;
+            let made = client.clone_collection_with(&clone, ttl).await?;
             let CloneCollection { source, target, .. } = clone;
             let document = json!({
                 "source": source.to_string(),
@@ -65,16 +119,14 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 "created_unix_ms": made.created_unix_ms,
                 "index": made.index,
             });
-            context.output.result(document, &format!("cloned {source} into {target}"))
+            context.output.result(document, &format!("cloned {source} into {target}{expiry}"))
         }
         (Named::Namespace(source), Named::Namespace(target)) => {
             if settings != SettingsChange::default() {
-                return Err(CliError::usage(
-                    "the clone of a whole namespace takes no settings",
-                    "change its collections afterwards with `ratoon collection set`",
-                ));
+                let hint = "change its collections afterwards with `ratoon collection set`";
+                return Err(CliError::usage("the clone of a namespace takes no settings", hint));
             }
-            let made = client.clone_namespace(&source, &target, &moment).await?;
+            let made = client.clone_namespace_with(&source, &target, &moment, ttl, &grant).await?;
             let document = json!({
                 "source": source.as_str(),
                 "namespace": target.as_str(),
@@ -84,7 +136,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             });
             let many = text::counted(made.collections, "collection");
             let shown = format!(
-                "cloned {many} of {source}/ as of index {} into {target}/",
+                "cloned {many} of {source}/ as of index {} into {target}/{expiry}",
                 made.source_index
             );
             context.output.result(document, &shown)

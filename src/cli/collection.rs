@@ -54,7 +54,8 @@ Examples:
   ratoon collection drop lab/users
   ratoon collection drop lab/users --detach        its clones still read it
   ratoon collection drop lab/users --materialize   copies it into its clones
-  ratoon collection drop lab/users --cascade       drops its clones, too";
+  ratoon collection drop lab/users --cascade       drops its clones, too
+  ratoon collection drop lab/users --purge         for ever";
 
 const UNDROP_EXAMPLES: &str = "\
 `ratoon collection list --dropped` lists the collections that can be restored. If several had the
@@ -133,6 +134,9 @@ pub struct DropArguments {
     /// Also drop its clones, and their clones.
     #[arg(long, group = "clones")]
     cascade: bool,
+    /// Free its space at once. It cannot be restored.
+    #[arg(long)]
+    pub purge: bool,
 }
 
 #[derive(Debug, Args)]
@@ -278,9 +282,12 @@ async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
     let (dependants, target) = (arguments.dependants(), arguments.target);
     let client = context.client(&target)?;
-    let dropped = client.drop_collection_with(&target.collection, dependants).await?;
+    let (done, dropped) = match arguments.purge {
+        true => ("purged", client.purge_collection(&target.collection, dependants).await?),
+        false => ("dropped", client.drop_collection_with(&target.collection, dependants).await?),
+    };
     let name = target.collection.to_string();
-    let mut shown = format!("dropped collection {name}");
+    let mut shown = format!("{done} collection {name}");
     if dropped > 1 {
         shown.push_str(&format!(" and {} of it", text::counted(dropped - 1, "clone")));
     }

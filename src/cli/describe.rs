@@ -123,6 +123,7 @@ pub fn details_text(
         ("collection", name),
         ("id", collection.collection_id.to_string()),
         ("created", moment(collection.created_index, collection.created_unix_ms)),
+        ("expires", collection.expires_unix_ms.map(text::time).unwrap_or_default()),
         ("holds", holds),
         ("history", text::duration(settings.history_ms.unwrap_or_default())),
         ("values up to", text::size(settings.value_bytes_max.unwrap_or_default())),

@@ -284,6 +284,7 @@ impl Collections for FakeNode {
         materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;
         measure_space: MeasureSpaceRequest => MeasureSpaceResponse;
         measure_usage: MeasureUsageRequest => Usage;
+        set_ttl: SetTtlRequest => SetTtlResponse;
         set_quota: SetQuotaRequest => SetQuotaResponse;
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;

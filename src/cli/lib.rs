@@ -289,6 +289,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Scan(arguments) => scan::run(context, arguments).await,
         Verb::History(arguments) => history::run(context, arguments).await,
         Verb::Clone(arguments) => clone::run(context, arguments).await,
+        Verb::Expire(arguments) => clone::expire(context, arguments).await,
         Verb::Import(arguments) => import::run(context, arguments).await,
         Verb::Export(arguments) => export::run(context, arguments).await,
         Verb::Watch(arguments) => watch::run(context, arguments).await,

@@ -1,6 +1,6 @@
 //! `namespace create|list|quota|drop`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::context::Context;
@@ -39,12 +39,30 @@ pub enum Verb {
         #[arg(value_parser = quota_limit)]
         limit: u64,
     },
-    /// Drop an empty namespace.
-    Drop {
-        /// Its name.
-        #[arg(value_parser = parse::namespace)]
-        name: Name,
-    },
+    /// Drop a namespace.
+    #[command(after_help = DROP_EXAMPLES)]
+    Drop(DropArguments),
+}
+
+const DROP_EXAMPLES: &str = "\
+Clones of its collections in other namespaces keep their records.
+
+Examples:
+  ratoon namespace drop lab                       only if it is empty
+  ratoon namespace drop lab --recursive           `collection undrop` can restore its collections
+  ratoon namespace drop pr-17 --recursive --purge";
+
+#[derive(Debug, Args)]
+pub struct DropArguments {
+    /// Its name.
+    #[arg(value_parser = parse::namespace)]
+    pub name: Name,
+    /// Drop its collections, too.
+    #[arg(long, short)]
+    pub recursive: bool,
+    /// Free their space at once. They cannot be restored.
+    #[arg(long, requires = "recursive")]
+    pub purge: bool,
 }
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
@@ -61,10 +79,15 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             };
             output.result(json!({"namespace": name.as_str(), "index": index}), &text)
         }
-        Verb::Drop { name } => {
-            let index = context.default_client()?.drop_namespace(&name).await?;
+        Verb::Drop(DropArguments { name, recursive, purge }) => {
+            let client = context.default_client()?;
+            let index = match recursive {
+                true => client.drop_namespace_recursively(&name, purge).await?,
+                false => client.drop_namespace(&name).await?,
+            };
+            let done = if purge { "purged" } else { "dropped" };
             let document = json!({"namespace": name.as_str(), "index": index});
-            output.result(document, &format!("dropped namespace {name}"))
+            output.result(document, &format!("{done} namespace {name}"))
         }
         Verb::Quota { name, limit } => {
             let index = context.default_client()?.set_quota(&name, limit).await?;
@@ -84,9 +107,15 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                     namespace.name.clone(),
                     text::time(namespace.created_unix_ms),
                     quota_text(namespace.quota),
+                    namespace.source.clone().unwrap_or_default(),
+                    namespace.expires_unix_ms.map(text::time).unwrap_or_default(),
                 ]
             });
-            let table = text::table(&["NAMESPACE", "CREATED", "QUOTA"], &[], rows.collect());
+            let table = text::table(
+                &["NAMESPACE", "CREATED", "QUOTA", "CLONE OF", "EXPIRES"],
+                &[],
+                rows.collect(),
+            );
             context
                 .list_result(namespaces.is_empty(), json!({"namespaces": namespaces}), &table)
                 .await

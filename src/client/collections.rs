@@ -1,14 +1,21 @@
 //! Namespaces and collections: settings, clones, drops, tags, leases, disk space.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_api::types::{
     CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name,
-    OpenLease, SettingsChange,
+    OpenLease, Scope, SettingsChange,
 };
 use ratoon_api::v1;
 
 use super::Client;
 use super::call::{Kind, collections, method, missing};
+
+/// In a request, 0 means never.
+fn ttl_ms(ttl: Option<Duration>) -> u64 {
+    ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
+}
 
 impl Client {
     /// Creates an empty namespace. Returns the log index.
@@ -23,7 +30,19 @@ impl Client {
     ///
     /// [`Code::NamespaceNotEmpty`](crate::Code::NamespaceNotEmpty) while it contains collections.
     pub async fn drop_namespace(&self, name: &Name) -> Result<Index, Failure> {
-        let request = v1::DropNamespaceRequest { name: name.to_string(), session: None };
+        let request = v1::DropNamespaceRequest { name: name.to_string(), ..Default::default() };
+        Ok(self.write_in_session(request, method!(collections.drop_namespace)).await?.index)
+    }
+
+    /// Drops a namespace with its collections, atomically. Their clones in other namespaces keep their
+    /// records. With `purge`, the collections cannot be restored. Returns the log index.
+    pub async fn drop_namespace_recursively(
+        &self,
+        name: &Name,
+        purge: bool,
+    ) -> Result<Index, Failure> {
+        let name = name.to_string();
+        let request = v1::DropNamespaceRequest { name, recursive: true, purge, session: None };
         Ok(self.write_in_session(request, method!(collections.drop_namespace)).await?.index)
     }
 
@@ -57,13 +76,35 @@ impl Client {
         target: &Name,
         moment: &Moment,
     ) -> Result<v1::CloneNamespaceResponse, Failure> {
+        self.clone_namespace_with(source, target, moment, None, &[]).await
+    }
+
+    /// Like [`clone_namespace`](Client::clone_namespace). The clone is purged after `ttl`. `grants` gives
+    /// other clients rights in it, like `app=write`, which end with it.
+    pub async fn clone_namespace_with(
+        &self,
+        source: &Name,
+        target: &Name,
+        moment: &Moment,
+        ttl: Option<Duration>,
+        grants: &[String],
+    ) -> Result<v1::CloneNamespaceResponse, Failure> {
         let request = v1::CloneNamespaceRequest {
             source: source.to_string(),
             target: target.to_string(),
             moment: moment.into(),
+            ttl_ms: ttl_ms(ttl),
+            grants: grants.to_vec(),
             session: None,
         };
         self.write_in_session(request, method!(collections.clone_namespace)).await
+    }
+
+    /// Lets a cloned collection or namespace expire after `ttl` from now on, or never. Returns the log index.
+    pub async fn set_ttl(&self, clone: &Scope, ttl: Option<Duration>) -> Result<Index, Failure> {
+        let request =
+            v1::SetTtlRequest { scope: clone.to_string(), ttl_ms: ttl_ms(ttl), session: None };
+        Ok(self.write_in_session(request, method!(collections.set_ttl)).await?.index)
     }
 
     /// Creates an empty collection with default settings in an existing namespace.
@@ -147,11 +188,27 @@ impl Client {
         collection: &CollectionName,
         dependants: Dependants,
     ) -> Result<u64, Failure> {
-        let request = v1::DropCollectionRequest {
-            collection: Some(collection.into()),
-            session: None,
-            dependants: dependants.into(),
-        };
+        self.drop_or_purge(collection, dependants, false).await
+    }
+
+    /// Like [`drop_collection_with`](Client::drop_collection_with), but what is dropped cannot be restored,
+    /// and its space is freed at once.
+    pub async fn purge_collection(
+        &self,
+        collection: &CollectionName,
+        dependants: Dependants,
+    ) -> Result<u64, Failure> {
+        self.drop_or_purge(collection, dependants, true).await
+    }
+
+    async fn drop_or_purge(
+        &self,
+        collection: &CollectionName,
+        dependants: Dependants,
+        purge: bool,
+    ) -> Result<u64, Failure> {
+        let (collection, dependants) = (Some(collection.into()), dependants.into());
+        let request = v1::DropCollectionRequest { collection, dependants, purge, session: None };
         Ok(self.write_in_session(request, method!(collections.drop_collection)).await?.dropped)
     }
 
@@ -238,7 +295,16 @@ impl Client {
         &self,
         clone: &CloneCollection,
     ) -> Result<v1::CloneCollectionResponse, Failure> {
-        let request = v1::CloneCollectionRequest::from(clone);
+        self.clone_collection_with(clone, None).await
+    }
+
+    /// Like [`clone_collection`](Client::clone_collection). The clone is purged after `ttl`, unless it is renamed.
+    pub async fn clone_collection_with(
+        &self,
+        clone: &CloneCollection,
+        ttl: Option<Duration>,
+    ) -> Result<v1::CloneCollectionResponse, Failure> {
+        let request = v1::CloneCollectionRequest { ttl_ms: ttl_ms(ttl), ..clone.into() };
         self.write_in_session(request, method!(collections.clone_collection)).await
     }
 

@@ -36,6 +36,8 @@ ROUTES = {
     "dropCollection": ("own", "DELETE /v1/collections/N/none"),
     "cloneCollection": ("own", "POST /v1/clone/N/items?to=N/trial"),
     "cloneNamespace": ("admin", "POST /v1/clone/N?to=default"),
+    "expireCollection": ("own", "PUT /v1/expiry/N/trial?ttl=never"),
+    "expireNamespace": ("own", "PUT /v1/expiry/N?ttl=1h"),
     "listTags": ("read", "GET /v1/tags/N/items"),
     "createTag": ("own", "PUT /v1/tags/N/items/v1"),
     "dropTag": ("own", "DELETE /v1/tags/N/items/none"),

@@ -77,7 +77,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
             Rehearse(Own): RehearseRequest {
-                command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), session: None })),
+                command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), ..Default::default() })),
             };
             DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
         }
@@ -143,7 +143,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
         }
         "Collections": {
             CreateNamespace(Own): CreateNamespaceRequest { name: text.clone(), session: None };
-            DropNamespace(Own): DropNamespaceRequest { name: text.clone(), session: None };
+            DropNamespace(Own): DropNamespaceRequest { name: text.clone(), ..Default::default() };
             ListNamespaces(Nothing): ListNamespacesRequest::default();
             CreateCollection(Own): CreateCollectionRequest {
                 collection: of("records"),
@@ -190,6 +190,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 target: text.clone(),
                 ..Default::default()
             };
+            SetTtl(Own): SetTtlRequest { scope: scope(), ..Default::default() };
             MaterializeCollection(Own): MaterializeCollectionRequest {
                 collection: of("records"),
                 ..Default::default()

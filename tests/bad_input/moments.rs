@@ -46,8 +46,8 @@ async fn check_settings(api: &Api) {
     refused("an unknown collection", Code::CollectionNotFound, result);
     let request = v1::DropCollectionRequest {
         collection: name("lab", "notes"),
-        session: None,
         dependants: 9,
+        ..Default::default()
     };
     let result = collections.drop_collection(request).await;
     refused("an unknown value for dependants", Code::InvalidArgument, result);
@@ -63,8 +63,7 @@ async fn check_clones(api: &Api) {
         source: name("lab", source),
         moment,
         target: name("lab", target),
-        settings: None,
-        session: None,
+        ..Default::default()
     };
     let cases = [
         (Code::CollectionNotFound, clone("no", None, "clone")),
@@ -85,7 +84,7 @@ async fn check_clones(api: &Api) {
         source: source.into(),
         target: target.into(),
         moment,
-        session: None,
+        ..Default::default()
     };
     let tagged = at(moment::Kind::Tag("t".into()));
     for (code, request) in [

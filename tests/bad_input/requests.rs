@@ -200,7 +200,8 @@ async fn check_collections(api: &Api) {
         Code::AlreadyExists,
         collections.create_namespace(namespace("lab")).await,
     );
-    let drop = |name: &str| v1::DropNamespaceRequest { name: name.to_owned(), session: None };
+    let drop =
+        |name: &str| v1::DropNamespaceRequest { name: name.to_owned(), ..Default::default() };
     let result = collections.drop_namespace(drop("lab")).await;
     refused("a namespace with collections", Code::NamespaceNotEmpty, result);
     let result = collections.drop_namespace(drop("nowhere")).await;

@@ -45,6 +45,7 @@ impl From<&CloneCollection> for v1::CloneCollectionRequest {
             moment: (&clone.moment).into(),
             target: Some((&clone.target).into()),
             settings: Some(clone.settings.clone()),
+            ttl_ms: 0,
             session: None,
         }
     }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use super::{Loss, Preview, Rehearsed, refusal_of};
 use crate::address::Address;
+use crate::clone::{ExpireArguments, Lifetime};
 use crate::collection::{DropArguments, SetArguments};
 use crate::context::Context;
 use crate::failure::CliError;
-use crate::{describe, materialize, text};
+use crate::{describe, materialize, namespace, parse, text};
 use ratoon_api::proto::collection_from;
 use ratoon_api::types::{Code, Dependants, Name};
 use ratoon_api::v1;
@@ -80,6 +81,7 @@ pub async fn drop_collection(
     let request = v1::DropCollectionRequest {
         collection: Some((&name).into()),
         dependants: dependants.into(),
+        purge: arguments.purge,
         session: None,
     };
     // A clone of a clone reads the layers of both, so it may be listed twice.
@@ -88,7 +90,7 @@ pub async fn drop_collection(
     while let Some(name) = waiting.pop() {
         let described = client.describe_collection(&name).await?;
         let found = described.collection.unwrap_or_default();
-        let mut note = format!("it can be restored for {}", text::duration(history_ms(&found)));
+        let mut note = restorable(&found, arguments.purge);
         if described.tags > 0 {
             note += &format!("; it has {}", text::counted(described.tags, "tag"));
         }
@@ -103,17 +105,49 @@ pub async fn drop_collection(
     Preview::of(&client, Rehearsed::DropCollection(request), losses).await
 }
 
-pub async fn drop_namespace(context: &Context, name: &Name) -> Result<Preview, CliError> {
+fn restorable(collection: &v1::Collection, is_purged: bool) -> String {
+    match is_purged {
+        true => "it cannot be restored".to_owned(),
+        false => format!("it can be restored for {}", text::duration(history_ms(collection))),
+    }
+}
+
+pub async fn expire(context: &Context, arguments: ExpireArguments) -> Result<Preview, CliError> {
+    let ExpireArguments { clone, ttl: Lifetime(ttl) } = arguments;
+    let ttl_ms = ttl.map(parse::milliseconds);
+    let loss = ttl_ms.map(|ms| {
+        let note = format!("in {}, and it cannot be restored", text::duration(ms));
+        Loss::new("drop", "clone", &clone.what).note(note)
+    });
+    let (scope, ttl_ms) = (clone.what.scope().to_string(), ttl_ms.unwrap_or(0));
+    let request = Rehearsed::SetTtl(v1::SetTtlRequest { scope, ttl_ms, session: None });
+    let client = context.client_of(clone.profile.as_deref())?;
+    Preview::of(&client, request, loss.into_iter().collect()).await
+}
+
+pub async fn drop_namespace(
+    context: &Context,
+    arguments: namespace::DropArguments,
+) -> Result<Preview, CliError> {
+    let namespace::DropArguments { ref name, recursive, purge } = arguments;
     let client = context.default_client()?;
     let is_inside = |scope: &str| scope.split('/').next() == Some(name.as_str());
     let mut losses = vec![Loss::new("drop", "namespace", name)];
+    if recursive {
+        for found in client.list_collections(Some(name)).await? {
+            losses.push(
+                Loss::of_content("drop", "collection", &found).note(restorable(&found, purge)),
+            );
+        }
+    }
     for slot in client.list_slots().await?.iter().filter(|slot| is_inside(&slot.scope)) {
         losses.push(slot_loss(name, slot));
     }
     for link in client.list_links().await?.iter().filter(|link| is_inside(&link.scope)) {
         losses.push(Loss::new("drop", "link", &link.scope));
     }
-    let request = v1::DropNamespaceRequest { name: name.to_string(), session: None };
+    let request =
+        v1::DropNamespaceRequest { name: name.to_string(), recursive, purge, session: None };
     Preview::of(&client, Rehearsed::DropNamespace(request), losses).await
 }
 

@@ -87,9 +87,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Collection(collection::Verb::Drop(arguments)) => {
             collections::drop_collection(context, arguments).await
         }
-        Verb::Namespace(namespace::Verb::Drop { name }) => {
-            collections::drop_namespace(context, &name).await
+        Verb::Namespace(namespace::Verb::Drop(arguments)) => {
+            collections::drop_namespace(context, arguments).await
         }
+        Verb::Expire(arguments) => collections::expire(context, arguments).await,
         Verb::Tag(tag::Verb::Drop { target, tag }) => {
             collections::drop_tag(context, &target, &tag).await
         }

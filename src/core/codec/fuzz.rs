@@ -689,7 +689,14 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
         client: text("a"),
     };
     vec![
-        ("namespace", encode(&Namespace { created_index: 1, created_unix_ms: 2 })),
+        (
+            "namespace",
+            encode(&Namespace {
+                created_index: 1,
+                guests: vec![text("a")],
+                ..Namespace::default()
+            }),
+        ),
         (
             "collection",
             encode(&CollectionEntry {

@@ -48,8 +48,8 @@ rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 11;
-    Namespace = "namespace row", 1;
+    Counters = "counters row", 12;
+    Namespace = "namespace row", 2;
     Quota = "quota row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
@@ -71,7 +71,8 @@ rows! {
     Change = "change row", 1;
     RangeEnd = "range row", 1;
     Cut = "cut row", 1;
-    CollectionEvent = "event row", 1;
+    CollectionEvent = "event row", 2;
+    Deadline = "deadline row", 1;
     Slot = "slot row", 2;
     Encoded = "message row", 1;
 }
@@ -147,8 +148,9 @@ pub struct Counters {
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
     pub leases: u64,
-    /// Entries in each part of the audit.
-    pub audited: [u64; 2],
+    /// Entries in each part of the audit, and the index of the last one that was deleted.
+    pub audited: [u64; 3],
+    pub audit_trimmed_to: [u64; 3],
     /// For clients with expensive writes: the monotonic time until which they have used up their rate.
     pub busy_until_ms: Vec<(String, u64)>,
     /// Stored events of collections, and the index of the last deleted one.
@@ -158,11 +160,29 @@ pub struct Counters {
     pub quotas: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Namespace {
     pub created_index: u64,
     pub created_unix_ms: u64,
+    /// None: it is not a clone.
+    pub source: Option<SourceNamespace>,
+    /// The clients that got a right in it from its creator.
+    pub guests: Vec<String>,
 }
+
+/// The namespace that another one was cloned from.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct SourceNamespace {
+    pub name: String,
+    /// Distinguishes it from later namespaces with its name.
+    pub created_index: u64,
+    /// The clone has received the collections that the source had at this index.
+    pub cloned_to: u64,
+}
+
+/// When something ends. See `state/deadlines.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Deadline(pub RunningTime);
 
 /// The limit of a namespace, whose name is the key. The times are those of the monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]

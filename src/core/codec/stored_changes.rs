@@ -51,6 +51,8 @@ pub struct CollectionEvent {
     pub after: Option<Placement>,
     /// It was created without records.
     pub is_empty: bool,
+    /// It was dropped together with its history.
+    pub is_purged: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]

@@ -64,14 +64,15 @@ fn the_encoding_of_cluster_rows_is_stable() {
             collections: 2,
             next_layer: 5,
             leases: 6,
-            audited: [7, 8],
+            audited: [7, 8, 9],
+            audit_trimmed_to: [1, 2, 3],
             busy_until_ms: vec![("a".into(), 9)],
             events: 1,
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
             quotas: 3,
         },
-        "0b0102050607080101610901020003",
+        "0c010205060708090102030101610901020003",
         &mut Vec::new(),
     );
     let quota =
@@ -130,7 +131,11 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
 
 #[test]
 fn the_encoding_of_collection_rows_is_stable() {
-    golden(&Namespace { created_index: 1, created_unix_ms: 2 }, "010102", &mut Vec::new());
+    let source = Some(SourceNamespace { name: "n".into(), created_index: 3, cloned_to: 4 });
+    let namespace =
+        Namespace { created_index: 1, created_unix_ms: 2, source, guests: vec!["a".into()] };
+    golden(&namespace, "02010201016e0304010161", &mut Vec::new());
+    golden(&Deadline(RunningTime { ms: 6, assumed_ahead_ms: 0 }), "010600", &mut Vec::new());
     golden(
         &CollectionEntry {
             collection_id: 12,
@@ -233,8 +238,8 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
     golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());
     let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: 3 });
     golden(
-        &CollectionEvent { before: None, after, is_empty: true },
-        "010001016e01630301",
+        &CollectionEvent { before: None, after, is_empty: true, is_purged: false },
+        "020001016e0163030100",
         &mut Vec::new(),
     );
     let slot = Slot {

@@ -12,12 +12,27 @@ impl Command {
     }
 
     pub fn drop_namespace(name: Name) -> Command {
-        v1::DropNamespaceRequest { name: name.to_string(), session: None }.into()
+        v1::DropNamespaceRequest { name: name.to_string(), ..Default::default() }.into()
+    }
+
+    pub fn purge_namespace(name: Name) -> Command {
+        let name = name.to_string();
+        v1::DropNamespaceRequest { name, recursive: true, purge: true, session: None }.into()
+    }
+
+    pub fn purge_collection(name: CollectionName) -> Command {
+        let (collection, dependants) = (field(name), Dependants::Detach.into());
+        v1::DropCollectionRequest { collection, dependants, purge: true, session: None }.into()
+    }
+
+    pub fn set_ttl(scope: &str, ttl_ms: u64) -> Command {
+        v1::SetTtlRequest { scope: scope.to_owned(), ttl_ms, session: None }.into()
     }
 
     pub fn clone_namespace(source: Name, target: Name, moment: Moment) -> Command {
         let (source, target) = (source.to_string(), target.to_string());
-        v1::CloneNamespaceRequest { source, target, moment: (&moment).into(), session: None }.into()
+        v1::CloneNamespaceRequest { source, target, moment: (&moment).into(), ..Default::default() }
+            .into()
     }
 
     pub fn create_collection(name: CollectionName) -> Command {
@@ -39,7 +54,7 @@ impl Command {
 
     pub fn drop_collection_with(name: CollectionName, dependants: Dependants) -> Command {
         let (collection, dependants) = (field(name), dependants.into());
-        v1::DropCollectionRequest { collection, dependants, session: None }.into()
+        v1::DropCollectionRequest { collection, dependants, ..Default::default() }.into()
     }
 
     pub fn undrop_collection(name: CollectionName, id: Option<CollectionId>) -> Command {

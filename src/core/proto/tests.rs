@@ -59,7 +59,8 @@ fn unknown_kinds_are_not_treated_as_unset() {
     }
     let error = moment_from(Some(v1::Moment { kind: None })).unwrap_err();
     assert!(matches!(error, DecodeError::Unknown { .. }), "{error}");
-    let drop = v1::DropCollectionRequest { collection: users(), dependants: 99, session: None };
+    let drop =
+        v1::DropCollectionRequest { collection: users(), dependants: 99, ..Default::default() };
     assert!(matches!(Plan::of(drop.into()), Err(DecodeError::Unknown { .. })));
 }
 

@@ -167,12 +167,13 @@ impl<'a> Execution<'a> {
     /// Executes a command, regardless of its session.
     pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
         let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
+        let audit = plan.rules.audit.map(|audit| self.classify(audit)).transpose()?;
         let performed = self.perform(plan.effect);
         let charged = performed
             .and_then(|reply| self.charge_growth(plan.rules.may_overdraw_quota).map(|()| reply));
         match charged {
             Ok(reply) => {
-                self.audit(plan.rules.audit, &reply)?;
+                self.audit(audit, &reply)?;
                 Ok(Ok(reply))
             }
             Err(RequestError::State(error)) => Err(error),

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use crate::codec::stored::AuditEntry;
 use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::Reply;
+use crate::types::{Reply, Scope};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -19,6 +19,8 @@ pub struct Audit {
     pub object: Describe,
     /// The command adds no line if a node has sent it in its own name.
     pub is_routine_for_nodes: bool,
+    /// If this is a disposable clone, the line goes to the part for clones.
+    pub subject: Option<Scope>,
 }
 
 /// Names what the command has changed. None: this reply adds no line.
@@ -28,6 +30,16 @@ impl Audit {
     /// A change of data by a client.
     pub fn data(action: &'static str, object: impl Display) -> Audit {
         Audit { part: AuditPart::Data, ..Audit::access(action, object) }.routine_for_nodes()
+    }
+
+    /// The creation of a clone by a client.
+    pub fn new_clone(action: &'static str, object: impl Display) -> Audit {
+        Audit { part: AuditPart::Clones, ..Audit::data(action, object) }
+    }
+
+    /// Names the only collection or namespace that the command changes.
+    pub fn within(self, scope: impl Into<Scope>) -> Audit {
+        Audit { subject: Some(scope.into()), ..self }
     }
 
     /// A change of who can reach the data, by a client or by a node.
@@ -41,7 +53,7 @@ impl Audit {
         action: &'static str,
         object: impl FnOnce(&Reply) -> Option<String> + Send + 'static,
     ) -> Audit {
-        Audit { part, action, object: Box::new(object), is_routine_for_nodes: false }
+        Audit { part, action, object: Box::new(object), is_routine_for_nodes: false, subject: None }
     }
 
     pub fn routine_for_nodes(self) -> Audit {
@@ -50,9 +62,17 @@ impl Audit {
 }
 
 impl Execution<'_> {
+    /// Chooses the part for a line. Call it before the command, which may drop its subject.
+    pub fn classify(&self, audit: Audit) -> Result<Audit, StateError> {
+        Ok(match &audit.subject {
+            Some(scope) if self.is_disposable(scope)? => Audit { part: AuditPart::Clones, ..audit },
+            _ => audit,
+        })
+    }
+
     /// Adds the line of an executed command, if it has one.
     pub fn audit(&mut self, audit: Option<Audit>, reply: &Reply) -> Result<(), StateError> {
-        let Some(Audit { part, action, object, is_routine_for_nodes }) = audit else {
+        let Some(Audit { part, action, object, is_routine_for_nodes, .. }) = audit else {
             return Ok(());
         };
         let Some(object) = object(reply) else { return Ok(()) };
@@ -60,13 +80,17 @@ impl Execution<'_> {
         if client.is_empty() && is_routine_for_nodes {
             return Ok(());
         }
-        match self.state.counters.audited[part as usize] >= AUDIT_ENTRIES_MAX {
-            true => {
-                if let Some((oldest, _)) = rows::audit(part).first(&self.transaction)? {
-                    self.transaction.delete(&Key::Audit(part, oldest));
-                }
+        let counters = &mut self.state.counters;
+        if counters.audited[part as usize] < AUDIT_ENTRIES_MAX {
+            counters.audited[part as usize] += 1;
+        } else {
+            // A search from the start would have to skip all deleted rows.
+            let trimmed_to = &mut counters.audit_trimmed_to[part as usize];
+            let kept = rows::audit(part).starting_at(&Key::Audit(part, *trimmed_to));
+            if let Some((oldest, _)) = kept.first(&self.transaction)? {
+                self.transaction.delete(&Key::Audit(part, oldest));
+                *trimmed_to = oldest;
             }
-            false => self.state.counters.audited[part as usize] += 1,
         }
         let entry =
             AuditEntry { unix_ms: self.time().unix_ms, client, action: action.to_owned(), object };

@@ -26,6 +26,15 @@ pub fn require_namespace(view: &dyn View, name: &Name) -> Result<Namespace, Requ
     })
 }
 
+/// The namespace that one was cloned from; None if it is no clone, or its source was dropped.
+pub fn source_of(view: &dyn View, clone: &Namespace) -> Result<Option<Name>, StateError> {
+    let Some(source) = &clone.source else { return Ok(None) };
+    let name = Name::parse("namespace", &source.name)
+        .map_err(|failure| StateError::corrupt(format!("a namespace: {failure}")))?;
+    let row = rows::find::<Namespace>(view, &Key::Namespace(name.clone()))?;
+    Ok(row.filter(|row| row.created_index == source.created_index).map(|_| name))
+}
+
 pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEntry, RequestError> {
     rows::find(view, &Key::Collection(name.clone()))?.ok_or_else(|| {
         Failure::new(Code::CollectionNotFound, format!("there is no collection {name}")).into()

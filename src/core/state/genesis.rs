@@ -66,6 +66,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
         stored::encode(&stored::Namespace {
             created_index: GENESIS_INDEX,
             created_unix_ms: *created_unix_ms,
+            ..stored::Namespace::default()
         }),
     );
     let applied = Applied {

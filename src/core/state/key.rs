@@ -55,6 +55,7 @@ pub const CLIENT: u8 = 0x24;
 pub const AUDIT: u8 = 0x25;
 pub const ACCESS_AUDIT: u8 = 0x26;
 pub const ACCESS_TOKEN: u8 = 0x27;
+pub const CLONE_AUDIT: u8 = 0x28;
 pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
@@ -66,6 +67,8 @@ pub const PACK: u8 = 0x44;
 pub const CHUNK: u8 = 0x45;
 pub const CHUNK_LIST: u8 = 0x46;
 pub const UNREFERENCED: u8 = 0x47;
+pub const DEADLINE: u8 = 0x50;
+pub const DUE: u8 = 0x51;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -74,13 +77,18 @@ pub enum AuditPart {
     Data,
     /// Clients, tokens, nodes, the certificate authority and the clock.
     Access,
+    /// The creation of clones, and what happens to those that are soon thrown away.
+    Clones,
 }
 
 impl AuditPart {
+    pub const ALL: [AuditPart; 3] = [AuditPart::Data, AuditPart::Access, AuditPart::Clones];
+
     pub fn tag(self) -> u8 {
         match self {
             AuditPart::Data => AUDIT,
             AuditPart::Access => ACCESS_AUDIT,
+            AuditPart::Clones => CLONE_AUDIT,
         }
     }
 }
@@ -131,6 +139,9 @@ pub enum Key {
     Slot(CollectionName),
     /// The last merge into a layer that took several entries.
     Merge(LayerId),
+    Deadline(Expiring),
+    /// The deadlines again, ordered by their monotonic time.
+    Due(u64, Expiring),
     Remote(Name),
     Link(Scope),
     /// By namespace.
@@ -188,6 +199,32 @@ pub enum Key {
     },
     /// A millisecond in which entries were committed, by the monotonic clock.
     Time(u64),
+}
+
+/// What ends at a deadline.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Expiring {
+    Collection(CollectionId),
+    Namespace(Name),
+}
+
+impl Expiring {
+    /// The tags are those of the rows that end.
+    fn encode(&self) -> Vec<u8> {
+        match self {
+            Expiring::Collection(id) => tagged(COLLECTION, &[&id.to_be_bytes()]),
+            Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Expiring> {
+        let (tag, rest) = bytes.split_first()?;
+        match *tag {
+            COLLECTION => number(rest).map(Expiring::Collection),
+            NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
+            _ => None,
+        }
+    }
 }
 
 /// The owner of a retention reference.
@@ -277,6 +314,8 @@ impl Key {
             }
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
+            Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
+            Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
             Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
             Key::Remote(name) => tagged(REMOTE, &[name.as_str().as_bytes()]),
             Key::Link(Scope { namespace, name }) => {
@@ -472,12 +511,24 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         }
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
+        DEADLINE => Expiring::decode(rest).map(Key::Deadline),
+        DUE => {
+            let (ms, owner) = rest.split_first_chunk::<8>()?;
+            Some(Key::Due(u64::from_be_bytes(*ms), Expiring::decode(owner)?))
+        }
         QUOTA => name("namespace", rest).map(Key::Quota),
         REMOTE => name("remote", rest).map(Key::Remote),
         LINK => Some(Key::Link(match rest.strip_suffix(&[0]) {
             Some(namespace) => (&name("namespace", namespace)?).into(),
             None => (&collection_name(rest)?).into(),
         })),
+        _ => decode_meta_of_cluster(*tag, rest),
+    }
+}
+
+/// The rows of nodes, clients and files.
+fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
+    match tag {
         NODE => number(rest).map(NodeId).map(Key::Node),
         REMOVED_NODE => number(rest).map(NodeId).map(Key::RemovedNode),
         PIN => number(rest).map(NodeId).map(Key::Pin),
@@ -487,6 +538,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             .map(|(client, id)| Key::AccessToken(client, TokenId(id.to_be_bytes()))),
         AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Data, index)),
         ACCESS_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Access, index)),
+        CLONE_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Clones, index)),
         SESSION => number(rest).map(Key::Session),
         KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),
         KEY_ORDER => {

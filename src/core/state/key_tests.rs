@@ -58,6 +58,10 @@ fn any_key() -> impl Strategy<Value = Key> {
         any::<u64>().prop_map(|index| Key::Audit(AuditPart::Access, index)),
         (collection_name(), any::<[u8; 8]>())
             .prop_map(|(name, id)| Key::AccessToken(name.name, TokenId(id))),
+        number().prop_map(|index| Key::Audit(AuditPart::Clones, index)),
+        number().prop_map(|id| Key::Deadline(Expiring::Collection(id))),
+        (number(), collection_name())
+            .prop_map(|(ms, name)| Key::Due(ms, Expiring::Namespace(name.name))),
         number().prop_map(Key::Session),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),
         (collection_name(), number())

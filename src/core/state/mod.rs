@@ -32,6 +32,7 @@ mod collections;
 mod commands;
 mod commits;
 mod cuts;
+mod deadlines;
 mod digest;
 pub mod epochs;
 mod error;

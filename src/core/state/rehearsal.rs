@@ -33,6 +33,7 @@ pub fn rehearse(
         Rehearsed::MaterializeCollection(request) => request.into(),
         Rehearsed::DropCollection(request) => request.into(),
         Rehearsed::DropNamespace(request) => request.into(),
+        Rehearsed::SetTtl(request) => request.into(),
         Rehearsed::DropTag(request) => request.into(),
         Rehearsed::CloseLease(request) => request.into(),
         Rehearsed::DropSlot(request) => request.into(),

@@ -75,7 +75,7 @@ impl KeyRange {
         view: &'a dyn View,
         take: F,
     ) -> impl Iterator<Item = Result<T, StateError>> + use<'a, T, F> {
-        let mut cursor = view.cursor(self.family);
+        let mut cursor = view.cursor_before(self.family, &self.end);
         cursor.seek(&self.start);
         let (end, mut has_failed) = (self.end.clone(), false);
         iter::from_fn(move || {
@@ -228,6 +228,11 @@ pub fn cuts(layer: LayerId) -> Table<Index, stored::Cut> {
 pub fn events() -> Table<(Index, CollectionId), stored::CollectionEvent> {
     let take = fields!(Key::Event { index, collection_id } => (index, collection_id));
     Table::new(Family::Meta, vec![key::EVENT], take)
+}
+
+/// The earliest first.
+pub fn deadlines() -> Table<key::Expiring, stored::Deadline> {
+    Table::new(Family::Meta, vec![key::DUE], fields!(Key::Due(_, owner) => owner))
 }
 
 pub fn slots() -> Table<CollectionName, stored::Slot> {

@@ -113,6 +113,7 @@ const COLLECTIONS: &[Row] = &[
     ("UndropCollection", Client, Administration),
     ("CloneCollection", Client, Administration),
     ("CloneNamespace", Client, Administration),
+    ("SetTtl", Client, Administration),
     ("MaterializeCollection", Client, Administration),
     ("MeasureSpace", Client, Nothing),
     ("MeasureUsage", Client, Nothing),

@@ -7,14 +7,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{CollectionEntry, Commit, Counts, Layer, LayerRef, Origin};
+use crate::codec::stored::{
+    CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, SourceNamespace,
+};
 use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
 use crate::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Moment, Name,
     RegisteredClient, Reply, Right, SettingsChange, ShownTime,
 };
 
-use super::updated_settings;
+use super::{Disposal, updated_settings};
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, name_in};
 use crate::state::commits::{index_at, oldest_commit};
@@ -53,11 +55,12 @@ impl Execution<'_> {
         target: &Name,
         moment: &Moment,
     ) -> Result<Reply, RequestError> {
-        catalog::require_namespace(&self.transaction, source)?;
+        let created_index = catalog::require_namespace(&self.transaction, source)?.created_index;
         let index = self.moment_index(moment)?;
         let sources = self.sources(source, index, *moment == Moment::Now)?;
         self.require_capacity(sources.len() as u64)?;
-        self.create_namespace(target)?;
+        let origin = SourceNamespace { name: source.to_string(), created_index, cloned_to: index };
+        self.add_namespace(target, Some(origin))?;
         for source in &sources {
             let name = CollectionName { namespace: target.clone(), name: source.name.name.clone() };
             self.make_clone(source, &name, &SettingsChange::default())?;
@@ -224,10 +227,22 @@ impl Execution<'_> {
         &mut self,
         name: &CollectionName,
         dependants: Dependants,
+        disposal: Disposal,
     ) -> Result<Reply, RequestError> {
+        let dropped = self.drop_with_dependants(name, dependants)?;
+        let count = dropped.len() as u64;
+        self.dispose_of(dropped, disposal)?;
+        Ok(Reply::Collections { count, index: self.index() })
+    }
+
+    /// Returns the ids of all that it has dropped.
+    pub(super) fn drop_with_dependants(
+        &mut self,
+        name: &CollectionName,
+        dependants: Dependants,
+    ) -> Result<Vec<CollectionId>, RequestError> {
         let mut to_drop = vec![(name.clone(), self.collection(name)?)];
         let mut seen = BTreeSet::from([to_drop[0].1.collection_id]);
-        let mut count = 0;
         while let Some((name, entry)) = to_drop.pop() {
             let clones = match dependants {
                 Dependants::Detach => BTreeMap::new(),
@@ -249,9 +264,8 @@ impl Execution<'_> {
             self.require_may_finish(&name, &name.namespace)?;
             require_thawed(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;
-            count += 1;
         }
-        Ok(Reply::Collections { count, index: self.index() })
+        Ok(seen.into_iter().collect())
     }
 }
 

@@ -8,6 +8,7 @@
 //! Decoding has already checked lengths and names in commands.
 
 mod clones;
+mod disposal;
 mod drafts;
 mod materialize;
 mod merge;
@@ -16,6 +17,7 @@ mod retention;
 use crate::codec::stored::{
     AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
     Descriptor, Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings,
+    SourceNamespace,
 };
 use crate::limits::{
     COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGES_PER_LAYER_MAX,
@@ -30,16 +32,25 @@ use super::catalog;
 use super::cuts::require_thawed;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
-use super::key::Key;
+use super::key::{Expiring, Key};
 use super::rows;
 use super::write::change_bytes;
 
+pub use disposal::Disposal;
 pub use drafts::{draft_name, right_to_finish};
 pub use materialize::next_step;
 pub use merge::describe_merge;
 
 impl Execution<'_> {
     pub fn create_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {
+        self.add_namespace(name, None)
+    }
+
+    fn add_namespace(
+        &mut self,
+        name: &Name,
+        source: Option<SourceNamespace>,
+    ) -> Result<Reply, RequestError> {
         let key = Key::Namespace(name.clone());
         if self.find::<Namespace>(&key)?.is_some() {
             let message = format!("namespace {name} exists already");
@@ -48,14 +59,15 @@ impl Execution<'_> {
         if self.state.counters.namespaces >= NAMESPACES_MAX as u64 {
             return Err(limit_reached("namespaces", NAMESPACES_MAX as u64).into());
         }
-        let row = Namespace { created_index: self.index(), created_unix_ms: self.time().unix_ms };
+        let (created_index, created_unix_ms) = (self.index(), self.time().unix_ms);
+        let row = Namespace { created_index, created_unix_ms, source, guests: Vec::new() };
         self.transaction.put(&key, &row);
         self.state.counters.namespaces += 1;
         Ok(Reply::Done)
     }
 
     pub fn drop_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {
-        catalog::require_namespace(&self.transaction, name)?;
+        let row = catalog::require_namespace(&self.transaction, name)?;
         if rows::collections(Some(name)).first(&self.transaction)?.is_some() {
             let message = format!("namespace {name} has collections");
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
@@ -64,7 +76,9 @@ impl Execution<'_> {
         self.set_file_store(name, "")?;
         self.remove_slots(|namespace, _| namespace == name)?;
         self.transaction.delete(&Key::Namespace(name.clone()));
+        self.set_deadline(Expiring::Namespace(name.clone()), None)?;
         decrement("namespaces", &mut self.state.counters.namespaces)?;
+        self.dismiss_guests(name, &row)?;
         Ok(Reply::Done)
     }
 
@@ -120,6 +134,8 @@ impl Execution<'_> {
         self.move_link(from, Some(to))?;
         self.transaction.delete(&Key::Collection(from.clone()));
         self.put_name(to, &entry)?;
+        // A clone that takes the place of its source must not vanish later.
+        self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
         Ok(Reply::Done)
     }
 
@@ -153,6 +169,7 @@ impl Execution<'_> {
         self.transaction.put(&dropped, &AtIndex { index });
         self.close_layer(layer)?;
         self.move_link(name, None)?;
+        self.set_deadline(Expiring::Collection(collection_id), None)?;
         decrement("collections", &mut self.state.counters.collections)
     }
 
@@ -357,7 +374,7 @@ impl Execution<'_> {
         let is_empty = layer.is_some_and(|layer| {
             layer.below.is_empty() && layer.stored.first_write == 0 && layer.changes.trimmed_to == 0
         });
-        self.transaction.put(&key, &CollectionEvent { before, after, is_empty });
+        self.transaction.put(&key, &CollectionEvent { before, after, is_empty, is_purged: false });
         Ok(())
     }
 

@@ -49,10 +49,7 @@ impl Execution<'_> {
                 "{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones, tags and leases"
             );
             return Err(Failure::new(Code::LimitReached, message)
-                .hint(
-                    "drop some that are no longer needed; a dropped clone counts until its \
-                     retention period has passed",
-                )
+                .hint("drop some that are no longer needed")
                 .into());
         }
         self.retain_readable(layer, Commit { index, time }, owner)?;

@@ -35,7 +35,7 @@ pub fn create_draft(request: v1::CreateDraftRequest) -> Result<Plan, DecodeError
     Ok(Rules::needs(Right::Write, &source.namespace)
         .stores_data()
         .metered()
-        .audit(Audit::data("create draft", &source))
+        .audit(Audit::new_clone("create draft", &source))
         .call(move |execution| execution.create_draft(&source)))
 }
 

@@ -1,12 +1,18 @@
 //! Commands on namespaces and collections. `collections.proto` explains their fields.
 
+use std::collections::BTreeMap;
+
 use super::{Plan, Rules, enumerated};
+use crate::limits::{GUESTS_MAX, TTL_MS_MAX};
 use crate::proto::{
     DecodeError, collection_from, invalid, moment_from, namespace_from, settings_from, v1,
 };
 use crate::state::audit::Audit;
-use crate::state::collections::right_to_finish;
-use crate::types::{CloneCollection, Dependants, Right, SettingsChange, ShownSize};
+use crate::state::collections::{Disposal, right_to_finish};
+use crate::types::{
+    CloneCollection, Dependants, Failure, Name, Right, Scope, SettingsChange, ShownDuration,
+    ShownSize,
+};
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
     let name = namespace_from(&request.name)?;
@@ -18,20 +24,69 @@ pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, Dec
 
 pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeError> {
     let name = namespace_from(&request.name)?;
-    Ok(Rules::needs(Right::Own, &name)
-        .audit(Audit::data("drop namespace", &name))
-        .call(move |execution| execution.drop_namespace(&name)))
+    let v1::DropNamespaceRequest { recursive, purge, .. } = request;
+    let (action, disposal) = match (recursive, purge) {
+        (false, false) => ("drop namespace", None),
+        (true, false) => ("drop namespace recursively", Some(Disposal::Keep)),
+        (true, true) => ("purge namespace", Some(Disposal::Purge)),
+        (false, true) => return Err(invalid("the purge of a namespace needs `recursive`").into()),
+    };
+    let rules = Rules::needs(Right::Own, &name).audit(Audit::data(action, &name).within(&name));
+    Ok(rules.call(move |execution| match disposal {
+        None => execution.drop_namespace(&name),
+        Some(disposal) => execution.drop_namespace_recursively(&name, disposal),
+    }))
 }
 
 pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, DecodeError> {
     let source = namespace_from(&request.source)?;
     let target = namespace_from(&request.target)?;
     let moment = moment_from(request.moment)?;
+    let (ttl_ms, guests) = (ttl_from(request.ttl_ms)?, guests_from(&request.grants)?);
+    let shared = request.grants.iter().map(|grant| format!(" for {grant}")).collect::<String>();
     Ok(Rules::needs(Right::Read, &source)
         .and_needs(Right::Own, &target)
         .stores_data()
-        .audit(Audit::data("clone namespace", format!("{source} to {target}")))
-        .call(move |execution| execution.clone_namespace(&source, &target, &moment)))
+        .audit(Audit::new_clone("clone namespace", format!("{source} to {target}{shared}")))
+        .call(move |execution| {
+            let reply = execution.clone_namespace(&source, &target, &moment)?;
+            execution.set_ttl(&(&target).into(), ttl_ms)?;
+            execution.invite(&target, &guests)?;
+            Ok(reply)
+        }))
+}
+
+pub fn set_ttl(request: v1::SetTtlRequest) -> Result<Plan, DecodeError> {
+    let (scope, ttl_ms): (Scope, _) = (request.scope.parse()?, ttl_from(request.ttl_ms)?);
+    let shown = ttl_ms.map_or("none".to_owned(), |ms| ShownDuration(ms).to_string());
+    Ok(Rules::needs(Right::Own, &scope.namespace)
+        .audit(Audit::data("set ttl", format!("{scope} to {shown}")).within(scope.clone()))
+        .call(move |execution| execution.set_ttl(&scope, ttl_ms)))
+}
+
+fn ttl_from(ttl_ms: u64) -> Result<Option<u64>, Failure> {
+    if ttl_ms > TTL_MS_MAX {
+        return Err(invalid(format!(
+            "a clone expires after at most {}",
+            ShownDuration(TTL_MS_MAX)
+        )));
+    }
+    Ok((ttl_ms > 0).then_some(ttl_ms))
+}
+
+fn guests_from(grants: &[String]) -> Result<Vec<(Name, Right)>, Failure> {
+    if grants.len() > GUESTS_MAX {
+        return Err(invalid(format!("a clone gives rights to at most {GUESTS_MAX} clients")));
+    }
+    let mut guests = BTreeMap::new();
+    for grant in grants {
+        let malformed = || invalid("a grant for a clone is CLIENT=RIGHT, like app=write");
+        let (client, right) = grant.split_once('=').ok_or_else(malformed)?;
+        if guests.insert(Name::parse("client", client)?, right.parse()?).is_some() {
+            return Err(invalid(format!("two grants concern the client {client}")));
+        }
+    }
+    Ok(guests.into_iter().collect())
 }
 
 pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
@@ -47,7 +102,7 @@ pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, D
     let settings = settings_from(request.settings)?;
     Ok(Rules::needs(Right::Own, &name.namespace)
         .stores_data()
-        .audit(Audit::data("create collection", &name))
+        .audit(Audit::data("create collection", &name).within(&name.namespace))
         .call(move |execution| execution.create_collection(&name, &settings)))
 }
 
@@ -58,7 +113,7 @@ pub fn configure_collection(request: v1::ConfigureCollectionRequest) -> Result<P
         return Err(invalid("the request has no settings to change").into());
     }
     Ok(Rules::needs(Right::Own, &name.namespace)
-        .audit(Audit::data("configure collection", &name))
+        .audit(Audit::data("configure collection", &name).within(&name.namespace))
         .call(move |execution| execution.configure_collection(&name, &settings)))
 }
 
@@ -74,26 +129,30 @@ pub fn rename_collection(request: v1::RenameCollectionRequest) -> Result<Plan, D
 pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let dependants: Dependants = enumerated("dependants", request.dependants)?;
+    let (action, disposal) = match request.purge {
+        true => ("purge collection", Disposal::Purge),
+        false => ("drop collection", Disposal::Keep),
+    };
     // Only an owner decides what happens to clones. The effect checks whose draft it is.
     let right = if dependants == Dependants::Refuse { right_to_finish(&name) } else { Right::Own };
     Ok(Rules::needs(right, &name.namespace)
         .stores_data_if(dependants == Dependants::Materialize)
-        .audit(Audit::data("drop collection", &name))
-        .call(move |execution| execution.drop_collection(&name, dependants)))
+        .audit(Audit::data(action, &name).within(&name))
+        .call(move |execution| execution.drop_collection(&name, dependants, disposal)))
 }
 
 pub fn undrop_collection(request: v1::UndropCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let collection_id = (request.collection_id > 0).then_some(request.collection_id);
     Ok(Rules::needs(Right::Own, &name.namespace)
-        .audit(Audit::data("undrop collection", &name))
+        .audit(Audit::data("undrop collection", &name).within(&name.namespace))
         .call(move |execution| execution.undrop_collection(&name, collection_id)))
 }
 
 pub fn truncate_collection(request: v1::TruncateCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     Ok(Rules::needs(Right::Own, &name.namespace)
-        .audit(Audit::data("truncate collection", &name))
+        .audit(Audit::data("truncate collection", &name).within(&name.namespace))
         .call(move |execution| execution.truncate_collection(&name)))
 }
 
@@ -104,11 +163,17 @@ pub fn clone_collection(request: v1::CloneCollectionRequest) -> Result<Plan, Dec
         target: collection_from(request.target)?,
         settings: settings_from(request.settings)?,
     };
+    let ttl_ms = ttl_from(request.ttl_ms)?;
+    let object = format!("{} to {}", clone.source, clone.target);
     Ok(Rules::needs(Right::Read, &clone.source.namespace)
         .and_needs(Right::Own, &clone.target.namespace)
         .stores_data()
-        .audit(Audit::data("clone collection", format!("{} to {}", clone.source, clone.target)))
-        .call(move |execution| execution.clone_collection(&clone)))
+        .audit(Audit::new_clone("clone collection", object))
+        .call(move |execution| {
+            let reply = execution.clone_collection(&clone)?;
+            execution.set_ttl(&(&clone.target).into(), ttl_ms)?;
+            Ok(reply)
+        }))
 }
 
 pub fn materialize_collection(
@@ -118,6 +183,6 @@ pub fn materialize_collection(
     let wanted = !request.cancel;
     Ok(Rules::needs(Right::Own, &name.namespace)
         .stores_data_if(wanted)
-        .audit(Audit::data("materialize collection", &name))
+        .audit(Audit::data("materialize collection", &name).within(&name.namespace))
         .call(move |execution| execution.materialize(&name, wanted)))
 }

@@ -2,7 +2,9 @@
 
 use super::{Plan, Rules};
 use crate::proto::DecodeError;
-use crate::proto::internal::v1::{AdvanceLayer, CopyBelow, EndCopy, Purge, TrimChanges, TrimTimes};
+use crate::proto::internal::v1::{
+    AdvanceLayer, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
+};
 
 pub fn purge(step: Purge) -> Result<Plan, DecodeError> {
     Ok(Rules::admin().call(move |execution| execution.purge(&step)))
@@ -33,4 +35,8 @@ pub fn advance_layer(step: AdvanceLayer) -> Result<Plan, DecodeError> {
         .stores_data_if(!step.is_disk_full)
         .overdraws_quota()
         .call(move |execution| execution.advance_layer(&step)))
+}
+
+pub fn expire(_: Expire) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(|execution| execution.expire()))
 }

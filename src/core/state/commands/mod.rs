@@ -58,6 +58,7 @@ commands! {
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
     DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;
     CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
+    SetTtl(v1::SetTtlRequest) => collections::set_ttl;
     SetQuota(v1::SetQuotaRequest) => collections::set_quota;
     CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
@@ -99,6 +100,7 @@ commands! {
     CopyBelow(internal::CopyBelow) => gc::copy_below;
     EndCopy(internal::EndCopy) => gc::end_copy;
     AdvanceLayer(internal::AdvanceLayer) => gc::advance_layer;
+    Expire(internal::Expire) => gc::expire;
 
     CreateClient(internal::CreateClient) => clients::create_client;
     UpdateClient(internal::UpdateClient) => clients::update_client;

@@ -22,7 +22,7 @@ pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError
     let range = DeleteRange::try_from(request)?;
     let object = shown_range(&range.collection, &range.start, &range.end);
     Ok(Rules::needs(Right::Own, &range.collection.namespace)
-        .audit(Audit::data("delete range", object))
+        .audit(Audit::data("delete range", object).within(&range.collection.namespace))
         .call(move |execution| execution.delete_range(&range)))
 }
 

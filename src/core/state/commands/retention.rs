@@ -13,7 +13,10 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
         moment: moment_from(request.moment)?,
     };
     Ok(Rules::needs(Right::Own, &tag.collection.namespace)
-        .audit(Audit::data("create tag", format!("{}@{}", tag.collection, tag.tag)))
+        .audit(
+            Audit::data("create tag", format!("{}@{}", tag.collection, tag.tag))
+                .within(&tag.collection.namespace),
+        )
         .call(move |execution| execution.create_tag(&tag)))
 }
 
@@ -21,7 +24,7 @@ pub fn drop_tag(request: v1::DropTagRequest) -> Result<Plan, DecodeError> {
     let collection = collection_from(request.collection)?;
     let tag = Name::parse("tag", &request.tag)?;
     Ok(Rules::needs(Right::Own, &collection.namespace)
-        .audit(Audit::data("drop tag", format!("{collection}@{tag}")))
+        .audit(Audit::data("drop tag", format!("{collection}@{tag}")).within(&collection.namespace))
         .call(move |execution| execution.drop_tag(&collection, &tag)))
 }
 

@@ -26,6 +26,7 @@ use ratoon_api::files::{ChunkRef, chunks_of};
 use super::apply::Execution;
 use super::catalog;
 use super::clients::client_not_found;
+use super::collections::Disposal;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 
@@ -89,7 +90,7 @@ impl Execution<'_> {
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
         for name in super::read::collection_names(&self.transaction, &namespace)? {
-            self.drop_collection(&name, Dependants::Refuse)?;
+            self.drop_collection(&name, Dependants::Refuse, Disposal::Keep)?;
         }
         self.drop_namespace(&namespace)?;
         Ok(())

@@ -24,11 +24,12 @@ use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy, version_row, versions_of};
 use super::read::lookup::Lookup;
+use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
-use super::write::earliest;
+use super::write::{change_bytes, earliest};
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 pub use planner::{Planner, Step, StepSizes};
@@ -82,6 +83,25 @@ impl Execution<'_> {
             self.end_pass(purge.layer, layer, &pass, &deletions)?;
         }
         Ok(removed.reply(has_ended))
+    }
+
+    /// Does all steps for a layer at once, if it is dead and they fit the budget.
+    pub fn remove_if_small(
+        &mut self,
+        id: LayerId,
+        layer: &Layer,
+        budget: &mut ScanBudget,
+    ) -> Result<(), RequestError> {
+        let changes = layer.changes.bytes / change_bytes(b"");
+        let rows = (1 + layer.stored.versions + changes) as usize;
+        let cost = ScanBudget { rows, bytes: layer.stored.bytes };
+        let fits = cost.rows <= budget.rows && cost.bytes <= budget.bytes;
+        if fits && is_dead(&self.transaction, id, layer)? {
+            *budget = budget.minus(cost);
+            self.trim_changes(id, Index::MAX)?;
+            self.purge(&Purge { layer: id, ..Purge::default() })?;
+        }
+        Ok(())
     }
 
     fn decide(

@@ -27,10 +27,11 @@ use crate::types::{Command, Index, LayerId, Purge, Request};
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::proto::internal::v1::{AdvanceLayer, TrimChanges, TrimTimes};
+use crate::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
 use crate::state::cuts::cut_at;
+use crate::state::deadlines;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::lookup::Lookup;
@@ -173,6 +174,9 @@ impl Planner {
     fn plan(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
         if inspector.has_ended_lease()? {
             return Ok(Some(Step::Time));
+        }
+        if !deadlines::due(inspector.view, inspector.now)?.is_empty() {
+            return Ok(Some(Step::Collect(Command::Expire(Expire {}))));
         }
         if let Some((id, left @ 1..)) = self.advancing.take()
             && let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))?

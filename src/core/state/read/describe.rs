@@ -13,11 +13,11 @@ use crate::types::{
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read_view::ReadView;
-use super::time;
+use super::{expires_unix_ms, time};
 use crate::state::catalog::{self, current_name};
 use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::Key;
+use crate::state::key::{Expiring, Key};
 use crate::state::rows::{self, Table};
 
 /// About a tenth of a second.
@@ -250,6 +250,7 @@ fn collection(
         origin: descriptor.origin.map(|from| origin(view, from)).transpose()?,
         gc_horizon_index: gc_horizon.index,
         gc_horizon_unix_ms: gc_horizon.time.unix_ms,
+        expires_unix_ms: expires_unix_ms(view, Expiring::Collection(collection_id))?,
     })
 }
 

@@ -30,10 +30,11 @@ use crate::types::{
     Pin, Record, RegisteredClient, TokenId,
 };
 
+use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
-use super::key::{AuditPart, Key};
-use super::rows;
+use super::key::{AuditPart, Expiring, Key};
 use super::tokens::usable_tokens;
+use super::{catalog, rows};
 use crate::types::validate_key;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
@@ -113,7 +114,7 @@ pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
 /// One page of the audit, with the entries after an index.
 pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, StateError> {
     let mut entries = Vec::new();
-    for part in [AuditPart::Data, AuditPart::Access] {
+    for part in AuditPart::ALL {
         let table = rows::audit(part).starting_at(&Key::Audit(part, after.saturating_add(1)));
         for row in table.rows(view).take(AUDIT_PAGE_MAX) {
             let (index, stored::AuditEntry { unix_ms, client, action, object }) = row?;
@@ -153,13 +154,22 @@ pub fn created_unix_ms(view: &dyn View) -> Result<u64, StateError> {
 
 /// Without their quotas, because counting one reads all its collections.
 pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError> {
-    let info = |(name, row): (Name, stored::Namespace)| v1::Namespace {
-        name: name.to_string(),
-        created_index: row.created_index,
-        created_unix_ms: row.created_unix_ms,
-        quota: None,
-    };
-    rows::namespaces().rows(view).map(|row| row.map(info)).collect()
+    let described = rows::namespaces().rows(view).map(|row| {
+        let (name, row) = row?;
+        Ok(v1::Namespace {
+            name: name.to_string(),
+            created_index: row.created_index,
+            created_unix_ms: row.created_unix_ms,
+            quota: None,
+            source: catalog::source_of(view, &row)?.map(|source| source.to_string()),
+            expires_unix_ms: expires_unix_ms(view, Expiring::Namespace(name))?,
+        })
+    });
+    described.collect()
+}
+
+fn expires_unix_ms(view: &dyn View, owner: Expiring) -> Result<Option<u64>, StateError> {
+    deadline_of(view, &owner)?.map(|end| Ok(end.unix_at(time(view)?))).transpose()
 }
 
 pub fn collection_names(

@@ -7,7 +7,9 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use ratoon_core::files::FILE_TYPE;
 use ratoon_core::proto::v1::{self, condition};
-use ratoon_core::types::{BearerToken, CollectionName, Consistency, Moment, Name, SessionSequence};
+use ratoon_core::types::{
+    BearerToken, CollectionName, Consistency, Moment, Name, Scope, SessionSequence,
+};
 
 use super::Api;
 use super::json::parse_moment;
@@ -92,6 +94,13 @@ impl Call {
         let name =
             CollectionName { namespace: self.name("namespace")?, name: self.name("collection")? };
         Ok(Some((&name).into()))
+    }
+
+    /// For a handler that serves the route of a namespace, and that of a collection.
+    pub fn scope(&self) -> Handled<Scope> {
+        let has_collection = self.parameters.iter().any(|(known, _)| *known == "collection");
+        let name = has_collection.then(|| self.name("collection")).transpose()?;
+        Ok(Scope { namespace: self.name("namespace")?, name })
     }
 
     pub fn header(&self, header: Header) -> Handled<Option<&str>> {

@@ -37,8 +37,23 @@ pub(super) async fn create_namespace(call: Call, _: NoQuery, (): ()) -> Handled<
     Ok(Json(Changed { index: created.get_ref().index }))
 }
 
-pub(super) async fn drop_namespace(call: Call, _: NoQuery, (): ()) -> Handled<Json<Changed>> {
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct DropNamespaceQuery {
+    /// Drop its collections, too. Their clones in other namespaces keep their records.
+    recursive: bool,
+    /// With `recursive`: free their space at once. They cannot be restored.
+    purge: bool,
+}
+
+pub(super) async fn drop_namespace(
+    call: Call,
+    query: DropNamespaceQuery,
+    (): (),
+) -> Handled<Json<Changed>> {
     let request = v1::DropNamespaceRequest {
+        recursive: query.recursive,
+        purge: query.purge,
         name: call.name("namespace")?.to_string(),
         session: call.session()?,
     };
@@ -58,6 +73,8 @@ pub(super) struct Collection {
     history_ms: Option<u64>,
     /// The source of a clone, if it exists and the client may read it.
     source: Option<String>,
+    /// When a clone is purged; null: never.
+    expires_unix_ms: Option<u64>,
 }
 
 impl From<v1::Collection> for Collection {
@@ -69,6 +86,7 @@ impl From<v1::Collection> for Collection {
             records: (!collection.inexact).then_some(collection.records),
             history_ms: collection.settings.and_then(|settings| settings.history_ms),
             source: collection.origin.and_then(|origin| origin.name).as_ref().map(full_name),
+            expires_unix_ms: collection.expires_unix_ms,
         }
     }
 }
@@ -144,6 +162,9 @@ pub(super) async fn create(call: Call, query: CreateQuery, (): ()) -> Handled<Js
 pub(super) struct DropQuery {
     /// What happens to its clones. Without this, a collection with clones is not dropped.
     clones: Option<Clones>,
+    /// Free its space at once. It cannot be restored.
+    #[serde(default)]
+    purge: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -165,6 +186,7 @@ pub(super) async fn drop(call: Call, query: DropQuery, (): ()) -> Handled<Json<C
         collection: call.collection()?,
         session: call.session()?,
         dependants: dependants.into(),
+        purge: query.purge,
     };
     let dropped = call.services().collections.drop_collection(call.request(request)).await?;
     Ok(Json(Changed { index: dropped.get_ref().index }))
@@ -175,8 +197,32 @@ pub(super) async fn drop(call: Call, query: DropQuery, (): ()) -> Handled<Json<C
 pub(super) struct CloneQuery {
     /// The name of the clone, which must be free: `NAMESPACE/NAME` for a collection, `NAMESPACE` for a namespace.
     to: String,
-    /// Clone an earlier moment: a log index, a time, `-10m`, or a tag of the collection.
+    /// Clone an earlier moment: a log index, a time, `-10m`, or a tag.
     at: Option<String>,
+    /// Purge the clone after this time, like `2h`.
+    ttl: Option<String>,
+    /// Only for a namespace: rights of other clients in the clone, like `app=write,report=read`.
+    grants: Option<String>,
+}
+
+/// 0: never.
+fn ttl_ms(ttl: Option<&str>) -> Handled<u64> {
+    let ttl = ttl.filter(|ttl| *ttl != "never").map(parse::duration).transpose();
+    Ok(ttl.map_err(invalid_duration)?.map_or(0, parse::milliseconds))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TtlQuery {
+    /// The time from now on, like `2h`; or `never`.
+    ttl: String,
+}
+
+pub(super) async fn set_ttl(call: Call, query: TtlQuery, (): ()) -> Handled<Json<Changed>> {
+    let (scope, ttl_ms) = (call.scope()?.to_string(), ttl_ms(Some(&query.ttl))?);
+    let request = v1::SetTtlRequest { scope, ttl_ms, session: call.session()? };
+    let changed = call.services().collections.set_ttl(call.request(request)).await?;
+    Ok(Json(Changed { index: changed.get_ref().index }))
 }
 
 pub(super) async fn clone_collection(
@@ -184,7 +230,11 @@ pub(super) async fn clone_collection(
     query: CloneQuery,
     (): (),
 ) -> Handled<Json<Changed>> {
+    if query.grants.is_some() {
+        return Err(Problem::invalid("a right concerns a whole namespace", "clone the namespace"));
+    }
     let request = v1::CloneCollectionRequest {
+        ttl_ms: ttl_ms(query.ttl.as_deref())?,
         source: call.collection()?,
         moment: call.moment(query.at.as_deref()).await?,
         target: Some((&query.to.parse::<CollectionName>()?).into()),
@@ -201,6 +251,8 @@ pub(super) async fn clone_namespace(
     (): (),
 ) -> Handled<Json<Changed>> {
     let request = v1::CloneNamespaceRequest {
+        ttl_ms: ttl_ms(query.ttl.as_deref())?,
+        grants: query.grants.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         source: call.name("namespace")?.to_string(),
         target: Name::parse("namespace", &query.to)?.to_string(),
         moment: call.moment(query.at.as_deref()).await?,

@@ -51,7 +51,7 @@ fn collections() -> Vec<Route> {
         Route::new("PUT /v1/namespaces/{namespace}", "Collections/CreateNamespace", collections::create_namespace)
             .named("createNamespace", "Create a namespace.").headers(ONCE),
         Route::new("DELETE /v1/namespaces/{namespace}", "Collections/DropNamespace", collections::drop_namespace)
-            .named("dropNamespace", "Drop an empty namespace.").headers(ONCE),
+            .named("dropNamespace", "Drop a namespace.").headers(ONCE),
         Route::new("GET /v1/collections", "Collections/ListCollections", collections::list)
             .named("listCollections", "One page of the collections."),
         Route::new("GET /v1/collections/{namespace}/{collection}", "Collections/DescribeCollection", collections::describe)
@@ -64,6 +64,10 @@ fn collections() -> Vec<Route> {
             .named("cloneCollection", "Clone a collection, in constant time.").headers(ONCE),
         Route::new("POST /v1/clone/{namespace}", "Collections/CloneNamespace", collections::clone_namespace)
             .named("cloneNamespace", "Clone all collections of a namespace at one moment.").headers(ONCE),
+        Route::new("PUT /v1/expiry/{namespace}/{collection}", "Collections/SetTtl", collections::set_ttl)
+            .named("expireCollection", "Change when a cloned collection expires.").headers(ONCE),
+        Route::new("PUT /v1/expiry/{namespace}", "Collections/SetTtl", collections::set_ttl)
+            .named("expireNamespace", "Change when a cloned namespace expires.").headers(ONCE),
         Route::new("GET /v1/tags/{namespace}/{collection}", "Collections/ListTags", collections::list_tags)
             .named("listTags", "List the tags of a collection."),
         Route::new("PUT /v1/tags/{namespace}/{collection}/{tag}", "Collections/CreateTag", collections::create_tag)

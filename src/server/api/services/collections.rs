@@ -78,6 +78,7 @@ fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
 impl Collections for CollectionsService {
     commands! {
         set_quota: SetQuotaRequest => SetQuotaResponse;
+        set_ttl: SetTtlRequest => SetTtlResponse;
         create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
         drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
@@ -111,6 +112,7 @@ impl Collections for CollectionsService {
             let mut namespaces = read::list_namespaces(state.view.as_ref())?;
             namespaces.retain(|namespace| may_read(client, &namespace.name));
             for namespace in &mut namespaces {
+                namespace.source.take_if(|source| !may_read(client, source));
                 namespace.quota =
                     read::quota_of(&*state.view, &Name::parse("namespace", &namespace.name)?)?;
             }

@@ -162,7 +162,7 @@ impl Reader<'_> {
         let FeedEvent { kind, index, .. } = span.opening;
         let is_empty = kind == Kind::Drop || index == span.until;
         let is_superseded = self.is_latest && !span.is_current;
-        if is_empty || is_superseded {
+        if is_empty || is_superseded || span.is_purged {
             return Ok(None);
         }
         let layer = rows::find::<Layer>(self.view, &Key::Layer(span.layer))?;

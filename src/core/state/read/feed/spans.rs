@@ -35,13 +35,15 @@ pub struct Span {
     pub until: Index,
     /// The collection is still in the scope, with this layer.
     pub is_current: bool,
+    /// The collection was purged later, so its records are not reported.
+    pub is_purged: bool,
 }
 
 impl Span {
     fn new(collection_id: CollectionId, index: Index, kind: Kind, place: &Placement) -> Span {
         let collection = place.name.clone();
         let opening = FeedEvent { kind, index, collection_id, collection, ..FeedEvent::default() };
-        Span { opening, layer: place.layer, until: Index::MAX, is_current: false }
+        Span { opening, layer: place.layer, until: Index::MAX, is_current: false, is_purged: false }
     }
 
     /// An event for a record of this span's collection.
@@ -80,7 +82,7 @@ impl Spans {
         let mut event_rows = 0;
         let events = rows::events().starting_at(&Key::Event { index: from, collection_id: 0 });
         for row in events.rows(view) {
-            let ((index, id), CollectionEvent { before, after, is_empty }) = row?;
+            let ((index, id), CollectionEvent { before, after, is_empty, is_purged }) = row?;
             event_rows += 1;
             // The `scope_id` of a namespace is 0.
             let is_watched = cursor.scope_id == 0 || cursor.scope_id == id;
@@ -95,6 +97,9 @@ impl Spans {
             let earlier = before.iter().map(|before| first_span(id, before));
             let of_collection = spans.entry(id).or_insert_with(|| earlier.collect());
             append(of_collection, Span::new(id, index, kind, place));
+            if is_purged {
+                of_collection.iter_mut().for_each(|span| span.is_purged = true);
+            }
         }
         for (id, place) in current_places(view, scope, cursor)? {
             let all = spans.entry(id).or_insert_with(|| vec![first_span(id, &place)]);

@@ -1,0 +1,249 @@
+//! Clones that are thrown away: their time to live, the rights of their guests, and the *purge*.
+//!
+//! A dropped collection keeps its history, so that it can be restored. A purged one does not. The entry
+//! of the purge also deletes its rows if they are few, so that the collector need not keep up with a
+//! test suite.
+
+use crate::codec::stored::{CollectionEvent, Layer, Namespace};
+use crate::limits::{
+    CLONES_PER_COMMAND_MAX, GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, GRANTS_MAX,
+    RETENTIONS_PER_LAYER_MAX,
+};
+use crate::types::{
+    Code, CollectionId, Dependants, Failure, LayerId, Name, RegisteredClient, Reply, Right, Scope,
+};
+
+use crate::state::apply::Execution;
+use crate::state::clients::client_not_found;
+use crate::state::deadlines::deadline_of;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Expiring, Key, RetainedBy};
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::{catalog, rows};
+
+/// A clone without a time to live counts as disposable until it has this age.
+const YOUNG_MS: u64 = 24 * 3_600_000;
+/// From this number of retention references on, a layer's dropped clones make room for new ones.
+const CROWDED_RETENTIONS: u64 = RETENTIONS_PER_LAYER_MAX / 2;
+const EVICTED_CLONES_MAX: usize = 100;
+
+/// What a drop leaves of a collection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Disposal {
+    /// It can be restored as long as its history lasts.
+    Keep,
+    Purge,
+}
+
+/// A collection or a namespace that was made by a clone.
+struct Cloned {
+    owner: Expiring,
+    created_unix_ms: u64,
+}
+
+impl Execution<'_> {
+    /// Drops a namespace with its collections. Their clones in other namespaces keep their records.
+    pub fn drop_namespace_recursively(
+        &mut self,
+        name: &Name,
+        disposal: Disposal,
+    ) -> Result<Reply, RequestError> {
+        let listed = rows::collections(Some(name)).rows(&self.transaction);
+        let listed: Vec<_> = listed.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
+        if listed.len() > CLONES_PER_COMMAND_MAX {
+            let message = format!("{name} has more than {CLONES_PER_COMMAND_MAX} collections");
+            return Err(Failure::new(Code::LimitReached, message).hint("drop some first").into());
+        }
+        let mut dropped = Vec::new();
+        for (collection, _) in listed {
+            dropped.extend(self.drop_with_dependants(&collection, Dependants::Detach)?);
+        }
+        self.dispose_of(dropped, disposal)?;
+        self.drop_namespace(name)
+    }
+
+    /// Call it with the collections that this entry has dropped.
+    pub(super) fn dispose_of(
+        &mut self,
+        mut dropped: Vec<CollectionId>,
+        disposal: Disposal,
+    ) -> Result<(), RequestError> {
+        let mut budget = ScanBudget { rows: GARBAGE_STEP_ROWS_MAX, bytes: GARBAGE_STEP_BYTES_MAX };
+        if disposal == Disposal::Keep {
+            return dropped.into_iter().try_for_each(|id| self.evict_siblings(id, &mut budget));
+        }
+        // A clone has a higher id than its source, which it retains until it is gone.
+        dropped.sort_unstable();
+        for collection_id in dropped.into_iter().rev() {
+            let key = Key::Event { index: self.index(), collection_id };
+            let event: CollectionEvent = rows::required(&self.transaction, &key)?;
+            self.transaction.put(&key, &CollectionEvent { is_purged: true, ..event });
+            self.purge_dropped(collection_id, &mut budget)?;
+        }
+        Ok(())
+    }
+
+    fn purge_dropped(
+        &mut self,
+        id: CollectionId,
+        budget: &mut ScanBudget,
+    ) -> Result<(), RequestError> {
+        // Tags keep the earlier layers of a collection until its last one is gone.
+        for layer_id in catalog::layers_of(&self.transaction, id)?.into_iter().rev() {
+            let Some(mut layer) = self.find::<Layer>(&Key::Layer(layer_id))? else { continue };
+            if layer.is_being_removed() {
+                continue;
+            }
+            // The horizon must not move during a pass, so the pass begins anew.
+            if layer.pass.take().is_some() {
+                layer.stored.superseded = layer.stored.versions;
+            }
+            layer.settings.history_ms = 0;
+            layer.gc_horizon = self.commit();
+            self.transaction.put(&Key::Layer(layer_id), &layer);
+            self.remove_if_small(layer_id, &layer, budget)?;
+        }
+        Ok(())
+    }
+
+    /// Purges the oldest dropped clones of each crowded layer that a dropped collection reads. Otherwise
+    /// what is gone would keep the source from getting new clones and tags.
+    fn evict_siblings(
+        &mut self,
+        id: CollectionId,
+        budget: &mut ScanBudget,
+    ) -> Result<(), RequestError> {
+        // An earlier eviction of this entry may have removed it.
+        let Some(first) = self.find::<Layer>(&Key::Layer(id))? else { return Ok(()) };
+        for below in first.below {
+            let source = self.find::<Layer>(&Key::Layer(below.layer))?;
+            if source.is_some_and(|source| source.retentions >= CROWDED_RETENTIONS) {
+                for clone in self.oldest_dropped_clones(below.layer)? {
+                    self.purge_dropped(clone, budget)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn oldest_dropped_clones(&self, source: LayerId) -> Result<Vec<CollectionId>, StateError> {
+        let mut found = Vec::new();
+        for row in rows::retentions(source).rows(&self.transaction) {
+            let ((_, RetainedBy::Layer(clone)), _) = row? else { continue };
+            let clone = self.layer(clone)?;
+            let is_restorable = clone.closed_at.is_some() && !clone.is_out_of_history();
+            if is_restorable && self.descriptor(clone.collection_id)?.dropped {
+                found.push(clone.collection_id);
+            }
+            if found.len() == EVICTED_CLONES_MAX {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Sets the time to live of a clone. None: it stays.
+    pub fn set_ttl(&mut self, scope: &Scope, ttl_ms: Option<u64>) -> Result<Reply, RequestError> {
+        let clone = self.as_clone(scope)?.ok_or_else(|| {
+            Failure::new(Code::InvalidArgument, format!("{scope} is not a clone"))
+                .hint("only clones expire")
+        })?;
+        self.set_deadline(clone.owner, ttl_ms)?;
+        Ok(Reply::Done)
+    }
+
+    /// Returns the name that the clone had.
+    pub fn purge_expired(&mut self, clone: &Expiring) -> Result<Scope, RequestError> {
+        match clone {
+            Expiring::Namespace(name) => {
+                self.drop_namespace_recursively(name, Disposal::Purge)?;
+                Ok(name.into())
+            }
+            Expiring::Collection(id) => {
+                let name = catalog::name_in(&self.descriptor(*id)?)?;
+                self.drop_collection(&name, Dependants::Detach, Disposal::Purge)?;
+                Ok((&name).into())
+            }
+        }
+    }
+
+    fn as_clone(&self, scope: &Scope) -> Result<Option<Cloned>, RequestError> {
+        let Some(name) = scope.collection() else {
+            let row = catalog::require_namespace(&self.transaction, &scope.namespace)?;
+            let owner = Expiring::Namespace(scope.namespace.clone());
+            return Ok(row.source.map(|_| Cloned { owner, created_unix_ms: row.created_unix_ms }));
+        };
+        let id = self.collection(&name)?.collection_id;
+        let descriptor = self.descriptor(id)?;
+        let created_unix_ms = descriptor.created.time.unix_ms;
+        Ok(descriptor.origin.map(|_| Cloned { owner: Expiring::Collection(id), created_unix_ms }))
+    }
+
+    /// Whether a scope, or its namespace, is a clone that is young or has a time to live.
+    pub fn is_disposable(&self, scope: &Scope) -> Result<bool, StateError> {
+        for scope in [&Scope::from(&scope.namespace), scope] {
+            let clone = match self.as_clone(scope) {
+                Ok(Some(clone)) => clone,
+                Err(RequestError::State(error)) => return Err(error),
+                // It is no clone, or does not exist.
+                Ok(None) | Err(_) => continue,
+            };
+            let is_young = self.time().unix_ms < clone.created_unix_ms + YOUNG_MS;
+            if is_young || deadline_of(&self.transaction, &clone.owner)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Gives clients rights in a namespace until it is dropped. Nothing may be refused after this, because
+    /// the register of clients is not rolled back.
+    pub fn invite(
+        &mut self,
+        namespace: &Name,
+        guests: &[(Name, Right)],
+    ) -> Result<(), RequestError> {
+        let mut changed = Vec::new();
+        for (name, right) in guests {
+            let known =
+                self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
+            // A grant that an administrator has given for this name stays as it is.
+            if known.grants.admin || known.grants.namespaces.contains_key(namespace) {
+                known.require(namespace, *right)?;
+                continue;
+            }
+            if known.grants.to_texts().len() >= GRANTS_MAX {
+                let message = format!("the client {name} has its limit of {GRANTS_MAX} grants");
+                let hint =
+                    "an administrator can give it one grant for many namespaces, like pr-*=write";
+                return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+            }
+            let mut client = RegisteredClient::clone(known);
+            client.grants.namespaces.insert(namespace.clone(), *right);
+            changed.push(client);
+        }
+        if !changed.is_empty() {
+            let row = catalog::require_namespace(&self.transaction, namespace)?;
+            let guests = changed.iter().map(|client| client.name.to_string()).collect();
+            self.transaction.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
+        }
+        changed.into_iter().for_each(|client| self.store_client(client));
+        Ok(())
+    }
+
+    /// Takes back what `invite` has given.
+    pub(super) fn dismiss_guests(
+        &mut self,
+        namespace: &Name,
+        row: &Namespace,
+    ) -> Result<(), Failure> {
+        for guest in &row.guests {
+            if let Some(known) = self.state.register.clients.get(&Name::parse("client", guest)?) {
+                let mut client = RegisteredClient::clone(known);
+                client.grants.namespaces.remove(namespace);
+                self.store_client(client);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Things that end by themselves: clones with a time to live.
+//!
+//! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
+//! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
+
+use crate::codec::stored::{CommitTime, Deadline, RunningTime};
+use crate::kv::View;
+use crate::types::Reply;
+
+use super::apply::Execution;
+use super::audit::Audit;
+use super::error::{RequestError, StateError};
+use super::key::{AuditPart, Expiring, Key};
+use super::rows;
+
+/// Each may be a namespace with many collections.
+const EXPIRED_PER_ENTRY_MAX: usize = 16;
+/// A clone cannot be dropped while it is the target of a merge, or has a link.
+const RETRY_MS: u64 = 60_000;
+
+pub fn deadline_of(view: &dyn View, owner: &Expiring) -> Result<Option<RunningTime>, StateError> {
+    Ok(rows::find(view, &Key::Deadline(owner.clone()))?.map(|Deadline(end)| end))
+}
+
+/// What the next `Expire` ends.
+pub fn due(view: &dyn View, now: CommitTime) -> Result<Vec<Expiring>, StateError> {
+    let mut due = Vec::new();
+    for row in rows::deadlines().rows(view).take(EXPIRED_PER_ENTRY_MAX) {
+        let (owner, Deadline(end)) = row?;
+        due.extend(end.has_passed(now).then_some(owner));
+    }
+    Ok(due)
+}
+
+impl Execution<'_> {
+    /// Replaces the deadline of an owner. None: it never ends.
+    pub fn set_deadline(
+        &mut self,
+        owner: Expiring,
+        after_ms: Option<u64>,
+    ) -> Result<(), StateError> {
+        if let Some(old) = deadline_of(&self.transaction, &owner)? {
+            self.transaction.delete(&Key::Due(old.ms, owner.clone()));
+            self.transaction.delete(&Key::Deadline(owner.clone()));
+        }
+        if let Some(end) = after_ms.map(|ms| self.time().deadline(ms)) {
+            self.transaction.put(&Key::Due(end.ms, owner.clone()), &Deadline(end));
+            self.transaction.put(&Key::Deadline(owner), &Deadline(end));
+        }
+        Ok(())
+    }
+
+    pub fn expire(&mut self) -> Result<Reply, RequestError> {
+        let mut purged = Vec::new();
+        for owner in due(&self.transaction, self.time())? {
+            let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
+            match self.purge_expired(&owner) {
+                Ok(scope) => purged.push(scope.to_string()),
+                Err(RequestError::State(error)) => return Err(error.into()),
+                Err(_refusal) => {
+                    self.transaction.roll_back(savepoint);
+                    self.state.counters = counters;
+                    self.set_deadline(owner, Some(RETRY_MS))?;
+                }
+            }
+        }
+        let names = (!purged.is_empty()).then(|| purged.join(", "));
+        let audit = Audit::by_reply(AuditPart::Clones, "expire clone", |_| names);
+        self.audit(Some(audit), &Reply::Done)?;
+        Ok(Reply::Done)
+    }
+}
