@@ -239,17 +239,33 @@ impl Connection {
         self.call(move |client| async move { client.create_namespace(&namespace(&name)?).await })
     }
 
-    fn drop_namespace(&self, name: String) -> Call {
-        self.call(move |client| async move { client.drop_namespace(&namespace(&name)?).await })
+    fn drop_namespace(&self, name: String, purges: bool) -> Call {
+        self.call(move |client| async move {
+            client.drop_namespace_recursively(&namespace(&name)?, purges).await
+        })
     }
 
-    fn clone_namespace(&self, source: String, target: String, at: MomentArgument) -> Call {
+    fn clone_namespace(
+        &self,
+        source: String,
+        target: String,
+        at: MomentArgument,
+        ttl_ms: Option<u64>,
+        grants: Vec<String>,
+    ) -> Call {
         self.call(move |client| async move {
+            let (source, target, ttl) =
+                (namespace(&source)?, namespace(&target)?, ttl_ms.map(Duration::from_millis));
             Ok(client
-                .clone_namespace(&namespace(&source)?, &namespace(&target)?, &at.parse()?)
+                .clone_namespace_with(&source, &target, &at.parse()?, ttl, &grants)
                 .await?
                 .index)
         })
+    }
+
+    fn set_ttl(&self, scope: String, ttl_ms: Option<u64>) -> Call {
+        let ttl = ttl_ms.map(Duration::from_millis);
+        self.call(move |client| async move { client.set_ttl(&scope.parse()?, ttl).await })
     }
 
     fn collections(&self, name: String) -> Call {
@@ -266,25 +282,27 @@ impl Connection {
         })
     }
 
-    fn drop_collection(&self, collection: &str, detaches_clones: bool) -> Call {
+    fn drop_collection(&self, collection: &str, detaches_clones: bool, purges: bool) -> Call {
         let dependants = if detaches_clones { Dependants::Detach } else { Dependants::Refuse };
         self.call_on(collection, move |client, name| async move {
-            client.drop_collection_with(&name, dependants).await
+            match purges {
+                true => client.purge_collection(&name, dependants).await,
+                false => client.drop_collection_with(&name, dependants).await,
+            }
         })
     }
 
-    fn clone_collection(&self, collection: &str, target: String, at: MomentArgument) -> Call {
+    fn clone_collection(
+        &self,
+        collection: &str,
+        target: String,
+        at: MomentArgument,
+        ttl_ms: Option<u64>,
+    ) -> Call {
         self.call_on(collection, move |client, source| async move {
             let (moment, settings) = (at.parse()?, SettingsChange::default());
-            client
-                .clone_collection(&CloneCollection {
-                    source,
-                    moment,
-                    target: target.parse()?,
-                    settings,
-                })
-                .await
-                .map(drop)
+            let clone = CloneCollection { source, moment, target: target.parse()?, settings };
+            client.clone_collection_with(&clone, ttl_ms.map(Duration::from_millis)).await.map(drop)
         })
     }
 

@@ -6,7 +6,7 @@ import os
 import random
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
@@ -118,22 +118,40 @@ class AsyncClient:
             await run(self._connection.native.create_namespace(name))
         return self.using(name)
 
-    async def drop_namespace(self, name: str) -> None:
-        """Drops a namespace with all its collections, one by one. Their clones in other namespaces remain."""
-        dropped = self.using(name)
-        for collection in await dropped.collections():
-            await dropped[collection].drop(detach_clones=True)
-        await run(self._connection.native.drop_namespace(name))
+    async def drop_namespace(self, name: str, *, purge: bool = False) -> None:
+        """Drops a namespace with all its collections. Their clones in other namespaces remain.
 
-    async def clone(self, name: str | None = None, *, at: Moment | None = None) -> AsyncNamespaceClone:
+        With `purge`, they cannot be restored, and their space is freed at once.
+        """
+        await run(self._connection.native.drop_namespace(name, purge))
+
+    async def clone(
+        self,
+        name: str | None = None,
+        *,
+        at: Moment | None = None,
+        ttl: Duration | None = None,
+        grants: Mapping[str, Literal["read", "write", "own"]] | None = None,
+    ) -> AsyncNamespaceClone:
         """Clones all collections of the namespace at one moment, without copying records.
 
-        As a context manager, the clone is dropped at the end. `name` is random by default.
+        As a context manager, the clone is purged at the end.
+
+        Args:
+            name: Random by default.
+            ttl: The cluster purges the clone after this time.
+            grants: Rights of other clients in the clone, by their names. They end with it.
         """
         name = name or _unique(self.namespace)
         moment = NOW if at is None else native_moment(at)
-        await run(self._connection.native.clone_namespace(self.namespace, name, moment))
+        texts = [f"{client}={right}" for client, right in (grants or {}).items()]
+        native = self._connection.native
+        await run(native.clone_namespace(self.namespace, name, moment, optional_milliseconds(ttl), texts))
         return AsyncNamespaceClone(self._connection, name)
+
+    async def expire(self, ttl: Duration | None) -> None:
+        """Lets this cloned namespace expire after `ttl` from now on; None: never."""
+        await run(self._connection.native.set_ttl(self.namespace, optional_milliseconds(ttl)))
 
     def batch(self, guard: AsyncLock | EllipsisType = ...) -> AsyncBatch:
         """Collects writes, and executes all or none when its context ends without an exception.
@@ -148,16 +166,16 @@ class AsyncClient:
 class AsyncNamespaceClone(AsyncClient):
     """A cloned namespace."""
 
-    async def drop(self) -> None:
-        """Drops the namespace with all its collections."""
-        await self.drop_namespace(self.namespace)
+    async def drop(self, *, purge: bool = False) -> None:
+        """See `drop_namespace`."""
+        await self.drop_namespace(self.namespace, purge=purge)
 
     async def __aenter__(self) -> AsyncNamespaceClone:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         with suppress(NotFound):
-            await self.drop()
+            await self.drop(purge=True)
 
 
 class AsyncCollection(AsyncCollectionBase[V]):
@@ -173,9 +191,12 @@ class AsyncCollection(AsyncCollectionBase[V]):
             await run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
         return self
 
-    async def drop(self, *, detach_clones: bool = False) -> None:
-        """Drops the collection. If it has clones, that needs `detach_clones`; they keep their records."""
-        await run(self._native.drop_collection(self._changeable_name(), detach_clones))
+    async def drop(self, *, detach_clones: bool = False, purge: bool = False) -> None:
+        """Drops the collection. If it has clones, that needs `detach_clones`; they keep their records.
+
+        With `purge`, it cannot be restored, and its space is freed at once.
+        """
+        await run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
 
     def at(self, moment: Moment) -> AsyncCollection[V]:
         """The collection as it was: for reads, clones, tags and diffs. Those may raise `HistoryGone`."""
@@ -325,16 +346,20 @@ class AsyncCollection(AsyncCollectionBase[V]):
         lock, fence = found
         return AsyncLock(lock, fence, self._write("check", key, fence))
 
-    async def clone(self, name: str | None = None) -> AsyncClone[V]:
+    async def clone(self, name: str | None = None, *, ttl: Duration | None = None) -> AsyncClone[V]:
         """A new collection with the same records, in constant time. `name` is random by default.
 
-        As a context manager, the clone is dropped at the end.
+        The clone is purged after `ttl`, and as a context manager at the end.
         """
         namespace, _, own_name = self.name.partition("/")
         name = name or _unique(own_name)
         target = name if "/" in name else f"{namespace}/{name}"
-        await run(self._native.clone_collection(self.name, target, self._moment))
+        await run(self._native.clone_collection(self.name, target, self._moment, optional_milliseconds(ttl)))
         return AsyncClone(self._connection, target, self._codec)
+
+    async def expire(self, ttl: Duration | None) -> None:
+        """Lets this clone expire after `ttl` from now on; None: never."""
+        await run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
 
     async def diff(self, base: Location[Any] | None = None) -> AsyncIterator[Difference[V]]:
         """The records that differ from `base`, in key order. Without it: what `merge` would change."""
@@ -375,14 +400,14 @@ def _put(
 
 
 class AsyncClone(AsyncCollection[V]):
-    """A collection that is dropped when its context ends."""
+    """A collection that is purged when its context ends."""
 
     async def __aenter__(self) -> AsyncClone[V]:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         with suppress(NotFound):
-            await self.drop(detach_clones=True)
+            await self.drop(detach_clones=True, purge=True)
 
 
 class AsyncBatch:

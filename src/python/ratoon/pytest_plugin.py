@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 
@@ -41,11 +42,11 @@ def ratoon_template(ratoon_client: Client) -> Client:
 
 @pytest.fixture
 def ratoon_db(ratoon_template: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """A client whose namespace is a clone of the template. It is dropped after the test.
+    """A client whose namespace is a clone of the template. It is purged after the test, or a day after a crash.
 
     During the test, ``ratoon.connect()`` leads to this clone, too, also in child processes.
     """
-    with ratoon_template.clone() as clone:
+    with ratoon_template.clone(ttl=timedelta(days=1)) as clone:
         monkeypatch.setenv("RATOON_PROFILE", str(clone._connection.native.profile_path()))
         monkeypatch.setenv("RATOON_NAMESPACE", clone.namespace)
         yield clone

@@ -13,6 +13,7 @@ mod damage;
 mod describe;
 mod diffs;
 mod digest;
+mod disposal;
 mod drafts;
 mod entries;
 mod feeds;
