@@ -24,7 +24,8 @@ const CALLING: &str = "
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
     increment a/b k
-    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, import lines a/b --key id, export a/b out
+    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, log a/b
+    import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
     file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
     file copy a/b k a/c k, file move a/b k a/c k, file storage, file store a --nodes
@@ -102,7 +103,7 @@ const OFFLINE: &str = "recover";
 /// All other commands. None of them destroys records, files, history or backups.
 const HARMLESS: &str = "
     dev, init, start, join, status, du, console, digest, scrub, audit, completions
-    get, scan, history, watch, clone, diff, ca rotate, clock confirm
+    get, scan, history, watch, clone, diff, log, ca rotate, clock confirm
     file stat, file list, file storage, file store
     backup key, backup list, backup verify, backup forget, token create, token list, token revoke
     node list, node promote, node replace, node transfer-leader

@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 44] = [
+const JSON: [(&str, &[(&str, &str)]); 45] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -31,6 +31,7 @@ const JSON: [(&str, &[(&str, &str)]); 44] = [
     ("LayerSpace", &[]),
     ("Lease", &[("id", r#"rename = "lease""#)]),
     ("Link", &[("state", r#"serialize_with = "crate::proto::json::link_state""#)]),
+    ("LogEntry", &[("kind", r#"serialize_with = "crate::proto::json::log_kind""#)]),
     ("Namespace", &[("name", r#"rename = "namespace""#)]),
     ("NamespaceUsage", &[("used", "flatten")]),
     ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),

@@ -76,6 +76,14 @@ pub const DRAFT_AGE_MS_MAX: u64 = 24 * 3_600_000;
 pub const LEASE_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;
+/// How long the content before a merge, a reset or a replacing import stays readable.
+pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
+/// Entries in the log of one collection, without its tags; another one removes the oldest.
+pub const LOG_ENTRIES_MAX: u64 = 10_000;
+/// A page of a log has more entries only if they have the same index.
+pub const LOG_PAGE_ENTRIES: usize = 200;
+pub const MESSAGE_BYTES_MAX: usize = 4 * KIB;
+pub const AUTHOR_BYTES_MAX: usize = 255;
 
 // Garbage collection.
 

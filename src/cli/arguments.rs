@@ -9,7 +9,7 @@ use super::node_commands::{
 };
 use super::{
     access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, console,
-    delete, diff, du, export, fetch, file, get, history, import, increment, lease, mirror,
+    delete, diff, du, export, fetch, file, get, history, import, increment, lease, log, mirror,
     namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
     watch,
 };
@@ -104,6 +104,8 @@ pub enum Verb {
     Diff(diff::Arguments),
     /// Write the changes of a clone to its source.
     Merge(diff::MergeArguments),
+    /// Show who has tagged, merged, reset and imported what, and why.
+    Log(log::Arguments),
     /// Follow the changes of a collection or namespace.
     Watch(watch::Arguments),
     /// Copy a collection or namespace from another cluster, or update such a copy.
@@ -184,7 +186,7 @@ impl Verb {
             Verb::Get(_) | Verb::Scan(_) | Verb::History(_) | Verb::Export(_) | Verb::Audit(_) => {
                 true
             }
-            Verb::Watch(_) | Verb::Diff(_) | Verb::Du(_) => true,
+            Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
             Verb::File(verb) => verb.reads(),
             Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
@@ -229,6 +231,7 @@ impl Verb {
             | Verb::History(_)
             | Verb::Watch(_)
             | Verb::Diff(_)
+            | Verb::Log(_)
             | Verb::Digest
             | Verb::Scrub(_)
             | Verb::Audit(_)

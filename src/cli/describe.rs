@@ -126,6 +126,7 @@ pub fn details_text(
         ("expires", collection.expires_unix_ms.map(text::time).unwrap_or_default()),
         ("holds", holds),
         ("history", text::duration(settings.history_ms.unwrap_or_default())),
+        ("undo", text::duration(settings.undo_ms.unwrap_or_default())),
         ("values up to", text::size(settings.value_bytes_max.unwrap_or_default())),
         ("schema label", settings.schema_label.unwrap_or_default()),
         ("content type", settings.content_type.unwrap_or_default()),

@@ -238,6 +238,7 @@ impl Changes for FakeNode {
         set_slot: SetSlotRequest => SetSlotResponse;
         drop_slot: DropSlotRequest => DropSlotResponse;
         list_slots: ListSlotsRequest => ListSlotsResponse;
+        log: LogRequest => LogResponse;
         diff: DiffRequest => DiffResponse;
         merge: MergeRequest => MergeResponse;
         reset: ResetRequest => MergeResponse;
@@ -257,6 +258,13 @@ impl Changes for FakeNode {
         _: Request<v1::CreateDraftRequest>,
     ) -> Result<Response<v1::CreateDraftResponse>, Status> {
         Err(refusal(Code::DepthExceeded))
+    }
+
+    async fn log_import(
+        &self,
+        _: Request<v1::LogImportRequest>,
+    ) -> Result<Response<v1::LogImportResponse>, Status> {
+        Ok(Response::new(v1::LogImportResponse::default()))
     }
 
     async fn rehearse(

@@ -46,6 +46,7 @@ mod import;
 mod increment;
 mod jobs;
 mod lease;
+mod log;
 mod materialize;
 pub mod mirror;
 mod namespace;
@@ -295,6 +296,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Watch(arguments) => watch::run(context, arguments).await,
         Verb::Diff(arguments) => diff::run(context, arguments).await,
         Verb::Merge(arguments) => diff::merge(context, arguments).await,
+        Verb::Log(arguments) => log::run(context, arguments).await,
         Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).await,
         Verb::Push(arguments) => fetch::run_push(context, arguments).await,
         Verb::Mirror(verb) => mirror::run(context, verb).await,

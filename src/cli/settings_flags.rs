@@ -15,6 +15,10 @@ pub struct SettingsFlags {
     /// create`: 1h].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
     history: Option<Duration>,
+    /// Keep the content before a merge, a reset or a replacing import this long [default of
+    /// `collection create`: 30d].
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
+    undo: Option<Duration>,
     /// Maximum size of a value; at most 4MiB [default of `collection create`: 4MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse::byte_count)]
     value_bytes_max: Option<u64>,
@@ -28,15 +32,17 @@ pub struct SettingsFlags {
 
 impl SettingsFlags {
     pub fn change(&self) -> SettingsChange {
-        let SettingsFlags { history, value_bytes_max, schema_label, content_type } = self.clone();
-        let history_ms = history.map(parse::milliseconds);
-        SettingsChange { history_ms, value_bytes_max, schema_label, content_type }
+        let SettingsFlags { history, undo, value_bytes_max, schema_label, content_type } =
+            self.clone();
+        let [history_ms, undo_ms] = [history, undo].map(|time| time.map(parse::milliseconds));
+        SettingsChange { history_ms, undo_ms, value_bytes_max, schema_label, content_type }
     }
 
     /// Whether a collection with these settings needs no change.
     pub fn are_met_by(&self, settings: &SettingsChange) -> bool {
         let wanted = self.change();
         (wanted.history_ms.is_none() || wanted.history_ms == settings.history_ms)
+            && (wanted.undo_ms.is_none() || wanted.undo_ms == settings.undo_ms)
             && (wanted.value_bytes_max.is_none()
                 || wanted.value_bytes_max == settings.value_bytes_max)
             && (wanted.schema_label.is_none() || wanted.schema_label == settings.schema_label)

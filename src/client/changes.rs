@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, Moment, Name, OnConflict, Retry, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, Moment, Name, Note, OnConflict, Retry, Scope,
 };
 use tonic::Streaming;
 
@@ -190,6 +190,29 @@ impl Client {
             ..Default::default()
         };
         Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
+    }
+
+    /// One page of the tags, merges, resets and imports of a collection or a namespace, the newest first.
+    /// `before` is `next` of the previous page, or 0.
+    pub async fn log(&self, scope: &Scope, before: Index) -> Result<v1::LogResponse, Failure> {
+        let consistency = Some(self.consistency.into());
+        let request = v1::LogRequest { scope: scope.to_string(), before, consistency };
+        self.call(Kind::Read, request, method!(changes.log)).await
+    }
+
+    /// Adds to the log of a collection an import that has written `changed` records in batches. With
+    /// `undo_index`, the content at that earlier index stays readable. Returns the log index.
+    pub async fn log_import(
+        &self,
+        collection: &CollectionName,
+        note: Note,
+        changed: u64,
+        undo_index: Option<Index>,
+    ) -> Result<Index, Failure> {
+        let (collection, note, undo_index) =
+            (Some(collection.into()), Some(note), undo_index.unwrap_or(0));
+        let request = v1::LogImportRequest { collection, note, changed, undo_index, session: None };
+        Ok(self.write_in_session(request, method!(changes.log_import)).await?.index)
     }
 
     /// Creates a draft of a collection, and returns its name. A draft is a temporary clone for changes that

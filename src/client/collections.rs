@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name,
+    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name, Note,
     OpenLease, Scope, SettingsChange,
 };
 use ratoon_api::v1;
@@ -358,29 +359,40 @@ impl Client {
 
     /// Tags a moment of a collection, which stays readable until the tag is removed.
     pub async fn create_tag(&self, tag: &CreateTag) -> Result<v1::Tag, Failure> {
-        let request = v1::CreateTagRequest::from(tag);
+        self.create_tag_with(&tag.collection, &tag.tag, &tag.moment, Note::default()).await
+    }
+
+    /// Like [`create_tag`](Client::create_tag), with a note for the log. In a namespace, it tags all
+    /// collections at one index, or none.
+    pub async fn create_tag_with(
+        &self,
+        scope: impl Into<Scope>,
+        tag: &Name,
+        moment: &Moment,
+        note: Note,
+    ) -> Result<v1::Tag, Failure> {
+        let (collection, namespace) = scope_fields(&scope.into());
+        let (tag, moment, note) = (tag.to_string(), moment.into(), Some(note));
+        let request =
+            v1::CreateTagRequest { collection, namespace, tag, moment, note, session: None };
         let answer = self.write_in_session(request, method!(collections.create_tag)).await?;
         answer.tag.ok_or_else(|| missing("tag"))
     }
 
-    /// Removes a tag. Returns the log index.
-    pub async fn drop_tag(
-        &self,
-        collection: &CollectionName,
-        tag: &Name,
-    ) -> Result<Index, Failure> {
-        let request = v1::DropTagRequest {
-            collection: Some(collection.into()),
-            tag: tag.to_string(),
-            session: None,
-        };
+    /// Removes a tag of a collection or of a namespace. Returns the log index.
+    pub async fn drop_tag(&self, scope: impl Into<Scope>, tag: &Name) -> Result<Index, Failure> {
+        let (collection, namespace) = scope_fields(&scope.into());
+        let request =
+            v1::DropTagRequest { collection, namespace, tag: tag.to_string(), session: None };
         Ok(self.write_in_session(request, method!(collections.drop_tag)).await?.index)
     }
 
-    /// The tags of a collection, sorted by name.
-    pub async fn list_tags(&self, collection: &CollectionName) -> Result<Vec<v1::Tag>, Failure> {
+    /// The tags of a collection, or those of a whole namespace, sorted by name.
+    pub async fn list_tags(&self, scope: impl Into<Scope>) -> Result<Vec<v1::Tag>, Failure> {
+        let (collection, namespace) = scope_fields(&scope.into());
         let request = v1::ListTagsRequest {
-            collection: Some(collection.into()),
+            collection,
+            namespace,
             consistency: Some(self.consistency.into()),
         };
         Ok(self.call(Kind::Read, request, method!(collections.list_tags)).await?.tags)

@@ -72,6 +72,8 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
             ListSlots(Nothing): ListSlotsRequest::default();
             Diff(Read): DiffRequest { from: of("none"), to: name("a", "records"), ..Default::default() };
+            Log(Read): LogRequest { scope: scope(), ..Default::default() };
+            LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
             CreateDraft(Write): CreateDraftRequest { collection: of("none"), session: None };
             Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
@@ -207,9 +209,9 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             DropTag(Own): DropTagRequest {
                 collection: of("records"),
                 tag: "none".into(),
-                session: None,
+                ..Default::default()
             };
-            ListTags(Read): ListTagsRequest { collection: of("records"), consistency: None };
+            ListTags(Read): ListTagsRequest { collection: of("records"), ..Default::default() };
             OpenLease(Read): OpenLeaseRequest {
                 collection: of("records"),
                 ttl_ms,

@@ -90,7 +90,7 @@ async fn check_clones(api: &Api) {
     for (code, request) in [
         (Code::NamespaceNotFound, request("nowhere", "copy", None)),
         (Code::AlreadyExists, request("lab", "default", None)),
-        (Code::InvalidArgument, request("lab", "copy", tagged)),
+        (Code::TagNotFound, request("lab", "copy", tagged)),
     ] {
         let what = format!("{request:?}");
         refused(&what, code, collections.clone_namespace(request).await);
@@ -109,7 +109,7 @@ async fn check_tags_and_leases(api: &Api) {
     let result = collections.create_tag(tag(name("lab", "no"), "t")).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
     let (collection, tag) = (name("lab", "notes"), "none".to_owned());
-    let request = v1::DropTagRequest { collection, tag, session: None };
+    let request = v1::DropTagRequest { collection, tag, ..Default::default() };
     refused("an unknown tag", Code::TagNotFound, collections.drop_tag(request).await);
     for (ttl_ms, bytes_max) in [(0, 1), (LEASE_TTL_MS_MAX + 1, 1), (1_000, 0)] {
         let collection = name("lab", "notes");

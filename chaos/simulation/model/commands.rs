@@ -432,7 +432,8 @@ impl Reference {
             Moment::Index(index) => *index,
             Moment::Time(time) => self.index_at(*time, before)?,
             Moment::Ago(ms) => self.index_at(self.clock().unix_ms.saturating_sub(*ms), before)?,
-            Moment::Tag(_) => return Err(Code::InvalidArgument),
+            // The model tags only single collections.
+            Moment::Tag(_) => return Err(Code::TagNotFound),
         };
         let mut sources = Vec::new();
         for (collection_id, collection) in &self.collections {

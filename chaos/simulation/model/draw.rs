@@ -220,8 +220,8 @@ impl<'a> Draw<'a> {
         SettingsChange {
             history_ms: random.chance(700).then(|| *random.pick(&HISTORIES_MS)),
             value_bytes_max: random.chance(50).then(|| random.between(10, 40)),
-            schema_label: None,
             content_type,
+            ..SettingsChange::default()
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{DecodeError, v1};
 use crate::limits;
 use crate::types::{
-    Code, CollectionName, Consistency, Failure, Moment, Name, NodeId, SessionSequence,
+    Code, CollectionName, Consistency, Failure, Moment, Name, NodeId, Scope, SessionSequence,
     SettingsChange,
 };
 
@@ -96,9 +96,11 @@ pub fn session_from(message: Option<SessionSequence>) -> Result<Option<SessionSe
 /// A missing message changes nothing.
 pub fn settings_from(message: Option<SettingsChange>) -> Result<SettingsChange, Failure> {
     let change = message.unwrap_or_default();
-    if change.history_ms.is_some_and(|ms| ms > limits::HISTORY_MS_MAX) {
-        let limit = limits::HISTORY_MS_MAX;
-        return Err(invalid(format!("history_ms is over the limit of {limit}")));
+    for (what, ms) in [("history_ms", change.history_ms), ("undo_ms", change.undo_ms)] {
+        if ms.is_some_and(|ms| ms > limits::HISTORY_MS_MAX) {
+            let limit = limits::HISTORY_MS_MAX;
+            return Err(invalid(format!("{what} is over the limit of {limit}")));
+        }
     }
     if change.value_bytes_max.is_some_and(|bytes| bytes > limits::VALUE_BYTES_MAX as u64) {
         let limit = limits::VALUE_BYTES_MAX;
@@ -109,12 +111,48 @@ pub fn settings_from(message: Option<SettingsChange>) -> Result<SettingsChange, 
         ("content type", &change.content_type, limits::CONTENT_TYPE_BYTES_MAX),
     ];
     for (what, text, limit) in texts {
-        let bytes = text.as_ref().map_or(0, String::len);
-        if bytes > limit {
-            return Err(invalid(format!("the {what} has {bytes} bytes, the limit is {limit}")));
-        }
+        require_length(what, text.as_deref().unwrap_or_default(), limit)?;
     }
     Ok(change)
+}
+
+pub fn note_from(message: Option<v1::Note>) -> Result<v1::Note, Failure> {
+    let note = message.unwrap_or_default();
+    let texts = [
+        ("message", &note.message, limits::MESSAGE_BYTES_MAX),
+        ("author", &note.author, limits::AUTHOR_BYTES_MAX),
+    ];
+    for (what, text, limit) in texts {
+        require_length(what, text, limit)?;
+    }
+    Ok(note)
+}
+
+fn require_length(what: &str, text: &str, bytes_max: usize) -> Result<(), Failure> {
+    match text.len() {
+        bytes if bytes <= bytes_max => Ok(()),
+        bytes => Err(invalid(format!("the {what} has {bytes} bytes, the limit is {bytes_max}"))),
+    }
+}
+
+/// For requests that name either a collection or a namespace.
+pub fn scope_from(
+    collection: Option<v1::CollectionName>,
+    namespace: &str,
+) -> Result<Scope, Failure> {
+    match (collection, namespace) {
+        (collection, "") => Ok((&collection_from(collection)?).into()),
+        (None, namespace) => Ok((&Name::parse("namespace", namespace)?).into()),
+        (Some(_), _) => Err(invalid("the request names both a collection and a namespace")),
+    }
+}
+
+/// The inverse of `scope_from`.
+pub fn scope_fields(scope: &Scope) -> (Option<v1::CollectionName>, String) {
+    match scope.collection() {
+        Some(collection) => (Some((&collection).into()), String::new()),
+        None => (None, scope.namespace.to_string()),
+    }
 }
 
 pub fn cursor_from(cursor: Bytes) -> Result<Bytes, Failure> {

@@ -60,6 +60,17 @@ pub fn link_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S:
     serializer.serialize_str(&v1::LinkState::try_from(*state).unwrap_or_default().name())
 }
 
+pub fn log_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&v1::log_entry::Kind::try_from(*kind).unwrap_or_default().name())
+}
+
+impl v1::log_entry::Kind {
+    /// The name of the kind in lower case.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("KIND_").to_lowercase()
+    }
+}
+
 impl v1::LinkState {
     /// The name of the state in lower case.
     pub fn name(self) -> String {

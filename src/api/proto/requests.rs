@@ -57,7 +57,7 @@ impl From<&CreateTag> for v1::CreateTagRequest {
             collection: Some((&tag.collection).into()),
             tag: tag.tag.to_string(),
             moment: (&tag.moment).into(),
-            session: None,
+            ..Default::default()
         }
     }
 }

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::{CollectionName, Moment, Name};
 
 // Plain data without invariants, so the protobuf messages are used directly.
-pub use crate::v1::{CollectionSettings as SettingsChange, Dependants, LinkAction, OnConflict};
+pub use crate::v1::{
+    CollectionSettings as SettingsChange, Dependants, LinkAction, Note, OnConflict,
+};
 
 /// Creates a collection with the records that another had at a moment, without copying them.
 #[derive(Clone, PartialEq, Debug)]

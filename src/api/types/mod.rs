@@ -25,7 +25,7 @@ mod fuzz;
 pub use crate::v1::SessionSequence;
 pub use bearer::BearerToken;
 pub use collection::{
-    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, OnConflict,
+    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, Note, OnConflict,
     OpenLease, SettingsChange,
 };
 pub use condition_code::{ConditionCode, Severity};

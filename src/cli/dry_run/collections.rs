@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::{Loss, Preview, Rehearsed, refusal_of};
-use crate::address::Address;
+use crate::address::{Address, Location};
 use crate::clone::{ExpireArguments, Lifetime};
 use crate::collection::{DropArguments, SetArguments};
 use crate::context::Context;
 use crate::failure::CliError;
 use crate::{describe, materialize, namespace, parse, text};
-use ratoon_api::proto::collection_from;
+use ratoon_api::proto::{collection_from, scope_fields};
 use ratoon_api::types::{Code, Dependants, Name};
 use ratoon_api::v1;
 
@@ -50,9 +50,22 @@ pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, 
              or a clone keeps them"
         ))
     });
+    let undo_ms = found.settings.and_then(|settings| settings.undo_ms).unwrap_or_default();
+    let undo = settings.undo_ms.filter(|new_ms| *new_ms < undo_ms).map(|new_ms| {
+        let note = format!(
+            "the content before merges and imports that are older than {}",
+            text::duration(new_ms)
+        );
+        Loss::new("delete", "history", name).note(note)
+    });
     let (collection, settings) = (Some(name.into()), Some(settings));
     let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
-    Preview::of(&client, Rehearsed::ConfigureCollection(request), loss.into_iter().collect()).await
+    Preview::of(
+        &client,
+        Rehearsed::ConfigureCollection(request),
+        loss.into_iter().chain(undo).collect(),
+    )
+    .await
 }
 
 pub async fn materialize(
@@ -153,17 +166,17 @@ pub async fn drop_namespace(
 
 pub async fn drop_tag(
     context: &Context,
-    target: &Address,
+    target: &Location,
     tag: &Name,
 ) -> Result<Preview, CliError> {
-    let (client, name) = (context.client(target)?, &target.collection);
-    let tags = client.list_tags(name).await?;
+    let (client, name) = (context.client_of(target.profile.as_deref())?, &target.what);
+    let tags = client.list_tags(name.scope()).await?;
     let loss = tags.iter().find(|found| found.name == tag.as_str()).map(|found| {
         let note = format!("it keeps {} readable", describe::moment(found.index, found.unix_ms));
         Loss::new("drop", "tag", format!("{name}@{tag}")).note(note)
     });
-    let request =
-        v1::DropTagRequest { collection: Some(name.into()), tag: tag.to_string(), session: None };
+    let (collection, namespace) = scope_fields(&name.scope());
+    let request = v1::DropTagRequest { collection, namespace, tag: tag.to_string(), session: None };
     Preview::of(&client, Rehearsed::DropTag(request), loss.into_iter().collect()).await
 }
 

@@ -317,6 +317,7 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
     let name = CollectionName::parse("default", "c").unwrap();
     let target = CollectionName::parse("default", "d").unwrap();
     let settings = SettingsChange {
+        undo_ms: None,
         history_ms: Some(1),
         value_bytes_max: Some(2),
         schema_label: Some("s".into()),
@@ -710,7 +711,14 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
         ("descriptor", encode(&descriptor)),
         ("layer", encode(&layer_row())),
         ("retention", encode(&Retention { time: CommitTime::new(7) })),
-        ("tag", encode(&Tag { at: Commit { index: 1, time: CommitTime::new(2) }, layer: 3 })),
+        (
+            "tag",
+            encode(&Tag {
+                at: Commit { index: 1, time: CommitTime::new(2) },
+                layer: 3,
+                ..Tag::default()
+            }),
+        ),
         ("lease", encode(&lease)),
         ("range", encode(&RangeEnd { key: Some(b"e".to_vec()) })),
         ("open-range", encode(&RangeEnd { key: None })),
@@ -732,6 +740,7 @@ fn layer_row() -> stored::Layer {
         frozen: None,
         settings: Settings {
             history_ms: 100,
+            undo_ms: 101,
             value_bytes_max: 200,
             schema_label: "s".to_owned(),
             content_type: "t".to_owned(),

@@ -53,9 +53,9 @@ rows! {
     Quota = "quota row", 1;
     CollectionEntry = "collection row", 4;
     Descriptor = "descriptor row", 3;
-    Layer = "layer row", 6;
+    Layer = "layer row", 7;
     Retention = "retention row", 2;
-    Tag = "tag row", 2;
+    Tag = "tag row", 3;
     Lease = "lease row", 2;
     Node = "node row", 3;
     AtIndex = "index row", 1;
@@ -233,6 +233,8 @@ pub struct Descriptor {
 pub struct Settings {
     /// How long superseded versions are kept, ms.
     pub history_ms: u64,
+    /// How long the entries of its log keep the content before and after them, ms.
+    pub undo_ms: u64,
     /// Largest value.
     pub value_bytes_max: u64,
     /// For readers; may be empty.
@@ -424,11 +426,17 @@ pub struct Retention {
 }
 
 /// A named moment of a collection; collection id and tag name are the key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Tag {
     pub at: Commit,
     /// The layer that the collection wrote to at that index.
     pub layer: u64,
+    /// For a tag of the whole namespace, its index. A frozen collection shows an earlier one.
+    pub namespace_index: Option<u64>,
+    /// The client that created it; empty: a node.
+    pub client: String,
+    pub author: String,
+    pub message: String,
 }
 
 /// A moment of a collection kept readable for a client; its id is the key.

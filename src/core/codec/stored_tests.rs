@@ -183,6 +183,7 @@ fn the_encoding_of_layer_rows_is_stable() {
             closed_at: Some(40),
             settings: Settings {
                 history_ms: 100,
+                undo_ms: 101,
                 value_bytes_max: 200,
                 schema_label: "s".into(),
                 content_type: "t".into(),
@@ -227,7 +228,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 published_counts: None,
             }),
         },
-        "060c01050b060001012864c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030101040000000000",
+        "070c01050b06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030101040000000000",
         &mut Vec::new(),
     );
 }
@@ -260,8 +261,15 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
 fn the_encoding_of_retention_and_record_rows_is_stable() {
     golden(&Retention { time: CommitTime::new(7) }, "02070707", &mut Vec::new());
     golden(
-        &Tag { at: Commit { index: 1, time: CommitTime::new(2) }, layer: 3 },
-        "020102020203",
+        &Tag {
+            at: Commit { index: 1, time: CommitTime::new(2) },
+            layer: 3,
+            namespace_index: Some(4),
+            client: "a".into(),
+            author: "b".into(),
+            message: "c".into(),
+        },
+        "0301020202030104016101620163",
         &mut Vec::new(),
     );
     golden(

@@ -81,7 +81,7 @@ impl Command {
 
     pub fn drop_tag(collection: CollectionName, tag: Name) -> Command {
         let (collection, tag) = (field(collection), tag.to_string());
-        v1::DropTagRequest { collection, tag, session: None }.into()
+        v1::DropTagRequest { collection, tag, ..Default::default() }.into()
     }
 
     pub fn open_lease(lease: OpenLease) -> Command {

@@ -120,6 +120,7 @@ fn addresses_need_a_host_and_a_port() {
 fn settings_above_their_limits_are_refused() {
     let usual = SettingsChange::default;
     let at_limits = SettingsChange {
+        undo_ms: None,
         history_ms: Some(limits::HISTORY_MS_MAX),
         value_bytes_max: Some(limits::VALUE_BYTES_MAX as u64),
         schema_label: Some("x".repeat(limits::SCHEMA_LABEL_BYTES_MAX)),

@@ -11,6 +11,7 @@ use crate::codec::stored::{
     Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement,
 };
 use crate::kv::View;
+use crate::limits::CLONES_PER_COMMAND_MAX;
 use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, ShownTime,
 };
@@ -39,6 +40,29 @@ pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEn
     rows::find(view, &Key::Collection(name.clone()))?.ok_or_else(|| {
         Failure::new(Code::CollectionNotFound, format!("there is no collection {name}")).into()
     })
+}
+
+/// The collection of a scope, or those of a namespace that are not temporary, by name.
+pub fn collections_in(
+    view: &dyn View,
+    scope: &Scope,
+) -> Result<Vec<(CollectionName, CollectionEntry)>, RequestError> {
+    if let Some(name) = scope.collection() {
+        return collection(view, &name).map(|entry| vec![(name, entry)]);
+    }
+    require_namespace(view, &scope.namespace)?;
+    let all = rows::collections(Some(&scope.namespace)).rows(view);
+    let mut all: Vec<_> = all.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
+    if all.len() > CLONES_PER_COMMAND_MAX {
+        let message = format!(
+            "namespace {scope} has more than {CLONES_PER_COMMAND_MAX} collections, the limit of one command"
+        );
+        return Err(Failure::new(Code::LimitReached, message)
+            .hint("name single collections")
+            .into());
+    }
+    all.retain(|(name, _)| !name.name.is_temporary());
+    Ok(all)
 }
 
 /// Distinguishes a scope from earlier ones with its name: the id of a collection, or the index at which

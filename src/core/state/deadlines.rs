@@ -1,17 +1,18 @@
-//! Things that end by themselves: clones with a time to live.
+//! Things that end by themselves: clones with a time to live, and what the log of a collection retains.
 //!
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
 
 use crate::codec::stored::{CommitTime, Deadline, RunningTime};
 use crate::kv::View;
-use crate::types::Reply;
+use crate::types::{Dependants, Reply, Scope};
 
 use super::apply::Execution;
 use super::audit::Audit;
+use super::collections::Disposal;
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Expiring, Key};
-use super::rows;
+use super::{catalog, rows};
 
 /// Each may be a namespace with many collections.
 const EXPIRED_PER_ENTRY_MAX: usize = 16;
@@ -54,8 +55,8 @@ impl Execution<'_> {
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {
             let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
-            match self.purge_expired(&owner) {
-                Ok(scope) => purged.push(scope.to_string()),
+            match self.end(&owner) {
+                Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
                 Err(RequestError::State(error)) => return Err(error.into()),
                 Err(_refusal) => {
                     self.transaction.roll_back(savepoint);
@@ -68,5 +69,21 @@ impl Execution<'_> {
         let audit = Audit::by_reply(AuditPart::Clones, "expire clone", |_| names);
         self.audit(Some(audit), &Reply::Done)?;
         Ok(Reply::Done)
+    }
+
+    /// Returns the name of a clone that it has purged.
+    fn end(&mut self, owner: &Expiring) -> Result<Option<Scope>, RequestError> {
+        match owner {
+            Expiring::Namespace(name) => {
+                self.drop_namespace_recursively(name, Disposal::Purge)?;
+                Ok(Some(name.into()))
+            }
+            Expiring::Collection(id) => {
+                let name = catalog::name_in(&catalog::newest_descriptor(&self.transaction, *id)?)?;
+                self.drop_collection(&name, Dependants::Detach, Disposal::Purge)?;
+                Ok(Some((&name).into()))
+            }
+            Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
+        }
     }
 }

@@ -69,6 +69,7 @@ pub const CHUNK_LIST: u8 = 0x46;
 pub const UNREFERENCED: u8 = 0x47;
 pub const DEADLINE: u8 = 0x50;
 pub const DUE: u8 = 0x51;
+pub const LOG: u8 = 0x52;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -139,6 +140,11 @@ pub enum Key {
     Slot(CollectionName),
     /// The last merge into a layer that took several entries.
     Merge(LayerId),
+    /// A merge, reset or import in the log of a collection. The newest comes first.
+    Log {
+        collection_id: CollectionId,
+        index: Index,
+    },
     Deadline(Expiring),
     /// The deadlines again, ordered by their monotonic time.
     Due(u64, Expiring),
@@ -206,6 +212,8 @@ pub enum Key {
 pub enum Expiring {
     Collection(CollectionId),
     Namespace(Name),
+    /// What an entry in the log of a collection retains.
+    Undo(CollectionId, Index),
 }
 
 impl Expiring {
@@ -213,6 +221,7 @@ impl Expiring {
     fn encode(&self) -> Vec<u8> {
         match self {
             Expiring::Collection(id) => tagged(COLLECTION, &[&id.to_be_bytes()]),
+            Expiring::Undo(id, index) => tagged(LOG, &[&id.to_be_bytes(), &index.to_be_bytes()]),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -222,6 +231,7 @@ impl Expiring {
         match *tag {
             COLLECTION => number(rest).map(Expiring::Collection),
             NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
+            LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
             _ => None,
         }
     }
@@ -239,14 +249,22 @@ pub enum RetainedBy {
     Lease(u64),
     /// A running merge into this layer.
     Merge(LayerId),
+    /// The entry with this index in the log of the layer's collection.
+    Log(Index),
 }
 
 const RETAINED_BY_LAYER: u8 = 1;
 const RETAINED_BY_TAG: u8 = 2;
 const RETAINED_BY_LEASE: u8 = 3;
 const RETAINED_BY_MERGE: u8 = 4;
+const RETAINED_BY_LOG: u8 = 5;
 
 impl RetainedBy {
+    /// Whether it belongs to what the collection knows of its past, and so ends with the collection.
+    pub fn ends_with_collection(&self) -> bool {
+        matches!(self, RetainedBy::Tag { .. } | RetainedBy::Log(_))
+    }
+
     fn encode(&self) -> Vec<u8> {
         match self {
             RetainedBy::Layer(layer) => tagged(RETAINED_BY_LAYER, &[&layer.to_be_bytes()]),
@@ -254,6 +272,7 @@ impl RetainedBy {
                 tagged(RETAINED_BY_TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
             RetainedBy::Merge(layer) => tagged(RETAINED_BY_MERGE, &[&layer.to_be_bytes()]),
+            RetainedBy::Log(index) => tagged(RETAINED_BY_LOG, &[&index.to_be_bytes()]),
             RetainedBy::Lease(lease) => tagged(RETAINED_BY_LEASE, &[&lease.to_be_bytes()]),
         }
     }
@@ -267,6 +286,7 @@ impl RetainedBy {
                 Some(RetainedBy::Tag { collection_id, name })
             }
             RETAINED_BY_MERGE => number(rest).map(RetainedBy::Merge),
+            RETAINED_BY_LOG => number(rest).map(RetainedBy::Log),
             RETAINED_BY_LEASE => number(rest).map(RetainedBy::Lease),
             _ => None,
         }
@@ -314,6 +334,9 @@ impl Key {
             }
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
+            Key::Log { collection_id, index } => {
+                tagged(LOG, &[&collection_id.to_be_bytes(), &(!index).to_be_bytes()])
+            }
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
             Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
@@ -511,6 +534,8 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         }
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
+        LOG => two_numbers(rest)
+            .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),
         DEADLINE => Expiring::decode(rest).map(Key::Deadline),
         DUE => {
             let (ms, owner) = rest.split_first_chunk::<8>()?;

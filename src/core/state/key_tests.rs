@@ -25,6 +25,7 @@ fn owner() -> impl Strategy<Value = RetainedBy> {
     prop_oneof![
         number().prop_map(RetainedBy::Layer),
         number().prop_map(RetainedBy::Lease),
+        number().prop_map(RetainedBy::Log),
         (number(), collection_name())
             .prop_map(|(collection_id, name)| RetainedBy::Tag { collection_id, name: name.name }),
     ]
@@ -62,6 +63,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         number().prop_map(|id| Key::Deadline(Expiring::Collection(id))),
         (number(), collection_name())
             .prop_map(|(ms, name)| Key::Due(ms, Expiring::Namespace(name.name))),
+        (number(), number()).prop_map(|(collection_id, index)| Key::Log { collection_id, index }),
+        (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
         number().prop_map(Key::Session),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),
         (collection_name(), number())

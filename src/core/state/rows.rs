@@ -215,6 +215,12 @@ pub fn tags(collection_id: CollectionId) -> Table<Name, Tag> {
     Table::new(Family::Meta, prefix, fields!(Key::Tag { name, .. } => name))
 }
 
+/// The newest first.
+pub fn log(collection_id: CollectionId) -> Table<Index, stored::Encoded> {
+    let prefix = tagged(key::LOG, &[&collection_id.to_be_bytes()]);
+    Table::new(Family::Meta, prefix, fields!(Key::Log { index, .. } => index))
+}
+
 pub fn leases() -> Table<u64, Lease> {
     Table::new(Family::Meta, vec![key::LEASE], fields!(Key::Lease(id) => id))
 }

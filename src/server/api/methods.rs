@@ -61,6 +61,8 @@ const CHANGES: &[Row] = &[
     ("DropSlot", Client, Administration),
     ("ListSlots", Client, Nothing),
     ("Diff", Client, Nothing),
+    ("Log", Client, Nothing),
+    ("LogImport", Client, Data),
     ("CreateDraft", Client, Administration),
     ("Merge", Client, Administration),
     ("Reset", Client, Administration),

@@ -32,7 +32,7 @@ use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
 use ratoon_core::state::{files, links, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Code, CollectionName, CreateTag, Failure, LinkAction, Moment, Name, Now, Retry, Scope,
+    Code, CollectionName, Failure, LinkAction, Moment, Name, Note, Now, Retry, Scope,
 };
 
 /// Rounds in a row that may fail during a restore into a cluster.
@@ -296,11 +296,10 @@ impl Sender<'_> {
             });
             tags.sort_by_key(|tag| tag.index);
             for tag in tags {
+                let note = Note { author: tag.author, message: tag.message };
                 let tag = Name::parse("tag", &tag.name)?;
                 self.send(&source.into(), &target.into(), &Moment::Tag(tag.clone()), 0).await?;
-                self.client
-                    .create_tag(&CreateTag { collection: target.clone(), tag, moment: Moment::Now })
-                    .await?;
+                self.client.create_tag_with(target, &tag, &Moment::Now, note).await?;
             }
             self.send(
                 &source.into(),

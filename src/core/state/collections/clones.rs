@@ -13,17 +13,16 @@ use crate::codec::stored::{
 use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
 use crate::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Moment, Name,
-    RegisteredClient, Reply, Right, SettingsChange, ShownTime,
+    RegisteredClient, Reply, Right, Scope, SettingsChange,
 };
 
 use super::{Disposal, updated_settings};
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, name_in};
-use crate::state::commits::{index_at, oldest_commit};
 use crate::state::cuts::require_thawed;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::RetainedBy;
-use crate::state::read::read_view::{ReadView, moment_collected, read_view_at, resolve};
+use crate::state::read::read_view::{ReadView, index_of, moment_collected, read_view_at, resolve};
 use crate::state::rows;
 
 /// A collection at the moment of the clone.
@@ -56,7 +55,7 @@ impl Execution<'_> {
         moment: &Moment,
     ) -> Result<Reply, RequestError> {
         let created_index = catalog::require_namespace(&self.transaction, source)?.created_index;
-        let index = self.moment_index(moment)?;
+        let index = self.moment_index(&source.into(), moment)?;
         let sources = self.sources(source, index, *moment == Moment::Now)?;
         self.require_capacity(sources.len() as u64)?;
         let origin = SourceNamespace { name: source.to_string(), created_index, cloned_to: index };
@@ -69,30 +68,15 @@ impl Execution<'_> {
         Ok(Reply::Collections { count: sources.len() as u64, index })
     }
 
-    fn moment_index(&self, moment: &Moment) -> Result<Index, RequestError> {
+    /// `Now` is this entry.
+    pub(super) fn moment_index(
+        &self,
+        scope: &Scope,
+        moment: &Moment,
+    ) -> Result<Index, RequestError> {
         match self.earlier(moment)? {
             Moment::Now => Ok(self.index()),
-            Moment::Index(index) => Ok(index),
-            Moment::Ago(_) => unreachable!("`earlier` returns no durations"),
-            Moment::Time(time) => match index_at(&self.transaction, time)? {
-                Some(index) => Ok(index),
-                None => {
-                    let oldest = oldest_commit(&self.transaction)?;
-                    let message = format!(
-                        "{} is before the known history, which reaches back to {} (index {})",
-                        ShownTime(time),
-                        ShownTime(oldest.time.unix_ms),
-                        oldest.index
-                    );
-                    let failure = Failure::new(Code::BelowGcHorizon, message);
-                    Err(failure.hint("clone the namespace as of that time or later").into())
-                }
-            },
-            Moment::Tag(_) | Moment::SourceIndex(_) | Moment::Within(_) => {
-                let message = "this is a moment of one collection, not of a namespace";
-                let failure = Failure::new(Code::InvalidArgument, message);
-                Err(failure.hint("specify an index or a time instead").into())
-            }
+            moment => index_of(&self.transaction, scope, &moment),
         }
     }
 

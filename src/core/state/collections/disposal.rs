@@ -152,21 +152,6 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Returns the name that the clone had.
-    pub fn purge_expired(&mut self, clone: &Expiring) -> Result<Scope, RequestError> {
-        match clone {
-            Expiring::Namespace(name) => {
-                self.drop_namespace_recursively(name, Disposal::Purge)?;
-                Ok(name.into())
-            }
-            Expiring::Collection(id) => {
-                let name = catalog::name_in(&self.descriptor(*id)?)?;
-                self.drop_collection(&name, Dependants::Detach, Disposal::Purge)?;
-                Ok((&name).into())
-            }
-        }
-    }
-
     fn as_clone(&self, scope: &Scope) -> Result<Option<Cloned>, RequestError> {
         let Some(name) = scope.collection() else {
             let row = catalog::require_namespace(&self.transaction, &scope.namespace)?;

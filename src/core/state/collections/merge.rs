@@ -287,7 +287,7 @@ impl Execution<'_> {
             self.release(old.layer, old.at.index, owner.clone())?;
         }
         let at = Commit { index: to.index, time: retention.time };
-        self.transaction.put(&key, &Tag { at, layer: to.layer });
+        self.transaction.put(&key, &Tag { at, layer: to.layer, ..Tag::default() });
         self.retain_readable(to.layer, at, owner)
     }
 }

@@ -10,6 +10,7 @@
 mod clones;
 mod disposal;
 mod drafts;
+mod log;
 mod materialize;
 mod merge;
 mod retention;
@@ -21,7 +22,7 @@ use crate::codec::stored::{
 };
 use crate::limits::{
     COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGES_PER_LAYER_MAX,
-    VALUE_BYTES_MAX,
+    UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
 use crate::types::{
     Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
@@ -103,14 +104,18 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
         let mut row = self.layer(layer)?;
-        // The length of the history is the only setting that a mirror does not take from its source.
-        if *change != (SettingsChange { history_ms: change.history_ms, ..Default::default() }) {
+        // A mirror takes all other settings from its source.
+        let SettingsChange { history_ms, undo_ms, .. } = *change;
+        if *change != (SettingsChange { history_ms, undo_ms, ..Default::default() }) {
             require_thawed(name, &row)?;
         }
         self.put_event(collection_id, catalog::placement(&self.transaction, collection_id)?)?;
         row.settings = updated_settings(row.settings, change);
         self.transaction.put(&Key::Layer(layer), &row);
-        let Some(history_ms) = change.history_ms else { return Ok(Reply::Done) };
+        if let Some(undo_ms) = undo_ms {
+            self.shorten_undo(collection_id, undo_ms)?;
+        }
+        let Some(history_ms) = history_ms else { return Ok(Reply::Done) };
         // Truncated content is kept as long as the rest of the history.
         for older in catalog::layers_of(&self.transaction, collection_id)? {
             if older != layer
@@ -416,6 +421,7 @@ impl Execution<'_> {
 pub fn default_settings() -> Settings {
     Settings {
         history_ms: HISTORY_MS_DEFAULT,
+        undo_ms: UNDO_MS_DEFAULT,
         value_bytes_max: VALUE_BYTES_MAX as u64,
         schema_label: String::new(),
         content_type: String::new(),
@@ -425,6 +431,7 @@ pub fn default_settings() -> Settings {
 pub fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings {
     Settings {
         history_ms: change.history_ms.unwrap_or(settings.history_ms),
+        undo_ms: change.undo_ms.unwrap_or(settings.undo_ms),
         value_bytes_max: change.value_bytes_max.unwrap_or(settings.value_bytes_max),
         schema_label: change.schema_label.clone().unwrap_or(settings.schema_label),
         content_type: change.content_type.clone().unwrap_or(settings.content_type),

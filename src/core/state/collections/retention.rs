@@ -9,17 +9,19 @@
 use crate::codec::stored::{Commit, CommitTime, Layer, Lease, Retention, Tag};
 use crate::limits::{LEASES_OF_CLIENT_MAX, LEASES_OPEN_MAX, RETENTIONS_PER_LAYER_MAX};
 use crate::types::{
-    Code, CollectionId, CollectionName, CreateTag, Failure, Index, LayerId, Moment, Name,
-    OpenLease, Reply, Retry,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, Note, OpenLease,
+    Reply, Retry, Scope,
 };
 
 use super::decrement;
 use crate::state::apply::Execution;
-use crate::state::catalog::below_gc_horizon;
+use crate::state::catalog::{self, below_gc_horizon};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
 use crate::state::read::diff::merge_base_tag;
-use crate::state::read::read_view::{ReadView, readable_at, resolve, tag_row};
+use crate::state::read::read_view::{
+    ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
+};
 use crate::state::rows;
 
 impl Execution<'_> {
@@ -63,9 +65,11 @@ impl Execution<'_> {
         Commit { index, time }: Commit,
         owner: RetainedBy,
     ) -> Result<(), StateError> {
-        let mut row = self.layer(layer)?;
-        row.retentions += 1;
-        self.transaction.put(&Key::Layer(layer), &row);
+        if is_counted(&owner) {
+            let mut row = self.layer(layer)?;
+            row.retentions += 1;
+            self.transaction.put(&Key::Layer(layer), &row);
+        }
         self.transaction.put(&Key::Retention { layer, index, owner }, &Retention { time });
         Ok(())
     }
@@ -78,9 +82,12 @@ impl Execution<'_> {
         index: Index,
         owner: RetainedBy,
     ) -> Result<(), StateError> {
+        let was_counted = is_counted(&owner);
         self.transaction.delete(&Key::Retention { layer, index, owner });
         let Some(mut row) = self.find::<Layer>(&Key::Layer(layer))? else { return Ok(()) };
-        decrement("retention references", &mut row.retentions)?;
+        if was_counted {
+            decrement("retention references", &mut row.retentions)?;
+        }
         // A reference at or above the horizon retained nothing.
         if index < row.gc_horizon.index {
             row.stored.superseded += std::mem::take(&mut row.stored.retained);
@@ -93,37 +100,88 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn create_tag(&mut self, tag: &CreateTag) -> Result<Reply, RequestError> {
-        let CreateTag { collection, tag, moment } = tag;
+    /// Tags a collection, or all collections that a namespace had at the moment and still has.
+    pub fn create_tag(
+        &mut self,
+        scope: &Scope,
+        tag: &Name,
+        moment: &Moment,
+        note: Note,
+    ) -> Result<Reply, RequestError> {
         refuse_merge_base(tag)?;
-        let (collection_id, read_view) = self.own_moment(collection, moment)?;
-        let key = Key::Tag { collection_id, name: tag.clone() };
-        if let Some(Tag { at, .. }) = self.find(&key)? {
-            let Commit { index, time } = at;
-            if index == read_view.index {
-                return Ok(Reply::Moment { lease: 0, index, time_unix_ms: time.unix_ms });
-            }
-            let message = format!("{collection} has a tag {tag} already, at index {index}");
-            return Err(Failure::new(Code::AlreadyExists, message).into());
-        }
-        let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
-        let row = self.retain_read_view(&read_view, owner, collection)?;
-        self.transaction.put(&key, &row);
-        let Commit { index, time } = row.at;
-        Ok(Reply::Moment { lease: 0, index, time_unix_ms: time.unix_ms })
+        let (client, Note { author, message }) = (self.client_name().to_owned(), note);
+        let row = Tag { client, author, message, ..Tag::default() };
+        let at = match scope.collection() {
+            Some(collection) => self.tag_collection(&collection, tag, moment, row)?,
+            None => self.tag_namespace(scope, tag, moment, row)?,
+        };
+        Ok(Reply::Moment { lease: 0, index: at.index, time_unix_ms: at.time.unix_ms })
     }
 
-    pub fn drop_tag(
+    fn tag_namespace(
+        &mut self,
+        scope: &Scope,
+        tag: &Name,
+        moment: &Moment,
+        row: Tag,
+    ) -> Result<Commit, RequestError> {
+        let index = self.moment_index(scope, moment)?;
+        let moment = if *moment == Moment::Now { Moment::Now } else { Moment::Index(index) };
+        let mut newest = None;
+        for (name, entry) in catalog::collections_in(&self.transaction, scope)? {
+            if self.descriptor(entry.collection_id)?.created.index <= index {
+                let row = Tag { namespace_index: Some(index), ..row.clone() };
+                newest = newest.max(Some(self.tag_collection(&name, tag, &moment, row)?));
+            }
+        }
+        let message = format!("the namespace {scope} has no collection at that moment");
+        let newest = newest.ok_or_else(|| Failure::new(Code::CollectionNotFound, message))?;
+        Ok(Commit { index, ..newest })
+    }
+
+    /// `row` lacks only the moment. Repeating a tag has no effect.
+    fn tag_collection(
         &mut self,
         collection: &CollectionName,
         tag: &Name,
-    ) -> Result<Reply, RequestError> {
-        let collection_id = self.collection(collection)?.collection_id;
-        refuse_merge_base(tag)?;
-        let row = tag_row(&self.transaction, collection, collection_id, tag)?;
-        self.transaction.delete(&Key::Tag { collection_id, name: tag.clone() });
+        moment: &Moment,
+        row: Tag,
+    ) -> Result<Commit, RequestError> {
+        let (collection_id, read_view) = self.own_moment(collection, moment)?;
+        let key = Key::Tag { collection_id, name: tag.clone() };
+        if let Some(Tag { at, namespace_index, .. }) = self.find(&key)? {
+            let is_repeated =
+                row.namespace_index.is_none_or(|index| namespace_index == Some(index));
+            if at.index == read_view.index && is_repeated {
+                return Ok(at);
+            }
+            let message = format!("{collection} has a tag {tag} already, at index {}", at.index);
+            return Err(Failure::new(Code::AlreadyExists, message).into());
+        }
         let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
-        self.release(row.layer, row.at.index, owner)?;
+        let (layer, at) = self.retain_read_view(&read_view, owner, collection)?;
+        self.transaction.put(&key, &Tag { at, layer, ..row });
+        Ok(at)
+    }
+
+    pub fn drop_tag(&mut self, scope: &Scope, tag: &Name) -> Result<Reply, RequestError> {
+        refuse_merge_base(tag)?;
+        // This fails if there is no such tag.
+        index_of(&self.transaction, scope, &Moment::Tag(tag.clone()))?;
+        let tagged = match scope.collection() {
+            Some(name) => vec![name],
+            None => {
+                let found = namespace_tags(&self.transaction, &scope.namespace, tag)?;
+                found.into_iter().map(|(name, _)| name).collect()
+            }
+        };
+        for collection in &tagged {
+            let collection_id = self.collection(collection)?.collection_id;
+            let row = tag_row(&self.transaction, collection, collection_id, tag)?;
+            self.transaction.delete(&Key::Tag { collection_id, name: tag.clone() });
+            let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
+            self.release(row.layer, row.at.index, owner)?;
+        }
         Ok(Reply::Done)
     }
 
@@ -144,8 +202,7 @@ impl Execution<'_> {
         }
         let (collection_id, read_view) = self.own_moment(collection, moment)?;
         let id = self.index();
-        let Tag { at, layer } =
-            self.retain_read_view(&read_view, RetainedBy::Lease(id), collection)?;
+        let (layer, at) = self.retain_read_view(&read_view, RetainedBy::Lease(id), collection)?;
         let row = Lease {
             collection_id,
             index: at.index,
@@ -256,11 +313,16 @@ impl Execution<'_> {
         read_view: &ReadView,
         owner: RetainedBy,
         name: &CollectionName,
-    ) -> Result<Tag, RequestError> {
+    ) -> Result<(LayerId, Commit), RequestError> {
         let own = read_view.layers[0];
         let time = self.retain(own.layer, own.max_version, owner, name)?;
-        Ok(Tag { at: Commit { index: own.max_version, time }, layer: own.layer })
+        Ok((own.layer, Commit { index: own.max_version, time }))
     }
+}
+
+/// A log has its own limit, so that merges do not use up the clones and tags of their target.
+fn is_counted(owner: &RetainedBy) -> bool {
+    !matches!(owner, RetainedBy::Log(_))
 }
 
 fn refuse_merge_base(tag: &Name) -> Result<(), Failure> {

@@ -4,7 +4,10 @@ use super::records::shown_range;
 use super::{Plan, Rules, enumerated};
 use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::proto::internal::v1 as internal;
-use crate::proto::{DecodeError, bounds_from, collection_from, moment_from, namespace_from, v1};
+use crate::proto::v1::log_entry::Kind;
+use crate::proto::{
+    DecodeError, bounds_from, collection_from, moment_from, namespace_from, note_from, v1,
+};
 use crate::state::audit::Audit;
 use crate::state::collections::right_to_finish;
 use crate::types::{CollectionName, KeyBounds, Name, OnConflict, Right, SetSlot};
@@ -37,6 +40,18 @@ pub fn create_draft(request: v1::CreateDraftRequest) -> Result<Plan, DecodeError
         .metered()
         .audit(Audit::new_clone("create draft", &source))
         .call(move |execution| execution.create_draft(&source)))
+}
+
+pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
+    let (collection, note) = (collection_from(request.collection)?, note_from(request.note)?);
+    let (changed, undo_index) =
+        (request.changed, (request.undo_index > 0).then_some(request.undo_index));
+    Ok(Rules::needs(Right::Write, &collection.namespace).stores_data().metered().call(
+        move |execution| {
+            let entry = v1::LogEntry { changed, ..execution.log_entry(Kind::Import, note) };
+            execution.log_import(&collection, entry, undo_index)
+        },
+    ))
 }
 
 /// The effect checks the right in the target, and whose draft the clone is.

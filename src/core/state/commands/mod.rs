@@ -78,6 +78,7 @@ commands! {
     SetSlot(internal::SetSlot) => changes::set_slot;
     DropSlot(v1::DropSlotRequest) => changes::drop_slot;
     CreateDraft(v1::CreateDraftRequest) => changes::create_draft;
+    LogImport(v1::LogImportRequest) => changes::log_import;
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
     ResetRange(v1::ResetRangeRequest) => changes::reset_range;

@@ -2,30 +2,25 @@
 
 use super::{Plan, Rules};
 use crate::limits;
-use crate::proto::{DecodeError, collection_from, invalid, moment_from, v1};
+use crate::proto::{DecodeError, collection_from, invalid, moment_from, note_from, scope_from, v1};
 use crate::state::audit::Audit;
-use crate::types::{CreateTag, Failure, Name, OpenLease, Right};
+use crate::types::{Failure, Name, OpenLease, Right};
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
-    let tag = CreateTag {
-        collection: collection_from(request.collection)?,
-        tag: Name::parse("tag", &request.tag)?,
-        moment: moment_from(request.moment)?,
-    };
-    Ok(Rules::needs(Right::Own, &tag.collection.namespace)
-        .audit(
-            Audit::data("create tag", format!("{}@{}", tag.collection, tag.tag))
-                .within(&tag.collection.namespace),
-        )
-        .call(move |execution| execution.create_tag(&tag)))
+    let scope = scope_from(request.collection, &request.namespace)?;
+    let tag = Name::parse("tag", &request.tag)?;
+    let (moment, note) = (moment_from(request.moment)?, note_from(request.note)?);
+    Ok(Rules::needs(Right::Own, &scope.namespace)
+        .audit(Audit::data("create tag", format!("{scope}@{tag}")).within(&scope.namespace))
+        .call(move |execution| execution.create_tag(&scope, &tag, &moment, note)))
 }
 
 pub fn drop_tag(request: v1::DropTagRequest) -> Result<Plan, DecodeError> {
-    let collection = collection_from(request.collection)?;
+    let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
-    Ok(Rules::needs(Right::Own, &collection.namespace)
-        .audit(Audit::data("drop tag", format!("{collection}@{tag}")).within(&collection.namespace))
-        .call(move |execution| execution.drop_tag(&collection, &tag)))
+    Ok(Rules::needs(Right::Own, &scope.namespace)
+        .audit(Audit::data("drop tag", format!("{scope}@{tag}")).within(&scope.namespace))
+        .call(move |execution| execution.drop_tag(&scope, &tag)))
 }
 
 pub fn open_lease(request: v1::OpenLeaseRequest) -> Result<Plan, DecodeError> {

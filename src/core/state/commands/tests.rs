@@ -104,6 +104,7 @@ fn changes_and_links() -> Vec<Row> {
         (v1::CreateDraftRequest { collection: Some((&named("a/c")).into()), session: None }.into(), "a=write, stores, metered, Clones of clients: create draft <a/c>"),
         (Command::merge_clone(named("a/ratoon-tmp-draft-1"), OnConflict::Refuse, 0), "a=write, stores, metered, Data of clients: merge clone <a/ratoon-tmp-draft-1>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
+        (v1::LogImportRequest { collection: Some((&named("a/c")).into()), ..Default::default() }.into(), "a=write, stores, metered"),
         (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
         (v1::ResetRangeRequest { collection: Some((&named("a/c")).into()), start: "k".into(), ..Default::default() }.into(), r#"a=own, stores, metered, Data of clients: reset range <a/c from "k" to "">"#),
         (Command::set_remote(remote("r:1"), false), "admin, Access of all: set remote <r>"),

@@ -282,12 +282,12 @@ impl Execution<'_> {
         deletions.iter().for_each(|deletion| self.remove_range_deletion(id, deletion));
         self.release_all(id, &layer.below)?;
         let collection_id = layer.collection_id;
-        for (name, tag) in rows::tags(collection_id).all(&self.transaction)? {
-            if tag.layer == id {
-                let owner = RetainedBy::Tag { collection_id, name: name.clone() };
-                self.transaction.delete(&Key::Retention { layer: id, index: tag.at.index, owner });
+        // Only references that end with the collection are left.
+        for ((index, owner), _) in rows::retentions(id).all(&self.transaction)? {
+            if let RetainedBy::Tag { collection_id, name } = owner.clone() {
                 self.transaction.delete(&Key::Tag { collection_id, name });
             }
+            self.transaction.delete(&Key::Retention { layer: id, index, owner });
         }
         self.transaction.delete(&Key::Layer(id));
         if layer.changes.first_cut > 0 {
@@ -301,6 +301,9 @@ impl Execution<'_> {
         let mut is_last = true;
         for (_, descriptor) in &descriptors {
             is_last &= self.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
+        }
+        if is_last {
+            self.clear_log(collection_id)?;
         }
         for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
             if age == 0 && descriptor.layer == id {
@@ -496,14 +499,14 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
     let do_tags_count = do_tags_count(view, id, layer)?;
     for row in rows::retentions(id).rows(view) {
         let ((_, owner), _) = row?;
-        if do_tags_count || !matches!(owner, RetainedBy::Tag { .. }) {
+        if do_tags_count || !owner.ends_with_collection() {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Whether tags retain a layer. After a drop, they no longer retain the collection's last layer.
+/// Whether tags and the log retain a layer. After a drop, they no longer retain the collection's last layer.
 /// They retain its earlier layers until the collection cannot be restored.
 fn do_tags_count(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
     match descriptor_at(view, layer.collection_id, Index::MAX)? {

@@ -178,7 +178,7 @@ impl Execution<'_> {
 fn adopt_settings(layer: &mut Layer, member: &Member) -> bool {
     let change =
         member.source.as_ref().and_then(|source| source.settings.clone()).unwrap_or_default();
-    let change = SettingsChange { history_ms: None, ..change };
+    let change = SettingsChange { history_ms: None, undo_ms: None, ..change };
     let settings = updated_settings(layer.settings.clone(), &change);
     let has_changed = settings != layer.settings;
     layer.settings = settings;

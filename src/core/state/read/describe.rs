@@ -1,14 +1,16 @@
 //! Metadata of collections: settings, lineage, retention, and dropped collections. The functions
 //! return API messages, whose field `index` the caller sets.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
-use crate::codec::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings};
+use crate::codec::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
 use crate::kv::View;
 use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, SettingsChange,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, SettingsChange,
 };
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -185,14 +187,20 @@ fn dropped(
     }))
 }
 
-/// The tags of a collection, sorted by name.
-pub fn list_tags(view: &dyn View, name: &CollectionName) -> Result<Vec<v1::Tag>, RequestError> {
-    let id = catalog::collection(view, name)?.collection_id;
-    let tags = rows::tags(id).rows(view).map(|row| {
-        let (name, tag) = row?;
-        Ok(v1::Tag { name: name.to_string(), index: tag.at.index, unix_ms: tag.at.time.unix_ms })
-    });
-    tags.collect()
+/// The tags of a collection, or those that were created for a whole namespace, sorted by name.
+pub fn list_tags(view: &dyn View, scope: impl Into<Scope>) -> Result<Vec<v1::Tag>, RequestError> {
+    let (scope, mut tags) = (scope.into(), BTreeMap::new());
+    for (_, entry) in catalog::collections_in(view, &scope)? {
+        for row in rows::tags(entry.collection_id).rows(view) {
+            let (name, Tag { at, namespace_index, client, author, message, .. }) = row?;
+            let index = if scope.name.is_some() { Some(at.index) } else { namespace_index };
+            let Some(index) = index else { continue };
+            let unix_ms = at.time.unix_ms;
+            let tag = v1::Tag { name: name.to_string(), index, unix_ms, client, author, message };
+            tags.insert(name, tag);
+        }
+    }
+    Ok(tags.into_values().collect())
 }
 
 /// All leases, by id. An expired lease is listed until an entry ends it.
@@ -265,6 +273,7 @@ impl From<Settings> for SettingsChange {
     fn from(settings: Settings) -> Self {
         SettingsChange {
             history_ms: Some(settings.history_ms),
+            undo_ms: Some(settings.undo_ms),
             value_bytes_max: Some(settings.value_bytes_max),
             schema_label: Some(settings.schema_label),
             content_type: Some(settings.content_type),

@@ -7,6 +7,7 @@ pub(super) mod diff;
 mod diff_candidates;
 pub(super) mod feed;
 mod history;
+mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
 mod page_cursor;
@@ -54,6 +55,7 @@ pub use describe::{
 pub use diff::{DiffOptions, diff, merge_target};
 pub use feed::{start_watch, watch};
 pub use history::history;
+pub use log::log;
 pub use merge_iterator::ScanBudget;
 pub use scan::scan;
 pub use space::space;

@@ -11,12 +11,13 @@ use crate::codec::stored::{
     Applied, CollectionEntry, Commit, CommitTime, Layer, LayerRef, RunningTime, Tag,
 };
 use crate::kv::View;
+use crate::proto::internal::v1::LayerAt;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, ShownTime,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, Scope, ShownTime,
 };
 
 use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descriptor};
-use crate::state::commits::{index_at, time_of};
+use crate::state::commits::{index_at, oldest_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::{cuts, epochs, links, rows};
@@ -44,6 +45,11 @@ impl ReadView {
     pub fn published(id: LayerId, layer: &Layer, index: Index, time: CommitTime) -> ReadView {
         let Commit { index, time } = layer.frozen.map_or(Commit { index, time }, |it| it.cut);
         ReadView::of_layer(id, layer, index, time)
+    }
+
+    /// The form in which a view of a collection is stored. It must have a layer.
+    pub fn top(&self) -> LayerAt {
+        LayerAt { layer: self.layers[0].layer, index: self.layers[0].max_version }
     }
 
     /// Only the layers below a layer.
@@ -118,6 +124,62 @@ pub fn resolve(
         Moment::Tag(tag) => tag_row(view, name, collection_id, tag)?.at.index,
     };
     Ok((collection_id, read_view_at(view, name, collection_id, index)?))
+}
+
+/// The log index that a moment of a collection or a namespace means, whether it is still readable or not.
+pub fn index_of(view: &dyn View, scope: &Scope, moment: &Moment) -> Result<Index, RequestError> {
+    let applied: Applied = rows::required(view, &Key::Applied)?;
+    match (moment, scope.collection()) {
+        (Moment::Now, _) => Ok(applied.index),
+        (Moment::Index(index), _) => Ok(*index),
+        (Moment::Ago(ms), _) => {
+            index_of(view, scope, &Moment::Time(applied.time.unix_ms.saturating_sub(*ms)))
+        }
+        (Moment::Time(unix_ms), _) => match index_at(view, *unix_ms)? {
+            Some(index) => Ok(index),
+            None => {
+                let oldest = oldest_commit(view)?;
+                let message = format!(
+                    "{} is before the known history, which reaches back to {} (index {})",
+                    ShownTime(*unix_ms),
+                    ShownTime(oldest.time.unix_ms),
+                    oldest.index
+                );
+                Err(Failure::new(Code::BelowGcHorizon, message)
+                    .hint("name that time or a later one")
+                    .into())
+            }
+        },
+        (Moment::Tag(tag), Some(name)) => {
+            Ok(tag_row(view, &name, catalog::scope_id(view, scope)?, tag)?.at.index)
+        }
+        (Moment::Tag(tag), None) => {
+            let found = namespace_tags(view, &scope.namespace, tag)?;
+            let message = format!("the namespace {scope} has no tag {tag}");
+            let index = found.first().and_then(|(_, tag)| tag.namespace_index);
+            index.ok_or_else(|| Failure::new(Code::TagNotFound, message).into())
+        }
+        (Moment::SourceIndex(_) | Moment::Within(_), _) => {
+            let failure =
+                Failure::new(Code::InvalidArgument, "this is a moment for reads of one mirror");
+            Err(failure.hint("specify an index, a time or a tag instead").into())
+        }
+    }
+}
+
+/// The collections of a namespace that have a tag of the whole namespace, each with its row.
+pub fn namespace_tags(
+    view: &dyn View,
+    namespace: &Name,
+    tag: &Name,
+) -> Result<Vec<(CollectionName, Tag)>, RequestError> {
+    let mut found = Vec::new();
+    for (name, entry) in catalog::collections_in(view, &namespace.into())? {
+        let key = Key::Tag { collection_id: entry.collection_id, name: tag.clone() };
+        let row = rows::find::<Tag>(view, &key)?.filter(|row| row.namespace_index.is_some());
+        found.extend(row.map(|row| (name, row)));
+    }
+    Ok(found)
 }
 
 /// The content of a collection at an index. Before its creation, a clone shows the content of its

@@ -140,7 +140,7 @@ impl LayerRetention<'_> {
                     other < clone && catalog::layer(view, other)?.closed_at.is_none()
                 }
                 RetainedBy::Layer(other) => other != clone,
-                RetainedBy::Tag { .. } | RetainedBy::Lease(_) | RetainedBy::Merge(_) => true,
+                _ => true,
             };
             if is_other {
                 others.push(index);

@@ -15,6 +15,7 @@ fn describe(replica: &Replica, name: &str) -> Collection {
 fn a_clone_inherits_settings_and_lists_its_lineage() {
     let mut replica = Replica::new();
     let settings = SettingsChange {
+        undo_ms: Some(7),
         history_ms: Some(60_000),
         value_bytes_max: Some(10),
         schema_label: Some("users/1".into()),

@@ -185,8 +185,8 @@ fn readable(reference: &Replica) -> BTreeMap<LayerId, BTreeSet<Commit>> {
             RetainedBy::Tag { collection_id, .. } => {
                 do_tags_count(&alive, *layer, *collection_id).then_some(*layer)
             }
-            RetainedBy::Lease(_) | RetainedBy::Merge(_) => Some(*layer),
             RetainedBy::Layer(_) => None,
+            _ => Some(*layer),
         }));
         more.extend(alive.iter().flat_map(|top| &layers[top].below).map(|below| below.layer));
         if more == alive {
@@ -199,7 +199,7 @@ fn readable(reference: &Replica) -> BTreeMap<LayerId, BTreeSet<Commit>> {
     for (layer, owner, commit) in references {
         let counts = match owner {
             RetainedBy::Layer(clone) => alive.contains(&clone),
-            RetainedBy::Tag { .. } | RetainedBy::Lease(_) | RetainedBy::Merge(_) => true,
+            _ => true,
         };
         if counts && let Some(commits) = readable.get_mut(&layer) {
             commits.insert(commit);

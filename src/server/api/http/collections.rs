@@ -1,7 +1,7 @@
 //! Namespaces, collections, clones and tags.
 
 use ratoon_cli::{address, parse};
-use ratoon_core::proto::v1;
+use ratoon_core::proto::{scope_fields, v1};
 use ratoon_core::types::{CollectionName, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -132,19 +132,20 @@ pub(super) async fn describe(call: Call, _: NoQuery, (): ()) -> Handled<Json<Col
 pub(super) struct CreateQuery {
     /// How long earlier versions are kept, like `7d` or `0s`; by default an hour.
     history: Option<String>,
+    /// How long the content before a merge, a reset or a replacing import stays readable; by default 30 days.
+    undo: Option<String>,
     /// The content type of records that are written without one.
     content_type: Option<String>,
 }
 
 pub(super) async fn create(call: Call, query: CreateQuery, (): ()) -> Handled<Json<Changed>> {
-    let history = query
-        .history
-        .as_deref()
-        .map(parse::duration_or_none)
-        .transpose()
-        .map_err(invalid_duration)?;
+    let milliseconds = |text: &Option<String>| {
+        let duration = text.as_deref().map(parse::duration_or_none).transpose();
+        duration.map(|duration| duration.map(parse::milliseconds)).map_err(invalid_duration)
+    };
     let settings = v1::CollectionSettings {
-        history_ms: history.map(parse::milliseconds),
+        history_ms: milliseconds(&query.history)?,
+        undo_ms: milliseconds(&query.undo)?,
         content_type: query.content_type,
         ..v1::CollectionSettings::default()
     };
@@ -269,11 +270,15 @@ pub(super) struct Tag {
     /// The log index of the moment.
     index: u64,
     unix_ms: u64,
+    /// The client that created it, and what it has named as author and reason.
+    client: String,
+    author: String,
+    message: String,
 }
 
 impl From<v1::Tag> for Tag {
-    fn from(v1::Tag { name, index, unix_ms }: v1::Tag) -> Tag {
-        Tag { tag: name, index, unix_ms }
+    fn from(v1::Tag { name, index, unix_ms, client, author, message }: v1::Tag) -> Tag {
+        Tag { tag: name, index, unix_ms, client, author, message }
     }
 }
 
@@ -283,7 +288,8 @@ pub(super) struct Tags {
 }
 
 pub(super) async fn list_tags(call: Call, _: NoQuery, (): ()) -> Handled<Json<Tags>> {
-    let request = v1::ListTagsRequest { collection: call.collection()?, consistency: None };
+    let (collection, namespace) = scope_fields(&call.scope()?);
+    let request = v1::ListTagsRequest { collection, namespace, consistency: None };
     let tags =
         call.services().collections.list_tags(call.request(request)).await?.into_inner().tags;
     Ok(Json(Tags { tags: tags.into_iter().map(Tag::from).collect() }))
@@ -294,14 +300,22 @@ pub(super) async fn list_tags(call: Call, _: NoQuery, (): ()) -> Handled<Json<Ta
 pub(super) struct TagQuery {
     /// Tag an earlier moment: a log index, a time, `-10m`, or another tag.
     at: Option<String>,
+    /// Why, and who, for the log.
+    #[serde(default)]
+    message: String,
+    #[serde(default)]
+    author: String,
 }
 
 pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<Json<Tag>> {
     // A name of digits would be read as a log index.
     let tag = address::tag(call.name("tag")?.as_str())
         .map_err(|problem| Problem::invalid(problem, "choose another name"))?;
+    let (collection, namespace) = scope_fields(&call.scope()?);
     let request = v1::CreateTagRequest {
-        collection: call.collection()?,
+        collection,
+        namespace,
+        note: Some(v1::Note { message: query.message, author: query.author }),
         tag: tag.to_string(),
         moment: call.moment(query.at.as_deref()).await?,
         session: call.session()?,
@@ -311,8 +325,10 @@ pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<J
 }
 
 pub(super) async fn drop_tag(call: Call, _: NoQuery, (): ()) -> Handled<Json<Changed>> {
+    let (collection, namespace) = scope_fields(&call.scope()?);
     let request = v1::DropTagRequest {
-        collection: call.collection()?,
+        collection,
+        namespace,
         tag: call.name("tag")?.to_string(),
         session: call.session()?,
     };

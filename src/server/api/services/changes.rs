@@ -10,9 +10,10 @@ use ratoon_core::proto::{
 };
 use ratoon_core::state::read::{self, DiffOptions};
 use ratoon_core::state::{admit, draft_name, rehearse};
-use ratoon_core::types::{self, Command, Failure, Index, Reply, Right};
+use ratoon_core::types::{self, Command, Failure, Index, Reply, Right, Scope};
 use tonic::{Request, Response, Status};
 
+use super::collections::may_read;
 use super::reads::Reads;
 use super::watch::{SharedFeeds, Watcher};
 use super::{client_of, commands, execute, propose, refuse};
@@ -63,6 +64,7 @@ impl Changes for ChangesService {
 
     commands! {
         drop_slot: DropSlotRequest => DropSlotResponse;
+        log_import: LogImportRequest => LogImportResponse;
     }
 
     async fn watch(
@@ -125,6 +127,22 @@ impl Changes for ChangesService {
                     keys_only: request.keys_only,
                 };
                 Ok(read::diff(&*state.view, &options)?)
+            })
+            .await
+    }
+
+    async fn log(&self, request: Request<LogRequest>) -> Result<Response<LogResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |request, state, client| {
+                let scope: Scope = request.scope.parse()?;
+                client.require(&scope.namespace, Right::Read)?;
+                let before = if request.before == 0 { Index::MAX } else { request.before };
+                let mut page = read::log(&*state.view, &scope, before)?;
+                for entry in &mut page.entries {
+                    entry.from.take_if(|from| !may_read(client, &from.namespace));
+                }
+                Ok(LogResponse { index: state.index, ..page })
             })
             .await
     }

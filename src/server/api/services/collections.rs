@@ -1,7 +1,9 @@
 //! Namespaces and collections, tags and leases.
 
 use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, consistency_from, cursor_from, namespace_from};
+use ratoon_core::proto::{
+    collection_from, consistency_from, cursor_from, namespace_from, scope_from,
+};
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{Failure, Index, Name, RegisteredClient, Reply, Right};
 use tonic::{Request, Response, Status};
@@ -52,7 +54,7 @@ fn readable(
     Ok(name)
 }
 
-fn may_read(client: &RegisteredClient, namespace: &str) -> bool {
+pub(super) fn may_read(client: &RegisteredClient, namespace: &str) -> bool {
     client.grants.admin
         || namespace_from(namespace).is_ok_and(|namespace| client.has(&namespace, Right::Read))
 }
@@ -295,10 +297,13 @@ impl Collections for CollectionsService {
         &self,
         request: Request<CreateTagRequest>,
     ) -> Result<Response<CreateTagResponse>, Status> {
-        let name = request.get_ref().tag.clone();
+        let CreateTagRequest { tag: name, note, .. } = request.get_ref().clone();
+        let (Note { author, message }, client) =
+            (note.unwrap_or_default(), client_of(&request)?.name.to_string());
         execute(&self.handle, request, |at, reply| match reply {
             Reply::Moment { index, time_unix_ms: unix_ms, .. } => {
-                Ok(CreateTagResponse { tag: Some(Tag { name, index, unix_ms }), index: at })
+                let tag = Tag { name, index, unix_ms, client, author, message };
+                Ok(CreateTagResponse { tag: Some(tag), index: at })
             }
             other => Err(other),
         })
@@ -311,9 +316,10 @@ impl Collections for CollectionsService {
     ) -> Result<Response<ListTagsResponse>, Status> {
         let client = client_of(&request)?;
         let request = request.into_inner();
-        let name = readable(&client, request.collection).map_err(refuse)?;
+        let scope = scope_from(request.collection, &request.namespace).map_err(refuse)?;
+        client.require(&scope.namespace, Right::Read).map_err(refuse)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
-            read::list_tags(state.view.as_ref(), &name)
+            read::list_tags(state.view.as_ref(), scope)
         };
         let (tags, index) = self.read(client, request.consistency, reading).await?;
         Ok(Response::new(ListTagsResponse { tags, index }))

@@ -242,6 +242,7 @@ fn holder(
 ) -> Result<String, StateError> {
     Ok(match owner {
         RetainedBy::Tag { name, .. } => format!("tag {name}"),
+        RetainedBy::Log(_) => "undo of merges and imports".to_owned(),
         RetainedBy::Lease(id) => format!("lease {id}"),
         RetainedBy::Merge(_) => "a running merge".to_owned(),
         RetainedBy::Layer(clone) => match super::collection_of(view, *clone)? {

@@ -1,0 +1,142 @@
+//! The log of a collection: who has merged, reset or imported what, and why.
+//!
+//! An entry retains the content before and after its change for the collection's `undo_ms`. A reset to the
+//! first undoes the change, and a diff between the two shows it. `read/log.rs` adds the tags to the log.
+
+use crate::codec::stored::Commit;
+use crate::limits::LOG_ENTRIES_MAX;
+use crate::proto::internal::v1::{LayerAt, LogRow};
+use crate::proto::v1::{LogEntry, log_entry::Kind};
+use crate::types::{CollectionId, CollectionName, Index, Moment, Note, Reply};
+
+use crate::state::apply::Execution;
+use crate::state::deadlines::deadline_of;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Expiring, Key, RetainedBy};
+use crate::state::read::read_view::ReadView;
+use crate::state::rows;
+
+impl Execution<'_> {
+    /// The parts of an entry that the command gives.
+    pub fn log_entry(&self, kind: Kind, Note { author, message }: Note) -> LogEntry {
+        let client = self.client_name().to_owned();
+        LogEntry { kind: kind.into(), client, author, message, ..LogEntry::default() }
+    }
+
+    pub fn log_import(
+        &mut self,
+        name: &CollectionName,
+        entry: LogEntry,
+        undo_index: Option<Index>,
+    ) -> Result<Reply, RequestError> {
+        let found = self.collection(name)?;
+        self.require_writable(name, &self.layer(found.layer)?)?;
+        let before = match undo_index.map(|index| self.own_moment(name, &Moment::Index(index))) {
+            Some(Ok((_, before))) => Some(before),
+            Some(Err(RequestError::State(error))) => return Err(error.into()),
+            // The import is done, so it is logged even if it has outlasted the history.
+            Some(Err(_)) | None => None,
+        };
+        self.append_to_log(found.collection_id, entry, before)?;
+        Ok(Reply::Done)
+    }
+
+    /// Logs a change that this entry completes. `before`: the readable content that it has replaced.
+    pub fn append_to_log(
+        &mut self,
+        collection_id: CollectionId,
+        entry: LogEntry,
+        before: Option<ReadView>,
+    ) -> Result<(), StateError> {
+        let (index, unix_ms) = (self.index(), self.time().unix_ms);
+        let after = self.current_read_view(collection_id)?;
+        let undo_ms = self.layer(after.layers[0].layer)?.settings.undo_ms;
+        let before = before.filter(|_| undo_ms > 0);
+        let undo_index = before.as_ref().map(|before| before.index);
+        let mut retained = Vec::new();
+        if let Some(before) = before {
+            for side in [before, after] {
+                let LayerAt { layer, index: at } = side.top();
+                self.retain_readable(
+                    layer,
+                    Commit { index: at, time: side.time },
+                    RetainedBy::Log(index),
+                )?;
+                retained.push(side.top());
+            }
+            self.set_deadline(Expiring::Undo(collection_id, index), Some(undo_ms))?;
+        }
+        let sequence = self.make_room_in_log(collection_id)?;
+        let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
+        self.transaction
+            .put_message(&Key::Log { collection_id, index }, &LogRow { entry, sequence, retained });
+        Ok(())
+    }
+
+    /// Returns the sequence number of the next entry.
+    fn make_room_in_log(&mut self, collection_id: CollectionId) -> Result<u64, StateError> {
+        let log = rows::log(collection_id);
+        let Some((_, newest)) = log.first(&self.transaction)? else { return Ok(0) };
+        let next = rows::decode_message::<LogRow>(newest)?.sequence + 1;
+        if next >= LOG_ENTRIES_MAX
+            && let Some((oldest, _)) = log.last(&self.transaction)?
+        {
+            self.remove_from_log(collection_id, oldest)?;
+        }
+        Ok(next)
+    }
+
+    fn remove_from_log(
+        &mut self,
+        collection_id: CollectionId,
+        index: Index,
+    ) -> Result<(), StateError> {
+        self.end_undo(collection_id, index)?;
+        self.transaction.delete(&Key::Log { collection_id, index });
+        Ok(())
+    }
+
+    /// For a collection whose last layer is removed.
+    pub fn clear_log(&mut self, collection_id: CollectionId) -> Result<(), StateError> {
+        let all = rows::log(collection_id).all(&self.transaction)?;
+        all.into_iter().try_for_each(|(index, _)| self.remove_from_log(collection_id, index))
+    }
+
+    /// Releases what an entry retains. The entry stays.
+    pub fn end_undo(
+        &mut self,
+        collection_id: CollectionId,
+        index: Index,
+    ) -> Result<(), StateError> {
+        self.set_deadline(Expiring::Undo(collection_id, index), None)?;
+        let key = Key::Log { collection_id, index };
+        let Some(mut row) = rows::message::<LogRow>(&self.transaction, &key)? else {
+            return Ok(());
+        };
+        for side in std::mem::take(&mut row.retained) {
+            self.release(side.layer, side.index, RetainedBy::Log(index))?;
+        }
+        row.entry.get_or_insert_default().undo_index = None;
+        self.transaction.put_message(&key, &row);
+        Ok(())
+    }
+
+    /// Lets no entry retain anything beyond this age. What an operator needs back is freed without a wait.
+    pub(super) fn shorten_undo(
+        &mut self,
+        collection_id: CollectionId,
+        undo_ms: u64,
+    ) -> Result<(), StateError> {
+        let now = self.time();
+        for (index, row) in rows::log(collection_id).all(&self.transaction)? {
+            let owner = Expiring::Undo(collection_id, index);
+            let Some(end) = deadline_of(&self.transaction, &owner)? else { continue };
+            let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
+            let end_unix_ms = entry.unix_ms + undo_ms;
+            if end_unix_ms < end.unix_at(now) {
+                self.set_deadline(owner, Some(end_unix_ms.saturating_sub(now.unix_ms)))?;
+            }
+        }
+        Ok(())
+    }
+}
