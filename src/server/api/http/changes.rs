@@ -6,6 +6,7 @@ use ratoon_core::proto::{failure_from_proto, v1};
 use ratoon_core::types::{Code, CollectionName, Failure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::call::Call;
 use super::input::Json;
@@ -157,4 +158,27 @@ async fn await_end(
         .failure
         .take()
         .map_or(Ok(status), |failure| Err(Problem::from(failure_from_proto(failure))))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LogQuery {
+    /// Only entries below this log index: `next` of the previous page.
+    before: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LogPage {
+    /// The newest first, as in `ratoon log --json`.
+    entries: Vec<Value>,
+    /// For the next page; null at the end.
+    next: Option<u64>,
+}
+
+pub(super) async fn log(call: Call, query: LogQuery, (): ()) -> Handled<Json<LogPage>> {
+    let (scope, before) = (call.scope()?.to_string(), query.before.unwrap_or(0));
+    let request = v1::LogRequest { scope, before, consistency: None };
+    let page = call.services().changes.log(call.request(request)).await?.into_inner();
+    let entries = page.entries.iter().map(|entry| json!(entry)).collect();
+    Ok(Json(LogPage { entries, next: (page.next > 0).then_some(page.next) }))
 }

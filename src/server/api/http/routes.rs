@@ -74,6 +74,12 @@ fn collections() -> Vec<Route> {
             .named("createTag", "Name a moment of a collection, and keep it readable.").headers(ONCE),
         Route::new("DELETE /v1/tags/{namespace}/{collection}/{tag}", "Collections/DropTag", collections::drop_tag)
             .named("dropTag", "Drop a tag.").headers(ONCE),
+        Route::new("GET /v1/namespaces/{namespace}/tags", "Collections/ListTags", collections::list_tags)
+            .named("listNamespaceTags", "List the tags of a whole namespace."),
+        Route::new("PUT /v1/namespaces/{namespace}/tags/{tag}", "Collections/CreateTag", collections::create_tag)
+            .named("createNamespaceTag", "Tag all collections of a namespace at one moment.").headers(ONCE),
+        Route::new("DELETE /v1/namespaces/{namespace}/tags/{tag}", "Collections/DropTag", collections::drop_tag)
+            .named("dropNamespaceTag", "Drop a tag of a whole namespace.").headers(ONCE),
     ]
 }
 
@@ -84,6 +90,10 @@ fn changes() -> Vec<Route> {
             .named("diff", "One page of the records that differ between two collections or moments."),
         Route::new("POST /v1/merge/{namespace}/{collection}", "Changes/Merge", changes::merge)
             .named("merge", "Write the changes of a clone to its source. Readers see all or none.").headers(ONCE),
+        Route::new("GET /v1/log/{namespace}/{collection}", "Changes/Log", changes::log)
+            .named("log", "One page of the tags, merges, resets and imports of a collection."),
+        Route::new("GET /v1/log/{namespace}", "Changes/Log", changes::log)
+            .named("namespaceLog", "One page of the tags, merges, resets and imports in a namespace."),
         Route::new("GET /v1/watch/{namespace}/{collection}", "Changes/Watch", events::watch)
             .named("watchCollection", "Every change of a collection, once and in order.").headers(&[LastEventId]),
         Route::new("GET /v1/watch/{namespace}", "Changes/Watch", events::watch)

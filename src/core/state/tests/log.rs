@@ -1,0 +1,112 @@
+//! The log of a collection, what it keeps readable, and tags of a whole namespace.
+
+use crate::kv::Family;
+use crate::limits::{LOG_PAGE_ENTRIES, UNDO_MS_DEFAULT};
+use crate::proto::v1::{self, log_entry::Kind};
+use crate::state::testing::*;
+use crate::state::{key, read};
+
+fn import(undo_index: Index, message: &str) -> v1::LogImportRequest {
+    let note = Some(Note { message: message.into(), author: "ada".into() });
+    let collection = Some((&collection("c")).into());
+    v1::LogImportRequest { collection, note, undo_index, changed: 1, session: None }
+}
+
+fn tag_namespace(tag: &str, moment: Moment) -> v1::CreateTagRequest {
+    let (namespace, tag, moment) = ("default".into(), tag.into(), (&moment).into());
+    v1::CreateTagRequest { namespace, tag, moment, ..Default::default() }
+}
+
+fn log(replica: &Replica, scope: &str, before: Index) -> v1::LogResponse {
+    read::log(&replica.view(), &scope.parse().unwrap(), before).unwrap()
+}
+
+/// A collection without a history, in which an import has replaced `k=old`. Returns the index before it.
+fn imported() -> (Replica, Index) {
+    let mut replica = Replica::with_history(0);
+    let before = replica.put("k", "old");
+    replica.put("k", "new");
+    replica.run(import(before, "why")).unwrap();
+    replica.put("k", "later");
+    (replica, before)
+}
+
+#[test]
+fn an_entry_keeps_the_content_before_and_after_it_for_thirty_days() {
+    let (mut replica, before) = imported();
+    replica.run_steps_after(UNDO_MS_DEFAULT - 1);
+    let entry = log(&replica, "default/c", Index::MAX).entries.remove(0);
+    assert_eq!((&*entry.message, &*entry.author, entry.undo_index), ("why", "ada", Some(before)));
+    assert_eq!(replica.shown_at("c", Moment::Index(before)).unwrap(), "k=old");
+    assert_eq!(replica.shown_at("c", Moment::Index(entry.index)).unwrap(), "k=new");
+    replica.run_steps_after(10_000);
+    assert_refused(replica.shown_at("c", Moment::Index(before)), Code::BelowGcHorizon);
+    assert_eq!(replica.count(Family::Records), 1);
+    assert_eq!(log(&replica, "default/c", Index::MAX).entries[0].undo_index, None);
+}
+
+#[test]
+fn a_shorter_undo_time_frees_what_earlier_entries_keep() {
+    let (mut replica, _) = imported();
+    let settings = SettingsChange { undo_ms: Some(0), ..SettingsChange::default() };
+    replica.run(Command::configure_collection(collection("c"), settings)).unwrap();
+    replica.run_steps_after(10_000);
+    assert_eq!(replica.count(Family::Records), 1);
+}
+
+#[test]
+fn a_log_does_not_keep_a_dropped_collection() {
+    let (mut replica, _) = imported();
+    replica.run(truncate("c")).unwrap();
+    replica.run(Command::drop_collection(collection("c"))).unwrap();
+    replica.run_steps_after(10_000);
+    replica.run_steps_after(10_000);
+    let kinds = [key::LAYER, key::LOG, key::RETENTION, key::DEADLINE, key::DUE];
+    assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
+}
+
+#[test]
+fn pages_of_a_log_have_each_entry_and_tag_once_and_the_newest_first() {
+    let mut replica = Replica::with_collection();
+    for _ in 0..LOG_PAGE_ENTRIES + 5 {
+        replica.run(import(0, "")).unwrap();
+    }
+    replica.run(create_tag("c", "last", Moment::Index(replica.state.applied()))).unwrap();
+    let first = log(&replica, "default", Index::MAX);
+    let second = log(&replica, "default", first.next);
+    assert_eq!((first.entries[0].kind(), second.next), (Kind::Tag, 0));
+    let indexes: Vec<_> =
+        first.entries.iter().chain(&second.entries).map(|entry| entry.index).collect();
+    assert_eq!(indexes.len(), LOG_PAGE_ENTRIES + 6);
+    assert!(indexes[1..].is_sorted_by(|newer, older| newer > older));
+}
+
+#[test]
+fn a_tag_of_a_namespace_keeps_all_its_collections_at_one_index() {
+    let mut replica = Replica::with_history(0);
+    replica.run(create_with_history("d", 0)).unwrap();
+    replica.edit("c", "k=1");
+    replica.edit("d", "k=1");
+    replica.run(tag_namespace("v1", Moment::Now)).unwrap();
+    replica.edit("d", "k=2");
+    replica.run(create_with_history("later", 0)).unwrap();
+    replica.run_steps_after(10_000);
+    let tag = || Moment::Tag(name("v1"));
+    assert_eq!(replica.shown_at("d", tag()).unwrap(), "k=1");
+    let cloned = replica.run(Command::clone_namespace(name("default"), name("old"), tag()));
+    assert!(matches!(cloned, Ok(Reply::Collections { count: 2, .. })), "{cloned:?}");
+    let drop =
+        v1::DropTagRequest { namespace: "default".into(), tag: "v1".into(), ..Default::default() };
+    replica.run(drop).unwrap();
+    assert!(read::list_tags(&replica.view(), &collection("d")).unwrap().is_empty());
+}
+
+#[test]
+fn a_tag_of_a_namespace_is_created_in_all_collections_or_in_none() {
+    let mut replica = Replica::with_collection();
+    replica.run(Command::create_collection(collection("d"))).unwrap();
+    replica.run(create_tag("d", "v1", Moment::Now)).unwrap();
+    assert_refused(replica.run(tag_namespace("v1", Moment::Now)), Code::AlreadyExists);
+    assert!(read::list_tags(&replica.view(), &collection("c")).unwrap().is_empty());
+    assert!(read::list_tags(&replica.view(), &name("default")).unwrap().is_empty());
+}
