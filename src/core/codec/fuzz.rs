@@ -706,6 +706,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
                 ranges: true,
                 below: Vec::new(),
                 cut: None,
+                staged: None,
             }),
         ),
         ("descriptor", encode(&descriptor)),
@@ -732,12 +733,14 @@ fn layer_row() -> stored::Layer {
         below: vec![LayerRef {
             layer: 5,
             max_version: 11,
+            hidden: Some(10),
             shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },
             ranges: true,
         }],
         closed_at: Some(40),
         changes: ChangeLog::default(),
         frozen: None,
+        staging: Some(Staging::default()),
         settings: Settings {
             history_ms: 100,
             undo_ms: 101,

@@ -51,7 +51,7 @@ rows! {
     Counters = "counters row", 12;
     Namespace = "namespace row", 2;
     Quota = "quota row", 1;
-    CollectionEntry = "collection row", 4;
+    CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
     Layer = "layer row", 7;
     Retention = "retention row", 2;
@@ -215,6 +215,8 @@ pub struct CollectionEntry {
     pub below: Vec<LayerRef>,
     /// What readers see, if the layer is frozen.
     pub cut: Option<Commit>,
+    /// The version that a running merge stages in it.
+    pub staged: Option<u64>,
 }
 
 /// The properties of a collection from one index on; collection id and index are the key.
@@ -278,6 +280,7 @@ pub struct Layer {
     pub retentions: u64,
     pub changes: ChangeLog,
     pub frozen: Option<Frozen>,
+    pub staging: Option<Staging>,
 }
 
 impl Layer {
@@ -350,6 +353,8 @@ pub struct LayerRef {
     pub layer: u64,
     /// Newer versions are invisible.
     pub max_version: u64,
+    /// So is this one, which a merge had staged and not yet published.
+    pub hidden: Option<u64>,
     /// Added to the expiry of its records. A clone of an earlier moment gives each record the time
     /// to live that it had left at that moment.
     pub shift: RunningTime,
@@ -472,7 +477,7 @@ pub struct Node {
     pub lacks_packs: bool,
 }
 
-/// The index of the removal of a node, or of the drop of a collection.
+/// The index of the removal of a node, of the drop of a collection, or of the start of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct AtIndex {
     pub index: u64,

@@ -12,6 +12,20 @@ pub struct ChangeLog {
     pub trimmed_to: u64,
     /// Index of the layer's oldest `Cut`; 0: it has none.
     pub first_cut: u64,
+    /// The end of the layer's last window; 0: it has had none. See `state/staging.rs`.
+    pub last_window_end: u64,
+}
+
+/// The rows that a running merge has written to a layer. See `state/staging.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Staging {
+    /// They all have this version.
+    pub version: u64,
+    /// What they add to the layer's counts when they are published.
+    pub records: i64,
+    pub bytes: i64,
+    /// Clients have written faster than the merge could follow, so they wait.
+    pub blocks_writers: bool,
 }
 
 /// A layer that clients cannot write to. See `state/cuts.rs`.

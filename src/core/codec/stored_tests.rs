@@ -141,15 +141,17 @@ fn the_encoding_of_collection_rows_is_stable() {
             collection_id: 12,
             layer: 13,
             cut: None,
+            staged: Some(14),
             ranges: true,
             below: vec![LayerRef {
                 layer: 5,
                 max_version: 11,
+                hidden: Some(10),
                 shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },
                 ranges: false,
             }],
         },
-        "040c0d0101050b06000000",
+        "050c0d0101050b010a06000000010e",
         &mut Vec::new(),
     );
     golden(
@@ -177,6 +179,7 @@ fn the_encoding_of_layer_rows_is_stable() {
             below: vec![LayerRef {
                 layer: 5,
                 max_version: 11,
+                hidden: Some(10),
                 shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },
                 ranges: true,
             }],
@@ -221,14 +224,15 @@ fn the_encoding_of_layer_rows_is_stable() {
                 bytes: 8,
             },
             retentions: 9,
-            changes: ChangeLog { bytes: 1, trimmed_to: 2, first_cut: 3 },
+            changes: ChangeLog { bytes: 1, trimmed_to: 2, first_cut: 3, last_window_end: 4 },
+            staging: Some(Staging { version: 5, records: -1, bytes: 3, blocks_writers: true }),
             frozen: Some(Frozen {
                 reason: FreezeReason::Rollback(4),
                 cut: Commit::default(),
                 published_counts: None,
             }),
         },
-        "070c01050b06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030101040000000000",
+        "070c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030401010400000000000105010601",
         &mut Vec::new(),
     );
 }

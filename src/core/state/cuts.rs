@@ -132,6 +132,15 @@ pub fn require_thawed(name: &CollectionName, layer: &Layer) -> Result<(), Failur
     Err(Failure::new(code, format!("{name} {problem}")))
 }
 
+/// Fails if the layer is frozen, or the target of a running merge. That permits only writes of single keys.
+pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
+    if layer.staging.is_some() {
+        let message = format!("{name} is the target of a running merge or reset");
+        return Err(Failure::new(Code::CollectionBusy, message));
+    }
+    require_thawed(name, layer)
+}
+
 /// These methods change the layer's row in memory. The caller stores it with `put_layer`.
 impl Execution<'_> {
     /// Makes this entry the cut of a layer. `time` decides what has expired there.
@@ -196,7 +205,7 @@ impl Execution<'_> {
     }
 
     /// Deletes one staged version and its change. Returns the bytes of its key and value.
-    fn delete_staged(
+    pub fn delete_staged(
         &mut self,
         id: LayerId,
         layer: &mut Layer,

@@ -70,6 +70,7 @@ pub const UNREFERENCED: u8 = 0x47;
 pub const DEADLINE: u8 = 0x50;
 pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
+pub const WINDOW: u8 = 0x53;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -130,6 +131,11 @@ pub enum Key {
     Cut {
         layer: LayerId,
         index: Index,
+    },
+    /// The time in which a merge has staged rows, by the index that published them.
+    Window {
+        layer: LayerId,
+        end: Index,
     },
     /// What happened to a collection as a whole.
     Event {
@@ -332,6 +338,9 @@ impl Key {
             Key::Event { index, collection_id } => {
                 tagged(EVENT, &[&index.to_be_bytes(), &collection_id.to_be_bytes()])
             }
+            Key::Window { layer, end } => {
+                tagged(WINDOW, &[&layer.to_be_bytes(), &end.to_be_bytes()])
+            }
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
             Key::Log { collection_id, index } => {
@@ -532,6 +541,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         EVENT => {
             two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
         }
+        WINDOW => two_numbers(rest).map(|(layer, end)| Key::Window { layer, end }),
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
         LOG => two_numbers(rest)

@@ -65,6 +65,7 @@ fn any_key() -> impl Strategy<Value = Key> {
             .prop_map(|(ms, name)| Key::Due(ms, Expiring::Namespace(name.name))),
         (number(), number()).prop_map(|(collection_id, index)| Key::Log { collection_id, index }),
         (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
+        (number(), number()).prop_map(|(layer, end)| Key::Window { layer, end }),
         number().prop_map(Key::Session),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),
         (collection_name(), number())

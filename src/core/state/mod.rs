@@ -13,7 +13,7 @@
 //! | write records | `write/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, merge, materialize, retain and drop collections | `collections/` |
-//! | publish the writes of many entries at once | `cuts.rs` |
+//! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
 //! | collect garbage | `gc/` |
@@ -51,6 +51,7 @@ mod rows;
 pub mod scrub;
 mod sessions;
 mod slots;
+mod staging;
 mod tokens;
 mod transaction;
 mod work;

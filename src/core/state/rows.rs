@@ -231,6 +231,12 @@ pub fn cuts(layer: LayerId) -> Table<Index, stored::Cut> {
     Table::new(Family::Meta, prefix, fields!(Key::Cut { index, .. } => index))
 }
 
+/// The end of each window with its start, the oldest first.
+pub fn windows(layer: LayerId) -> Table<Index, AtIndex> {
+    let prefix = tagged(key::WINDOW, &[&layer.to_be_bytes()]);
+    Table::new(Family::Meta, prefix, fields!(Key::Window { end, .. } => end))
+}
+
 pub fn events() -> Table<(Index, CollectionId), stored::CollectionEvent> {
     let take = fields!(Key::Event { index, collection_id } => (index, collection_id));
     Table::new(Family::Meta, vec![key::EVENT], take)

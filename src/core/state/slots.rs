@@ -15,7 +15,7 @@ use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, R
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{catalog, cuts, links, rows};
+use super::{catalog, cuts, links, rows, staging};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -53,7 +53,11 @@ impl Slots {
         let slots = self.of(view, layer)?.into_iter().map(|(_, slot)| slot);
         let slots =
             slots.filter(|slot| layer.changes.bytes <= slot.bytes_max && !is_idle(slot, now));
-        cuts::version_at(view, id, layer, slots.map(|slot| slot.index).fold(horizon, Index::min))
+        let index = slots.map(|slot| slot.index).fold(horizon, Index::min);
+        match staging::window_at(view, id, layer, index)? {
+            Some(window) => Ok(window.start - 1),
+            None => cuts::version_at(view, id, layer, index),
+        }
     }
 }
 
@@ -243,6 +247,9 @@ impl Execution<'_> {
     /// Fails if clients may not change the records of a collection now.
     pub fn require_writable(&self, name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
         cuts::require_thawed(name, layer)?;
+        if layer.staging.is_some_and(|staging| staging.blocks_writers) {
+            cuts::require_idle(name, layer)?;
+        }
         let late = self.state.counters.lag_guards.iter().find(|guard| {
             guard.until_ms < self.time().monotonic_ms
                 && guard.namespace == name.namespace.as_str()

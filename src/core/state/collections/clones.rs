@@ -19,7 +19,7 @@ use crate::types::{
 use super::{Disposal, updated_settings};
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, name_in};
-use crate::state::cuts::require_thawed;
+use crate::state::cuts::require_idle;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::RetainedBy;
 use crate::state::read::read_view::{ReadView, index_of, moment_collected, read_view_at, resolve};
@@ -246,7 +246,7 @@ impl Execution<'_> {
             }
             // A clone may be in a namespace in which the client has fewer rights.
             self.require_may_finish(&name, &name.namespace)?;
-            require_thawed(&name, &self.layer(entry.layer)?)?;
+            require_idle(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;
         }
         Ok(seen.into_iter().collect())

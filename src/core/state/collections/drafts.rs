@@ -16,6 +16,7 @@ use crate::types::{
 };
 
 use crate::state::apply::Execution;
+use crate::state::cuts::require_idle;
 use crate::state::error::RequestError;
 use crate::state::{catalog, rows};
 
@@ -93,7 +94,7 @@ impl Execution<'_> {
             let created = self.descriptor(entry.collection_id)?.created.time;
             // An owner may have cloned or fenced the draft. Then it is for the owner to drop it.
             if created.deadline(DRAFT_AGE_MS_MAX).has_passed(self.time())
-                && self.layer(entry.layer)?.frozen.is_none()
+                && require_idle(&name, &self.layer(entry.layer)?).is_ok()
                 && catalog::clones_of(&self.transaction, entry.collection_id)?.is_empty()
             {
                 self.drop_one(&name, entry)?;

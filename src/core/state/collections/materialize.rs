@@ -223,7 +223,13 @@ fn is_last_range_equal(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bo
     let max_version = layer.copies_to();
     let created = catalog::newest_descriptor(view, layer.collection_id)?.created;
     let below = ReadView::below_layer(layer, max_version, created.time);
-    let own = LayerRef { layer: id, max_version, shift: RunningTime::default(), ranges: false };
+    let own = LayerRef {
+        layer: id,
+        max_version,
+        hidden: None,
+        shift: RunningTime::default(),
+        ranges: false,
+    };
     let own = ReadView { layers: vec![own], ..below.clone() };
     let records =
         |read_view| MergeIterator::new(view, read_view, &keys, false, ScanBudget::UNLIMITED);

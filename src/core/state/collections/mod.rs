@@ -30,7 +30,7 @@ use crate::types::{
 
 use super::apply::Execution;
 use super::catalog;
-use super::cuts::require_thawed;
+use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
 use super::key::{Expiring, Key};
@@ -107,7 +107,7 @@ impl Execution<'_> {
         // A mirror takes all other settings from its source.
         let SettingsChange { history_ms, undo_ms, .. } = *change;
         if *change != (SettingsChange { history_ms, undo_ms, ..Default::default() }) {
-            require_thawed(name, &row)?;
+            require_idle(name, &row)?;
         }
         self.put_event(collection_id, catalog::placement(&self.transaction, collection_id)?)?;
         row.settings = updated_settings(row.settings, change);
@@ -135,7 +135,7 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let entry = self.collection(from)?;
         self.require_free(to)?;
-        require_thawed(from, &self.layer(entry.layer)?)?;
+        require_idle(from, &self.layer(entry.layer)?)?;
         self.move_link(from, Some(to))?;
         self.transaction.delete(&Key::Collection(from.clone()));
         self.put_name(to, &entry)?;
@@ -213,9 +213,11 @@ impl Execution<'_> {
     pub fn truncate_collection(&mut self, name: &CollectionName) -> Result<Reply, RequestError> {
         let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
         let descriptor = self.descriptor(collection_id)?;
-        self.require_writable(name, &self.layer(layer)?)?;
+        let old = self.layer(layer)?;
+        require_idle(name, &old)?;
+        self.require_writable(name, &old)?;
         let id = self.new_id()?;
-        let new = self.new_layer(collection_id, self.layer(layer)?.settings);
+        let new = self.new_layer(collection_id, old.settings);
         self.close_layer(layer)?;
         self.transaction.put(&Key::Layer(id), &new);
         self.put_entry(name, id, &new);
@@ -237,6 +239,7 @@ impl Execution<'_> {
     pub fn delete_range(&mut self, range: &DeleteRange) -> Result<Reply, RequestError> {
         let layer = self.collection(&range.collection)?.layer;
         let mut row = self.layer(layer)?;
+        require_idle(&range.collection, &row)?;
         self.require_writable(&range.collection, &row)?;
         if row.stored.ranges >= RANGES_PER_LAYER_MAX {
             return Err(limit_reached("deleted ranges in one collection", RANGES_PER_LAYER_MAX)
@@ -334,6 +337,7 @@ impl Execution<'_> {
             ranges: layer.stored.ranges > 0,
             below: layer.below.clone(),
             cut: layer.frozen.map(|frozen| frozen.cut),
+            staged: layer.staging.map(|staging| staging.version),
         };
         self.transaction.put(&Key::Collection(name.clone()), &entry);
     }
@@ -414,6 +418,7 @@ impl Execution<'_> {
             retentions: 0,
             changes: ChangeLog::default(),
             frozen: None,
+            staging: None,
         }
     }
 }

@@ -14,7 +14,7 @@ use ratoon_api::files::content_bytes;
 
 use crate::codec::stored::{Commit, CommitTime, Copies, Frozen, Layer, Pass, RunningTime};
 use crate::kv::{Family, View};
-use crate::limits::{GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
+use crate::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
 use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
 
 use super::apply::Execution;
@@ -29,10 +29,14 @@ use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
+use super::staging;
 use super::write::{change_bytes, earliest};
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 pub use planner::{Planner, Step, StepSizes};
+
+/// The planner's step, and the rest of its last batch.
+const TRIMMED_CHANGES_MAX: usize = GARBAGE_STEP_ROWS_MAX + BATCH_WRITES_MAX;
 
 impl Execution<'_> {
     /// One step of a pass. A step that does not start where the last one ended deletes nothing: the
@@ -116,6 +120,7 @@ impl Execution<'_> {
             retained: retained_commits(&self.transaction, id)?,
             closed_at: layer.closed_at,
             copies_to: layer.copies_to(),
+            windows: staging::windows(&self.transaction, id, layer)?,
         };
         let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
         let mut lookup = Lookup::new(&self.transaction);
@@ -150,9 +155,10 @@ impl Execution<'_> {
         })
     }
 
-    /// Moves the GC horizon to the start of the collection's history; never back.
+    /// Moves the GC horizon to the start of the collection's history; never back, and not while a
+    /// merge stages rows.
     fn advance_horizon(&self, layer: &mut Layer) -> Result<(), StateError> {
-        let horizon = self.horizon(layer.settings.history_ms)?;
+        let horizon = self.horizon(layer.settings.history_ms)?.filter(|_| layer.staging.is_none());
         layer.gc_horizon = layer.gc_horizon.max(horizon.unwrap_or_default());
         Ok(())
     }
@@ -196,6 +202,9 @@ impl Execution<'_> {
                     if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
                         counts.inexact |= version.expires.is_some();
                     }
+                    // The staged row above it may be taken back, or the pass may have seen one that was.
+                    let may_be_below_staged = layer.staging.is_some() || key.newer.is_some();
+                    layer.counts.inexact |= may_be_below_staged && version.expires.is_some();
                     // An expired value counts as a record until it is deleted. A pass that deletes
                     // a whole layer does not update the counts: it may read the newest version of a
                     // key twice.
@@ -290,6 +299,9 @@ impl Execution<'_> {
             self.transaction.delete(&Key::Retention { layer: id, index, owner });
         }
         self.transaction.delete(&Key::Layer(id));
+        for window in staging::windows(&self.transaction, id, layer)? {
+            self.transaction.delete(&Key::Window { layer: id, end: window.end });
+        }
         if layer.changes.first_cut > 0 {
             self.transaction.delete(&Key::Cut { layer: id, index: layer.changes.first_cut });
             self.transaction.delete(&Key::Merge(id));
@@ -335,13 +347,16 @@ impl Execution<'_> {
                 to.min(slots.trim_limit(&self.transaction, (id, &layer), horizon, self.time())?)
             }
         };
-        let rows: Result<Vec<_>, _> = rows::changes(id, to).range.rows(&self.transaction).collect();
-        let rows = rows?;
+        // All changes of a large merge have one version.
+        let rows = rows::changes(id, to).range.rows(&self.transaction).take(TRIMMED_CHANGES_MAX);
+        let rows: Vec<_> = rows.collect::<Result<_, _>>()?;
         if let Some((last, _)) = rows.last()
             && let Key::Change { index, .. } = Key::decode(Family::Changes, last)?
         {
             let published = published_at(&self.transaction, id, &layer, index)?;
-            layer.changes.trimmed_to = published.unwrap_or(index);
+            let window = staging::window_at(&self.transaction, id, &layer, index)?;
+            layer.changes.trimmed_to =
+                window.map_or(published.unwrap_or(index), |window| window.end);
             self.mark_lost_slots(&slots, &layer)?;
         }
         for (key, row) in rows {
@@ -350,6 +365,7 @@ impl Execution<'_> {
             self.transaction.single_delete(Family::Changes, key);
         }
         self.trim_cuts(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
+        self.trim_windows(id, &layer)?;
         self.transaction.put(&Key::Layer(id), &layer);
         Ok(removed.reply(true))
     }
@@ -362,7 +378,10 @@ impl Execution<'_> {
         // Most layers have a history of the same length.
         let mut horizons = BTreeMap::new();
         for (id, mut layer) in rows::layers().all(&self.transaction)? {
-            if layer.pass.is_none() && layer.gc_horizon.time.monotonic_ms < to_ms {
+            if layer.pass.is_none()
+                && layer.staging.is_none()
+                && layer.gc_horizon.time.monotonic_ms < to_ms
+            {
                 let before = layer.gc_horizon;
                 match moved < HORIZONS_MOVED_MAX {
                     true => {

@@ -66,7 +66,7 @@ impl Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StepSizes {
     /// Number of rows that a step reads. A step that deletes changes or commit times deletes this
-    /// many, but always all changes of an index.
+    /// many, and the rest of the last batch.
     pub rows: usize,
     /// Bytes of the records read; one more row may exceed it.
     pub bytes: u64,
@@ -505,7 +505,7 @@ impl Inspector<'_> {
 
     /// The GC horizon of a layer, or the one that an entry would set now.
     fn horizon(&mut self, layer: &Layer) -> Result<Commit, StateError> {
-        if layer.pass.is_some() {
+        if layer.pass.is_some() || layer.staging.is_some() {
             return Ok(layer.gc_horizon);
         }
         let commit = self.last_of_age(layer.settings.history_ms)?;

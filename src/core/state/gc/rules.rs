@@ -22,6 +22,7 @@ use ratoon_api::files::ChunkRef;
 use crate::state::error::StateError;
 use crate::state::key::record_key;
 use crate::state::rows::{self, KeyRange};
+use crate::state::staging::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GcDecision {
@@ -101,6 +102,8 @@ pub struct GcRules {
     pub closed_at: Option<Index>,
     /// Versions up to this index are copies of records in the layers below.
     pub copies_to: Index,
+    /// Sorted. The version at the start of a window became visible only at its end.
+    pub windows: Vec<Window>,
 }
 
 impl GcRules {
@@ -126,7 +129,7 @@ impl GcRules {
     /// Deletes superseded versions.
     fn decide_superseded(&self, key: &KeyVersions, range_deletions: &[Index]) -> Vec<GcDecision> {
         let mut decisions = Vec::with_capacity(key.versions.len());
-        let mut newer = key.newer;
+        let mut newer = key.newer.map(|version| self.visible_from(version));
         for version in &key.versions {
             let range_deletion =
                 range_deletions.iter().copied().filter(|index| *index > version.index).min();
@@ -138,7 +141,7 @@ impl GcRules {
                 Some(_) => GcDecision::Delete,
                 None => GcDecision::Keep,
             });
-            newer = Some(version.index);
+            newer = Some(self.visible_from(version.index));
         }
         decisions
     }
@@ -156,13 +159,18 @@ impl GcRules {
                 }
                 break;
             }
-            if version.index > self.horizon.index {
+            if self.visible_from(version.index) > self.horizon.index {
                 *decision = GcDecision::Defer;
                 break;
             }
             *decision = GcDecision::Delete;
         }
         decisions
+    }
+
+    fn visible_from(&self, version: Index) -> Index {
+        let staged = self.windows.binary_search_by_key(&version, |window| window.start);
+        staged.map_or(version, |position| self.windows[position].end)
     }
 
     fn is_retained(&self, from: Index, to: Index) -> bool {

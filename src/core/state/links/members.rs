@@ -15,7 +15,7 @@ use crate::types::Scope;
 use super::collections_of;
 use crate::state::apply::Execution;
 use crate::state::catalog;
-use crate::state::cuts::require_thawed;
+use crate::state::cuts::require_idle;
 use crate::state::error::{RequestError, StateError};
 
 impl Execution<'_> {
@@ -37,7 +37,7 @@ impl Execution<'_> {
         let old_members = std::mem::take(&mut link.members);
         for (name, entry) in collections_of(&self.transaction, scope)? {
             let mut layer = self.layer(entry.layer)?;
-            require_thawed(&name, &layer)?;
+            require_idle(&name, &layer)?;
             self.cut(entry.layer, &mut layer, link.freeze_reason(), self.time());
             self.put_layer(entry.layer, &layer)?;
             // A collection that was a member before keeps what is known about its source.

@@ -62,7 +62,7 @@ impl Comparison {
         budget: ScanBudget,
     ) -> Result<(Vec<Difference>, Option<Bytes>), StateError> {
         let earlier = self.base.as_ref().unwrap_or(&self.ours);
-        let Candidates { keys, end } =
+        let Candidates { keys, end, .. } =
             Candidates::find(view, [earlier, &self.theirs], &bounds.start, budget)?;
         let end = end.filter(|end| bounds.contains(end));
         let mut lookup = Lookup::with_cursors(view, self.theirs.layers.len());

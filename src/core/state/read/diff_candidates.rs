@@ -37,6 +37,8 @@ pub struct Candidates {
     pub keys: BTreeSet<Bytes>,
     /// The lowest key at which a scan ran out of budget. None: the search is complete.
     pub end: Option<Bytes>,
+    /// The rows that the search has read.
+    pub rows: usize,
 }
 
 impl Candidates {
@@ -47,7 +49,7 @@ impl Candidates {
         start: &Bytes,
         budget: ScanBudget,
     ) -> Result<Candidates, StateError> {
-        let found = Candidates { keys: BTreeSet::new(), end: None };
+        let found = Candidates { keys: BTreeSet::new(), end: None, rows: 0 };
         let mut search = Search { view, page_start: start, budget, found };
         search.collect(one, other)?;
         Ok(search.found)
@@ -64,10 +66,13 @@ struct Versions {
 impl Versions {
     const ALL: Versions = Versions { after: 0, up_to: Index::MAX };
 
-    /// The versions of a layer that one view sees and the other does not.
+    /// They include all versions of a layer that one view sees and the other does not.
     fn seen_by_only_one(sides: Sides<'_>) -> Versions {
         let [one, other] = sides.map(|side| side.map_or(0, |side| side.max_version));
-        Versions { after: one.min(other), up_to: one.max(other) }
+        let hidden = sides.map(|side| side.and_then(|side| side.hidden));
+        let staged = hidden.into_iter().flatten().filter(|_| hidden[0] != hidden[1]);
+        let after = staged.map(|version| version - 1).fold(one.min(other), Index::min);
+        Versions { after, up_to: one.max(other) }
     }
 
     fn contains(self, version: Index) -> bool {
@@ -163,6 +168,7 @@ impl Search<'_> {
         let listed_after = layer.stored.first_write.max(layer.changes.trimmed_to);
         let is_listed = versions.after > 0 && versions.after >= listed_after;
         if is_listed && let Some(keys) = self.changed_keys(id, versions)? {
+            self.found.rows += keys.len();
             let in_page = keys.into_iter().filter(|key| !key.is_empty() && key >= self.page_start);
             self.found.keys.extend(in_page);
             return Ok(());
@@ -236,12 +242,12 @@ impl Search<'_> {
             }
             // The scan stops only between keys, because the next page begins at a key.
             let is_new_key = previous_key.as_ref() != Some(&key);
-            let is_spent = scan.budget_left.rows == 0 || scan.budget_left.bytes == 0;
-            if is_new_key && is_spent {
+            if is_new_key && scan.budget_left.is_spent() {
                 return Ok(Some(key));
             }
             let cost = ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 };
             scan.budget_left = scan.budget_left.minus(cost);
+            self.found.rows += 1;
             if versions.contains(version) {
                 self.found.keys.insert(key.clone());
             }

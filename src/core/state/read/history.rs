@@ -279,6 +279,10 @@ impl HistoryReader<'_> {
             if let Some((row, value)) = cursor.entry().filter(|(row, _)| row.starts_with(&versions))
             {
                 let (_, version) = split_version(row)?;
+                if Some(version) == layer.hidden {
+                    cursor.next();
+                    continue;
+                }
                 next = Some((version, value)).filter(|_| version >= lowest);
             }
             let newest = next.map_or(0, |(version, _)| version);
@@ -358,7 +362,10 @@ impl HistoryReader<'_> {
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek(&version_row(&versions, index));
         match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, _)) => Ok(Some(split_version(row)?.1)),
+            Some((row, _)) => match split_version(row)?.1 {
+                version if Some(version) == layer.hidden => self.newest_version(layer, version - 1),
+                version => Ok(Some(version)),
+            },
             None => Ok(cursor.status().map(|()| None)?),
         }
     }
@@ -369,7 +376,10 @@ impl HistoryReader<'_> {
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek_for_prev(&version_row(&versions, index));
         match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, _)) => Ok(Some(split_version(row)?.1)),
+            Some((row, _)) => match split_version(row)?.1 {
+                version if Some(version) == layer.hidden => self.oldest_version(layer, version + 1),
+                version => Ok(Some(version)),
+            },
             None => Ok(cursor.status().map(|()| None)?),
         }
     }

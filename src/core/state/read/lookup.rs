@@ -75,7 +75,7 @@ struct VersionCursor<'a> {
 }
 
 impl VersionCursor<'_> {
-    /// The newest version of a key up to the layer's maximum, and its row.
+    /// The newest version of a key that a reader of the layer sees, and its row.
     fn find(&mut self, layer: &LayerRef, key: &[u8]) -> Result<Option<(Index, &[u8])>, StateError> {
         let versions = versions_of(layer.layer, key);
         let target = version_row(&versions, layer.max_version);
@@ -90,6 +90,12 @@ impl VersionCursor<'_> {
             self.records.seek(&target);
         }
         self.target = target;
+        if let (Some(hidden), Some((row, _))) = (layer.hidden, self.records.entry())
+            && *row == version_row(&versions, hidden)
+        {
+            self.records.next();
+            self.target = version_row(&versions, hidden - 1);
+        }
         match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
             Some((row, value)) => Ok(Some((split_version(row)?.1, value))),
             None => Ok(self.records.status().map(|()| None)?),

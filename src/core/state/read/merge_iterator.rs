@@ -42,6 +42,10 @@ impl ScanBudget {
         self.bytes += (row.len() + value.len()) as u64;
     }
 
+    pub fn is_spent(self) -> bool {
+        self.rows == 0 || self.bytes == 0
+    }
+
     pub fn minus(self, spent: ScanBudget) -> ScanBudget {
         ScanBudget {
             rows: self.rows.saturating_sub(spent.rows),
@@ -336,6 +340,9 @@ impl<'a> LayerIterator<'a> {
             self.seek_newest_version()
         } else if version > self.layer.max_version {
             self.skip_newer_versions(spent)
+        } else if Some(version) == self.layer.hidden {
+            self.cursor.next();
+            Ok(())
         } else {
             self.is_positioned = true;
             Ok(())
@@ -346,6 +353,11 @@ impl<'a> LayerIterator<'a> {
     fn seek_newest_version(&mut self) -> Result<(), StateError> {
         self.remember_record()?;
         self.cursor.seek(&version_row(&self.versions, self.layer.max_version));
+        if let (Some(hidden), Some((row, _))) = (self.layer.hidden, self.cursor.entry())
+            && *row == version_row(&self.versions, hidden)
+        {
+            self.cursor.next();
+        }
         match self.cursor.entry() {
             Some((row, _)) if row.starts_with(&self.versions) => self.is_positioned = true,
             _ => {

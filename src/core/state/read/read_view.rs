@@ -20,6 +20,7 @@ use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descri
 use crate::state::commits::{index_at, oldest_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::staging::window_at;
 use crate::state::{cuts, epochs, links, rows};
 
 /// At time 0 nothing has expired: a read sees records until garbage collection removes them.
@@ -35,10 +36,26 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// A layer up to `index`, and the layers below it as of the creation of that layer.
+    /// A layer up to `index`, and the layers below it as of the creation of that layer. If the index may be
+    /// in the window of a merge that has ended, use `of_earlier`.
     pub fn of_layer(id: LayerId, layer: &Layer, index: Index, time: CommitTime) -> ReadView {
-        let own = own_layer(id, layer.stored.ranges > 0, index);
+        let staged =
+            layer.staging.map(|staging| staging.version).filter(|version| *version <= index);
+        let own = own_layer(id, layer.stored.ranges > 0, index, staged);
         ReadView { index, time, layers: [&[own][..], &layer.below].concat() }
+    }
+
+    /// What readers of a layer saw at an index that is readable.
+    pub fn of_earlier(
+        view: &dyn View,
+        id: LayerId,
+        layer: &Layer,
+        at: Commit,
+    ) -> Result<ReadView, StateError> {
+        let mut read_view = ReadView::of_layer(id, layer, at.index, at.time);
+        read_view.layers[0].hidden =
+            window_at(view, id, layer, at.index)?.map(|window| window.start);
+        Ok(read_view)
     }
 
     /// What readers of a layer see at the applied index.
@@ -67,8 +84,8 @@ impl ReadView {
     }
 }
 
-fn own_layer(layer: LayerId, ranges: bool, max_version: Index) -> LayerRef {
-    LayerRef { layer, max_version, shift: RunningTime::default(), ranges }
+fn own_layer(layer: LayerId, ranges: bool, max_version: Index, hidden: Option<Index>) -> LayerRef {
+    LayerRef { layer, max_version, hidden, shift: RunningTime::default(), ranges }
 }
 
 /// The collection that a name refers to now, as it is or was at a moment.
@@ -77,7 +94,7 @@ pub fn resolve(
     name: &CollectionName,
     moment: &Moment,
 ) -> Result<(CollectionId, ReadView), RequestError> {
-    let CollectionEntry { collection_id, layer, ranges, below, cut } =
+    let CollectionEntry { collection_id, layer, ranges, below, cut, staged } =
         catalog::collection(view, name)?;
     if let (Moment::Time(unix_ms), Some(_)) = (moment, cut)
         && let Some(index) =
@@ -89,7 +106,7 @@ pub fn resolve(
         Moment::Now => {
             let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
             let Commit { index, time } = cut.unwrap_or(Commit { index, time });
-            let layers = [&[own_layer(layer, ranges, index)][..], &below].concat();
+            let layers = [&[own_layer(layer, ranges, index, staged)][..], &below].concat();
             return Ok((collection_id, ReadView { index, time, layers }));
         }
         Moment::SourceIndex(_) | Moment::Within(_) => {
@@ -276,7 +293,7 @@ pub fn readable_at(
         Some(cut) => Some(cut.time),
         None => Some(time_of(view, index)?),
     };
-    Ok(time.map(|time| ReadView::of_layer(id, layer, index, time)))
+    time.map(|time| ReadView::of_earlier(view, id, layer, Commit { index, time })).transpose()
 }
 
 pub fn tag_row(

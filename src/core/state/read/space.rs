@@ -147,8 +147,13 @@ impl LayerRetention<'_> {
             }
         }
         let ranges = layer.stored.ranges > 0;
-        let whole =
-            LayerRef { layer: id, max_version: Index::MAX, shift: RunningTime::default(), ranges };
+        let whole = LayerRef {
+            layer: id,
+            max_version: Index::MAX,
+            hidden: None,
+            shift: RunningTime::default(),
+            ranges,
+        };
         let deletions = RangeDeletionMap::of(view, &whole)?;
         let records = view.cursor(Family::Records);
         Ok(LayerRetention { id, layer, records, deletions, others })

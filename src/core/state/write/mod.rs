@@ -106,7 +106,7 @@ impl Execution<'_> {
         for (write, checked) in batch.writes.iter().zip(checked) {
             let target =
                 targets.get_mut(&write.collection).expect("every write's target was looked up");
-            self.store(target.layer, &mut target.row, &write.key, checked)?;
+            self.store(target.layer, &mut target.row, &write.key, self.index(), checked)?;
         }
         for target in targets.into_values() {
             self.transaction.put(&Key::Layer(target.layer), &target.row);
@@ -208,7 +208,7 @@ impl Execution<'_> {
     }
 
     /// Writes the values that differ from the newest ones of a layer, and counts them. If the layer is
-    /// frozen, they are staged. Fails if the entry has then read more than `read_bytes_max`.
+    /// frozen or staging, they are staged. Fails if the entry has then read more than `read_bytes_max`.
     pub fn write_values(
         &mut self,
         id: LayerId,
@@ -246,8 +246,9 @@ impl Execution<'_> {
         if let Some(frozen) = layer.frozen.as_mut().filter(|_| written.rows > 0) {
             frozen.published_counts.get_or_insert(layer.counts);
         }
+        let version = layer.staging.map_or(self.index(), |staging| staging.version);
         for (key, checked) in checked {
-            self.store(id, layer, key, checked)?;
+            self.store(id, layer, key, version, checked)?;
         }
         Ok(written)
     }
@@ -271,7 +272,7 @@ impl Execution<'_> {
         };
         let (content_type, value) = old.taken.document.clone().unwrap_or_default();
         let effect = Effect::Put { expires: old.expires, content_type, value: value.into() };
-        self.store(id, layer, key, CheckedWrite { old: Some(old), effect, sum: None })
+        self.store(id, layer, key, self.index(), CheckedWrite { old: Some(old), effect, sum: None })
     }
 
     fn store(
@@ -279,9 +280,9 @@ impl Execution<'_> {
         layer: LayerId,
         row: &mut Layer,
         key: &Bytes,
+        index: Index,
         checked: CheckedWrite,
     ) -> Result<(), StateError> {
-        let index = self.index();
         let key_bytes = key.len() as u64;
         let removed = checked.old.as_ref().map(|old| key_bytes + old.taken.bytes as u64);
         let (record, change, added) = match &checked.effect {
@@ -297,7 +298,7 @@ impl Execution<'_> {
         let stored = &mut row.stored;
         stored.versions += 1;
         stored.bytes += added.unwrap_or(key_bytes);
-        if stored.first_write == 0 {
+        if stored.first_write == 0 || index < stored.first_write {
             stored.first_write = index;
         }
         stored.superseded += u64::from(checked.old.as_ref().is_some_and(|old| old.depth == 0))

@@ -14,10 +14,11 @@
 //! can end anywhere.
 //!
 //! The *version* of a write is the log index at which it was stored. It is usually visible from the
-//! same index on. But a merge or a link hides its writes until one entry, a *cut*, publishes them
+//! same index on. But a merge or a link hides its writes until one entry publishes them
 //! all. For example, versions 11 to 14 may all become visible, and be reported, at index 15.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -36,7 +37,7 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
-use crate::state::{cuts, rows};
+use crate::state::{cuts, rows, staging};
 
 /// The `version` of a cursor within the content of a collection. No record has this version.
 const CONTENT: Index = 1;
@@ -183,12 +184,7 @@ impl Reader<'_> {
         from: Index,
     ) -> Result<Option<Index>, StateError> {
         let Some(layer) = layer else { return Ok(None) };
-        // Find the first version that was not visible before `from`, and then the index that
-        // published it.
-        let seen = cuts::version_at(self.view, span.layer, layer, from - 1)?;
-        let first = rows::changes_from(span.layer, seen + 1, Bytes::new()).first(self.view)?;
-        let Some(((version, _), _)) = first else { return Ok(None) };
-        Ok(cuts::published_at(self.view, span.layer, layer, version)?.filter(|at| *at < span.until))
+        Ok(staging::next_change(self.view, span.layer, layer, from)?.filter(|at| *at < span.until))
     }
 
     /// Reads what happened to a collection at the index of the cursor.
@@ -208,23 +204,40 @@ impl Reader<'_> {
         self.read_changes(span, layer)
     }
 
-    /// Reads the changes that became visible at the index of the cursor. After a cut, they have many versions.
+    /// Reads the changes that became visible at the index of the cursor: those that a merge has staged, and
+    /// then the others. After a cut, these have many versions.
     fn read_changes(&mut self, span: &Span, layer: &Layer) -> Result<bool, RequestError> {
         let index = self.cursor.index;
+        let window = staging::next_window(self.view, span.layer, layer, index)?;
+        if let Some(window) = window.filter(|window| window.end == index)
+            && !self.read_versions(span, layer, window.start..=window.start)?
+        {
+            return Ok(false);
+        }
         let seen = cuts::version_at(self.view, span.layer, layer, index - 1)?;
-        let first_change = (seen + 1, Bytes::new());
+        self.read_versions(span, layer, seen + 1..=index)
+    }
+
+    fn read_versions(
+        &mut self,
+        span: &Span,
+        layer: &Layer,
+        versions: RangeInclusive<Index>,
+    ) -> Result<bool, RequestError> {
+        let index = self.cursor.index;
+        let first_change = (*versions.start(), Bytes::new());
         let cursor_position = (self.cursor.version, self.cursor.key.clone());
         // An earlier page may have ended in the middle of these changes.
         let (from, key) = first_change.max(cursor_position);
         let newest = self.newest(span, layer);
         for row in rows::changes_from(span.layer, from, key).rows(self.view) {
             let ((version, key), change) = row?;
-            if version > index {
+            if !versions.contains(&version) {
                 break;
             }
             self.cursor.version = version;
             self.cursor.key = key.clone();
-            if self.reads_left.rows == 0 || self.reads_left.bytes == 0 {
+            if self.reads_left.is_spent() {
                 return Ok(false);
             }
             self.reads_left.rows -= 1;

@@ -117,6 +117,7 @@ impl<'a> Content<'a> {
         let whole = LayerRef {
             layer: part.id,
             max_version: Index::MAX,
+            hidden: None,
             shift: RunningTime::default(),
             ranges,
         };

@@ -1,0 +1,222 @@
+//! Lets a merge write to a layer for many log entries, while clients go on writing to it.
+//!
+//! All rows of the merge have one *version*: the index at which the staging began. That entry writes
+//! nothing else. Until an entry *publishes* the rows, readers skip this version. The indexes in between are
+//! the *window* of the merge, and a later read of such an index still skips it. For example:
+//!
+//! | index | entry | versions of `a` | of `b` | readers see |
+//! |---|---|---|---|---|
+//! | 10 | the staging begins | 3 | 4 | 3 and 4 |
+//! | 11 | `stage` writes `a` and `b` | 10, 3 | 10, 4 | 3 and 4 |
+//! | 12 | a client writes `b` | 10, 3 | 12, 10, 4 | 3 and 12 |
+//! | 13 | `unstage` takes `b` back | 10, 3 | 12, 4 | 3 and 12 |
+//! | 14 | `publish_staged` | 10, 3 | 12, 4 | 10 and 12 |
+//!
+//! Before it publishes, a merge unstages every key that a client has written in the window. So the versions of
+//! a key become visible in their order. The GC horizon of a layer does not move while rows are staged.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::codec::stored::{AtIndex, Layer, Record, Staging};
+use crate::kv::{Family, View};
+use crate::types::{Index, LayerId};
+
+use super::apply::Execution;
+use super::error::{RequestError, StateError};
+use super::key::{Key, RetainedBy};
+use super::read::lookup::Lookup;
+use super::read::merge_iterator::ScanBudget;
+use super::read::read_view::{BEFORE_EXPIRY, ReadView};
+use super::write::Values;
+use super::{cuts, rows};
+
+/// From the staged version to the index that has published it. That of a running merge has no end.
+pub type Window = Range<Index>;
+
+/// The first window whose rows were published at `from` or later.
+pub fn next_window(
+    view: &dyn View,
+    id: LayerId,
+    layer: &Layer,
+    from: Index,
+) -> Result<Option<Window>, StateError> {
+    if layer.changes.last_window_end < from {
+        return Ok(None);
+    }
+    let later = rows::windows(id).starting_at(&Key::Window { layer: id, end: from });
+    Ok(later.first(view)?.map(|(end, start)| start.index..end))
+}
+
+/// The window that contains an index.
+pub fn window_at(
+    view: &dyn View,
+    id: LayerId,
+    layer: &Layer,
+    index: Index,
+) -> Result<Option<Window>, StateError> {
+    let running = layer.staging.map(|staging| staging.version..Index::MAX);
+    let next = next_window(view, id, layer, index.saturating_add(1))?.or(running);
+    Ok(next.filter(|window| window.contains(&index)))
+}
+
+/// The windows that have ended, as far as a reader or garbage collection still needs them.
+pub fn windows(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Vec<Window>, StateError> {
+    if layer.changes.last_window_end == 0 {
+        return Ok(Vec::new());
+    }
+    rows::windows(id).rows(view).map(|row| row.map(|(end, start)| start.index..end)).collect()
+}
+
+/// The first index from `from` on at which stored changes of a layer became visible.
+pub fn next_change(
+    view: &dyn View,
+    id: LayerId,
+    layer: &Layer,
+    from: Index,
+) -> Result<Option<Index>, StateError> {
+    let first_version = |from| {
+        let first = rows::changes_from(id, from, Bytes::new()).first(view)?;
+        Ok::<_, StateError>(first.map(|((version, _), _)| version))
+    };
+    let mut version = first_version(cuts::version_at(view, id, layer, from - 1)? + 1)?;
+    if let Some(staged) = version
+        && window_at(view, id, layer, staged)?.is_some_and(|window| window.start == staged)
+    {
+        // If the next version is a staged one, too, the end of this window comes before it.
+        version = first_version(staged + 1)?;
+    }
+    let written =
+        version.map(|version| cuts::published_at(view, id, layer, version)).transpose()?;
+    let merged = next_window(view, id, layer, from)?.map(|window| window.end);
+    Ok(written.flatten().into_iter().chain(merged).min())
+}
+
+fn staging_of(layer: &mut Layer) -> Result<&mut Staging, StateError> {
+    layer
+        .staging
+        .as_mut()
+        .ok_or_else(|| StateError::corrupt("the target of a merge stages nothing"))
+}
+
+/// These methods change the layer's row in memory. The caller stores it with `put_layer`.
+impl Execution<'_> {
+    pub fn begin_staging(&self, layer: &mut Layer, blocks_writers: bool) {
+        layer.staging =
+            Some(Staging { version: self.index(), blocks_writers, ..Staging::default() });
+    }
+
+    /// Writes values where readers do not see them yet, and counts them. Leaves out the keys that a client
+    /// has written in the window. Each key may be passed once.
+    pub fn stage(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        values: Values,
+    ) -> Result<u64, RequestError> {
+        let version = staging_of(layer)?.version;
+        let newest = ReadView::of_layer(id, layer, self.index(), self.time());
+        let has_writers =
+            rows::changes_from(id, version + 1, Bytes::new()).first(&self.transaction)?.is_some();
+        let (mut lookup, mut unwritten) = (Lookup::new(&self.transaction), Values::new());
+        for (key, value) in values {
+            let is_written = has_writers
+                && lookup.own_version(&newest, &key)?.is_some_and(|(own, _)| own > version);
+            if !is_written {
+                unwritten.insert(key, value);
+            }
+        }
+        drop(lookup);
+        let published = layer.counts;
+        let written = self.write_values(id, layer, &unwritten, u64::MAX)?;
+        let merged = std::mem::replace(&mut layer.counts, published);
+        let staging = staging_of(layer)?;
+        staging.records += merged.records.cast_signed() - published.records.cast_signed();
+        staging.bytes += merged.bytes.cast_signed() - published.bytes.cast_signed();
+        Ok(written.rows as u64)
+    }
+
+    /// Deletes the staged row of a key. False: it has none.
+    pub fn unstage(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        key: &Bytes,
+    ) -> Result<bool, StateError> {
+        let version = staging_of(layer)?.version;
+        let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
+        let Some(stored) = self.transaction.get(Family::Records, &row)? else { return Ok(false) };
+        let staged_bytes = match rows::decode_record(&stored)? {
+            Record::Tombstone => None,
+            Record::Value { value, .. } => Some(value.len()),
+        };
+        let before = ReadView::of_layer(id, layer, version - 1, BEFORE_EXPIRY);
+        let replaced = Lookup::new(&self.transaction).find(&before, key, |_, value| value.len())?;
+        let staging = staging_of(layer)?;
+        for (value_bytes, sign) in [(staged_bytes, -1), (replaced.map(|old| old.taken), 1)] {
+            if let Some(value_bytes) = value_bytes {
+                staging.records += sign;
+                staging.bytes += sign * (key.len() + value_bytes) as i64;
+            }
+        }
+        self.delete_staged(id, layer, key.clone(), version)?;
+        Ok(true)
+    }
+
+    /// Deletes the staged rows from a key on, as far as the budget reaches, and then ends the staging.
+    /// Returns the key at which to continue.
+    pub fn discard_staging(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        from: Bytes,
+        budget: &mut ScanBudget,
+    ) -> Result<Option<Bytes>, StateError> {
+        let version = staging_of(layer)?.version;
+        let changes = rows::changes_from(id, version, from).rows(&self.transaction);
+        let changes: Vec<_> = changes.take(budget.rows + 1).collect::<Result<_, _>>()?;
+        for ((_, key), _) in changes.into_iter().take_while(|((index, _), _)| *index == version) {
+            if budget.is_spent() {
+                return Ok(Some(key));
+            }
+            let bytes = self.delete_staged(id, layer, key, version)?;
+            *budget = budget.minus(ScanBudget { rows: 1, bytes });
+        }
+        layer.staging = None;
+        Ok(None)
+    }
+
+    /// Makes the staged rows visible from this entry on.
+    pub fn publish_staged(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
+        let Some(Staging { version, records, bytes, .. }) = layer.staging.take() else {
+            return Ok(());
+        };
+        layer.counts.records = layer.counts.records.saturating_add_signed(records);
+        layer.counts.bytes = layer.counts.bytes.saturating_add_signed(bytes);
+        let first = rows::changes_from(id, version, Bytes::new()).first(&self.transaction)?;
+        if first.is_some_and(|((index, _), _)| index == version) {
+            layer.changes.last_window_end = self.index();
+            self.transaction
+                .put(&Key::Window { layer: id, end: self.index() }, &AtIndex { index: version });
+        }
+        Ok(())
+    }
+
+    /// Forgets the windows that no reader can ask for: they have left the history and the feed, and nothing
+    /// retains an index within them.
+    pub fn trim_windows(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
+        let first_change = rows::changes(id, Index::MAX).first(&self.transaction)?;
+        let passed =
+            first_change.map_or(Index::MAX, |(index, _)| index).min(layer.gc_horizon.index);
+        let all = windows(&self.transaction, id, layer)?;
+        for Range { start, end } in all.into_iter().take_while(|window| window.end <= passed) {
+            let from = Key::Retention { layer: id, index: start, owner: RetainedBy::Layer(0) };
+            let retained = rows::retentions(id).starting_at(&from).first(&self.transaction)?;
+            if retained.is_none_or(|((index, _), _)| index >= end) {
+                self.transaction.delete(&Key::Window { layer: id, end });
+            }
+        }
+        Ok(())
+    }
+}
