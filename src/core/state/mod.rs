@@ -40,6 +40,7 @@ pub mod files;
 mod gc;
 mod genesis;
 mod idempotency;
+mod json;
 mod key;
 mod keyring;
 pub mod links;

@@ -6,6 +6,7 @@ mod describe;
 pub(super) mod diff;
 mod diff_candidates;
 pub(super) mod feed;
+mod fields;
 mod history;
 mod log;
 pub(super) mod lookup;

@@ -11,9 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::value::RawValue;
 
 use crate::limits::JSON_DEPTH_MAX;
-
-/// Merging one member takes about as long as parsing this many bytes.
-const MEMBER_WORK_BYTES: usize = 512;
+use crate::state::json::{MEMBER_WORK_BYTES, members, parse};
 
 /// Applies `patch` to `document`; an absent document counts as `{}`. The error says which of the
 /// two is invalid. Adds to `work_bytes` what it parses: each level of an object once more.
@@ -31,24 +29,6 @@ pub fn merge_patch(
     let mut merged = String::new();
     merge(document, patch, 0, work_bytes, &mut merged)?;
     Ok(merged.into_bytes())
-}
-
-fn parse(bytes: &[u8]) -> Result<&RawValue, String> {
-    serde_json::from_slice(bytes).map_err(|error| error.to_string())
-}
-
-/// The unescaped name of a member, and its value.
-type Member<'a> = (String, &'a RawValue);
-
-/// The members of an object, in order; None if the value is not an object. If a name occurs twice,
-/// the last value replaces the first.
-fn members(value: &RawValue) -> Result<Option<Vec<Member<'_>>>, String> {
-    if !value.get().starts_with('{') {
-        return Ok(None);
-    }
-    let object: Object<'_> =
-        serde_json::from_str(value.get()).map_err(|error| error.to_string())?;
-    Ok(Some(object.0))
 }
 
 /// Appends the result of applying `patch` to `document`.
@@ -109,43 +89,6 @@ fn merge(
     }
     merged.push('}');
     Ok(())
-}
-
-struct Object<'a>(Vec<Member<'a>>);
-
-impl<'de: 'a, 'a> serde::Deserialize<'de> for Object<'a> {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl<'de> serde::de::Visitor<'de> for Visitor {
-            type Value = Vec<Member<'de>>;
-
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("an object")
-            }
-
-            fn visit_map<A: serde::de::MapAccess<'de>>(
-                self,
-                mut map: A,
-            ) -> Result<Self::Value, A::Error> {
-                let mut members: Vec<Member<'de>> = Vec::new();
-                let mut positions = BTreeMap::new();
-                while let Some((name, value)) = map.next_entry::<String, &'de RawValue>()? {
-                    match positions.get(&name) {
-                        Some(position) => {
-                            let (_, known): &mut Member<'de> = &mut members[*position];
-                            *known = value;
-                        }
-                        None => {
-                            positions.insert(name.clone(), members.len());
-                            members.push((name, value));
-                        }
-                    }
-                }
-                Ok(members)
-            }
-        }
-        deserializer.deserialize_map(Visitor).map(Object)
-    }
 }
 
 #[cfg(test)]
