@@ -175,7 +175,7 @@ impl Bench {
         self.change(&clone, 100).await?;
         let diff = timed(async {
             let (mut diff, mut count) =
-                (client.diff(Some((name, &Moment::Now)), (&clone, &Moment::Now), false), 0);
+                (client.diff((name, &Moment::Now), (&clone, &Moment::Now), false), 0);
             while let Some(page) = diff.next().await? {
                 count += page.differences.len();
             }

@@ -82,6 +82,8 @@ pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
 pub const LOG_ENTRIES_MAX: u64 = 10_000;
 /// A page of a log has more entries only if they have the same index.
 pub const LOG_PAGE_ENTRIES: usize = 200;
+/// Keys whose conflicts one merge resolves individually.
+pub const RESOLUTIONS_MAX: usize = 1_000;
 pub const MESSAGE_BYTES_MAX: usize = 4 * KIB;
 pub const AUTHOR_BYTES_MAX: usize = 255;
 

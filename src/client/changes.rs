@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, Moment, Name, Note, OnConflict, Retry, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note, Retry, Scope,
 };
 use tonic::Streaming;
 
@@ -87,7 +87,8 @@ pub(super) async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<
     Ok(None)
 }
 
-/// A diff in progress, from [`Client::diff`]. If it has several pages, it holds leases like a scan.
+/// A diff in progress, from [`Client::diff`]. If a collection has several pages, it holds leases like a
+/// scan. The diff of a namespace needs its moments to stay within the history.
 pub struct Diff {
     client: Client,
     /// None: it has ended.
@@ -112,8 +113,8 @@ impl Diff {
         if page.cursor.is_empty() {
             self.request = None;
             futures::future::join_all(self.leases.drain(..).map(ReadLease::close)).await;
-        } else if self.leases.is_empty() {
-            for (name, index) in [(&page.from, page.from_index), (&request.to, page.to_index)] {
+        } else if self.leases.is_empty() && request.to.parse::<Scope>()?.name.is_some() {
+            for (name, index) in [(&page.from, page.from_index), (&page.to, page.to_index)] {
                 let name = ratoon_api::proto::collection_from(name.clone())?;
                 self.leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
             }
@@ -172,22 +173,37 @@ impl Client {
         Ok(self.call(Kind::Read, request, method!(changes.list_slots)).await?.slots)
     }
 
-    /// The records that differ between two collections or moments, in key order. Without `from`: what a
-    /// merge of the clone `to` would change in its source, and the conflicts.
+    /// The records that differ between two collections or two namespaces, each at a moment, in key order.
     pub fn diff(
         &self,
-        from: Option<(&CollectionName, &Moment)>,
-        to: (&CollectionName, &Moment),
+        (from, from_moment): (impl Into<Scope>, &Moment),
+        (to, to_moment): (impl Into<Scope>, &Moment),
         keys_only: bool,
     ) -> Diff {
+        let (from, from_moment) = (from.into().to_string(), from_moment.into());
+        let request = v1::DiffRequest { from, from_moment, keys_only, ..Default::default() };
+        self.begin_diff(&to.into(), to_moment, request)
+    }
+
+    /// What [`merge`](Client::merge) would write, and the conflicts that its rules leave.
+    pub fn diff_of_merge(
+        &self,
+        clone: impl Into<Scope>,
+        options: &MergeOptions,
+        keys_only: bool,
+    ) -> Diff {
+        let (rules, update) = (Some(options.rules.clone()), options.update);
+        let request = v1::DiffRequest { rules, update, keys_only, ..Default::default() };
+        self.begin_diff(&clone.into(), &options.moment, request)
+    }
+
+    fn begin_diff(&self, to: &Scope, moment: &Moment, request: v1::DiffRequest) -> Diff {
+        let consistency = Some(self.consistency.into());
         let request = v1::DiffRequest {
-            from: from.map(|(name, _)| name.into()),
-            from_moment: from.and_then(|(_, moment)| moment.into()),
-            to: Some(to.0.into()),
-            to_moment: to.1.into(),
-            keys_only,
-            consistency: Some(self.consistency.into()),
-            ..Default::default()
+            to: to.to_string(),
+            to_moment: moment.into(),
+            consistency,
+            ..request
         };
         Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
     }
@@ -229,52 +245,40 @@ impl Client {
         ratoon_api::proto::collection_from(created.draft)
     }
 
-    /// Writes to its source what a clone has changed since it was created or last merged. Readers see all
-    /// changes or none. Waits until the merge has ended, however long that takes. Beyond 5,000 changes,
-    /// other writes to the source wait, too.
+    /// Writes to its source what a cloned collection or namespace has changed since it was created or last
+    /// merged; or, with `update`, the other way. Readers see all changes or none. Waits until the merge has
+    /// ended, however long that takes. `options` may be just an [`OnConflict`](crate::OnConflict).
     ///
     /// # Errors
     ///
-    /// [`Code::MergeConflict`] if both have changed a record and `on_conflict` refuses that.
+    /// [`Code::MergeConflict`] if both have changed a record and the rules do not resolve that.
+    /// [`Code::ConditionFailed`] if a condition does not hold, or the moment is before the last merge.
     pub async fn merge(
         &self,
-        clone: &CollectionName,
-        on_conflict: OnConflict,
+        clone: impl Into<Scope>,
+        options: impl Into<MergeOptions>,
     ) -> Result<v1::MergeResponse, Failure> {
-        let described = self.describe_collection(clone).await?.collection;
-        let source = described.and_then(|clone| clone.origin?.name);
-        let (clone, on_conflict) = (Some(clone.into()), on_conflict.into());
-        let request = v1::MergeRequest { clone, on_conflict, ..Default::default() };
-        self.await_merge(source, self.write_in_session(request, method!(changes.merge)).await?)
-            .await
+        let clone = clone.into();
+        let began =
+            self.write_in_session(options.into().request(&clone), method!(changes.merge)).await?;
+        self.await_merge(&clone.namespace, began).await
     }
 
-    /// Gives a collection the records that it had at an earlier moment, as new versions. It runs like
-    /// [`merge`](Client::merge). Records that have expired since then stay expired.
+    /// Gives the keys within `bounds` the records that they had at an earlier moment, as new versions. It
+    /// runs like [`merge`](Client::merge). Records that have expired since then stay expired.
     pub async fn reset(
         &self,
         name: &CollectionName,
         moment: &Moment,
-    ) -> Result<v1::MergeResponse, Failure> {
-        let (collection, moment) = (Some(name.into()), moment.into());
-        let request = v1::ResetRequest { collection, moment, ..Default::default() };
-        let began = self.write_in_session(request, method!(changes.reset)).await?;
-        self.await_merge(Some(name.into()), began).await
-    }
-
-    /// Like [`reset`](Client::reset), for the keys within `bounds`. All other keys stay as they are.
-    pub async fn reset_range(
-        &self,
-        name: &CollectionName,
-        moment: &Moment,
         bounds: &KeyBounds,
+        note: Note,
     ) -> Result<v1::MergeResponse, Failure> {
-        let (collection, moment) = (Some(name.into()), moment.into());
+        let (collection, moment, note) = (Some(name.into()), moment.into(), Some(note));
         let KeyBounds { start, end } = bounds.clone();
         let request =
-            v1::ResetRangeRequest { collection, moment, start, end, ..Default::default() };
+            v1::ResetRangeRequest { collection, moment, start, end, note, ..Default::default() };
         let began = self.write_in_session(request, method!(changes.reset_range)).await?;
-        self.await_merge(Some(name.into()), began).await
+        self.await_merge(&name.namespace, began).await
     }
 
     /// The failure with which a command would be refused now; `None` if it would succeed. Changes nothing.
@@ -294,24 +298,25 @@ impl Client {
 
     async fn await_merge(
         &self,
-        collection: Option<v1::CollectionName>,
+        namespace: &Name,
         mut status: v1::MergeResponse,
     ) -> Result<v1::MergeResponse, Failure> {
         let began = status.began_index;
         let unknown = |reason: &str| {
             let message =
                 format!("the merge began at index {began}, but its end is unknown: {reason}");
-            Failure::new(Code::OutcomeUnknown, message).hint("a diff shows whether it was done")
+            Failure::new(Code::OutcomeUnknown, message)
+                .hint("the log of the target shows whether it was done")
         };
         while status.index == 0 {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let request =
-                v1::DescribeMergeRequest { collection: collection.clone(), consistency: None };
+            let request = v1::DescribeMergeRequest {
+                namespace: namespace.to_string(),
+                began_index: began,
+                consistency: None,
+            };
             let described = self.call(Kind::Read, request, method!(changes.describe_merge)).await;
             status = described.map_err(|failure| unknown(&failure.message))?;
-            if status.began_index != began {
-                return Err(unknown("the collection was changed again"));
-            }
         }
         status.failure.take().map_or(Ok(status), |failure| Err(failure_from_proto(failure)))
     }

@@ -245,8 +245,9 @@ pub use ratoon_api::files::{File, FileWriter, Upload};
 pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
     Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion, LinkAction,
-    Moment, Name, NodeId, Note, OnConflict, OpenLease, Record, Retry, ScanOptions, ScanPage,
-    ScanShow, Scope, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
+    MergeOptions, MergeRules, Moment, Name, NodeId, Note, OnConflict, OpenLease, Record,
+    Resolution, Retry, ScanOptions, ScanPage, ScanShow, Scope, SettingsChange, SnapshotId, TokenId,
+    Write, WriteBatch,
 };
 pub use ratoon_api::v1::{self, BatchResponse as Written};
 

@@ -3,13 +3,15 @@
 //! A oneof with a kind that this release does not know is never treated as unset. Otherwise an old
 //! node would execute something else than a newer one.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{DecodeError, v1};
 use crate::limits;
 use crate::types::{
     Code, CollectionName, Consistency, Failure, Moment, Name, NodeId, Scope, SessionSequence,
-    SettingsChange,
+    SettingsChange, escape, validate_key,
 };
 
 /// A failure with the code `InvalidArgument`.
@@ -126,6 +128,29 @@ pub fn note_from(message: Option<v1::Note>) -> Result<v1::Note, Failure> {
         require_length(what, text, limit)?;
     }
     Ok(note)
+}
+
+pub fn rules_from(message: Option<v1::MergeRules>) -> Result<v1::MergeRules, Failure> {
+    let rules = message.unwrap_or_default();
+    if rules.resolutions.len() > limits::RESOLUTIONS_MAX {
+        return Err(invalid(format!("a merge resolves at most {} keys", limits::RESOLUTIONS_MAX)));
+    }
+    let mut keys = BTreeSet::new();
+    for v1::Resolution { collection, key, .. } in &rules.resolutions {
+        validate_key(key)?;
+        if !collection.is_empty() {
+            Name::parse("collection", collection)?;
+        }
+        if !keys.insert((collection, key)) {
+            return Err(invalid(format!("the key {} is resolved twice", escape(key))));
+        }
+    }
+    let mut sides =
+        rules.resolutions.iter().map(|resolution| resolution.take).chain([rules.on_conflict]);
+    if let Some(side) = sides.find(|side| v1::OnConflict::try_from(*side).is_err()) {
+        return Err(invalid(format!("{side} is no side of a conflict")));
+    }
+    Ok(rules)
 }
 
 fn require_length(what: &str, text: &str, bytes_max: usize) -> Result<(), Failure> {

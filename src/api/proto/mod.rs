@@ -11,7 +11,7 @@ mod requests;
 pub use crate::v1;
 pub use common::{
     check_address, collection_from, consistency_from, cursor_from, invalid, moment_from, node_id,
-    note_from, scope_fields, scope_from, session_from, settings_from,
+    note_from, rules_from, scope_fields, scope_from, session_from, settings_from,
 };
 pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};

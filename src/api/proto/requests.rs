@@ -1,7 +1,7 @@
 //! Builds the requests that change the replicated state.
 
 use super::v1;
-use crate::types::{CloneCollection, CreateTag, Digest, Grants, OpenLease};
+use crate::types::{CloneCollection, CreateTag, Digest, Grants, MergeOptions, OpenLease, Scope};
 
 /// A request that changes the replicated state. It can be retried safely if it has a session and a
 /// sequence number.
@@ -69,6 +69,23 @@ impl From<&OpenLease> for v1::OpenLeaseRequest {
             moment: (&lease.moment).into(),
             ttl_ms: lease.ttl_ms,
             bytes_max: lease.bytes_max,
+            session: None,
+        }
+    }
+}
+
+impl MergeOptions {
+    /// The request that merges a clone with these options.
+    pub fn request(&self, clone: &Scope) -> v1::MergeRequest {
+        v1::MergeRequest {
+            clone: clone.to_string(),
+            rules: Some(self.rules.clone()),
+            moment: (&self.moment).into(),
+            update: self.update,
+            target: self.target.as_ref().map(Scope::to_string).unwrap_or_default(),
+            if_unchanged_since: self.if_unchanged_since.as_ref().and_then(Into::into),
+            note: Some(self.note.clone()),
+            step_rows: 0,
             session: None,
         }
     }

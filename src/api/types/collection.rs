@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{CollectionName, Moment, Name};
+use super::{CollectionName, Moment, Name, Scope};
 
 // Plain data without invariants, so the protobuf messages are used directly.
 pub use crate::v1::{
-    CollectionSettings as SettingsChange, Dependants, LinkAction, Note, OnConflict,
+    CollectionSettings as SettingsChange, Dependants, LinkAction, MergeRules, Note, OnConflict,
+    Resolution,
 };
 
 /// Creates a collection with the records that another had at a moment, without copying them.
@@ -83,4 +84,28 @@ pub struct CreateTag {
     pub tag: Name,
     /// The moment.
     pub moment: Moment,
+}
+
+/// How a clone is merged. The default writes all its changes to its source, and refuses conflicts.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct MergeOptions {
+    /// The clone as it was then, for example when it was reviewed.
+    pub moment: Moment,
+    /// The other direction: the target is the clone, and gets the changes of its source.
+    pub update: bool,
+    /// What happens to records that both sides have changed.
+    pub rules: MergeRules,
+    /// A condition: the merge changes this collection or namespace.
+    pub target: Option<Scope>,
+    /// A condition: no record of the target was written after this moment.
+    pub if_unchanged_since: Option<Moment>,
+    /// For the log of the target.
+    pub note: Note,
+}
+
+impl From<OnConflict> for MergeOptions {
+    fn from(on_conflict: OnConflict) -> MergeOptions {
+        let rules = MergeRules { on_conflict: on_conflict.into(), ..MergeRules::default() };
+        MergeOptions { rules, ..MergeOptions::default() }
+    }
 }

@@ -241,7 +241,7 @@ impl Code {
             Code::MirrorBehind => "`ratoon mirror list` shows the lag",
             Code::CollectionBusy => "try again in a moment",
             Code::MergeConflict => {
-                "`ratoon diff CLONE` marks the conflicts; make these records equal, or merge with --ours or --theirs"
+                "`ratoon diff CLONE` marks the conflicts; make these records equal, or merge with --by-field, --ours or --theirs"
             }
             Code::ChunkMissing => "upload the file again, or read its present version",
             Code::BackupNotFound => {

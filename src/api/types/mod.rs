@@ -25,8 +25,8 @@ mod fuzz;
 pub use crate::v1::SessionSequence;
 pub use bearer::BearerToken;
 pub use collection::{
-    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, Note, OnConflict,
-    OpenLease, SettingsChange,
+    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, MergeOptions,
+    MergeRules, Note, OnConflict, OpenLease, Resolution, SettingsChange,
 };
 pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};
