@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::codec::stored::{CommitTime, LayerRef, Record as Row, RunningTime};
 use crate::kv::{Cursor, Family, VERSION_BYTES, View};
-use crate::limits::VERSION_STEPS_MAX;
+use crate::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
 use crate::types::{Index, LayerId};
 
 use super::range_deletions::RangeDeletionMap;
@@ -40,6 +40,12 @@ impl ScanBudget {
     pub fn add(&mut self, row: &[u8], value: &[u8]) {
         self.rows += 1;
         self.bytes += (row.len() + value.len()) as u64;
+    }
+
+    /// What one log entry of background work may read. A command with 0 rows asks for the most.
+    pub fn of_step(rows: u32) -> ScanBudget {
+        let rows = if rows == 0 { usize::MAX } else { rows as usize };
+        ScanBudget { rows: rows.min(GARBAGE_STEP_ROWS_MAX), bytes: GARBAGE_STEP_BYTES_MAX }
     }
 
     pub fn is_spent(self) -> bool {

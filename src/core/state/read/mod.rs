@@ -2,9 +2,11 @@
 //!
 //! A view shows the state at one applied index.
 
+pub(super) mod branch;
 mod describe;
 pub(super) mod diff;
 mod diff_candidates;
+mod diff_pages;
 pub(super) mod feed;
 mod fields;
 mod history;
@@ -44,16 +46,17 @@ use read_view::{ReadView, resolve};
 
 pub use super::access_tokens::access_tokens;
 pub use super::catalog::require_namespace;
-pub use super::collections::describe_merge;
 pub use super::commits::known_time_of;
+pub use super::merge::describe_merge;
 pub use super::quotas::{list_quotas, quota_of};
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
+pub use branch::{Direction, source_of};
 pub use describe::{
     collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
     recount,
 };
-pub use diff::{DiffOptions, diff, merge_target};
+pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{start_watch, watch};
 pub use history::history;
 pub use log::log;

@@ -29,14 +29,20 @@ impl PageCursor {
 
     /// Fails if the cursor belongs to another collection.
     pub fn decode(bytes: &Bytes, collection_id: CollectionId) -> Result<PageCursor, Failure> {
+        let cursor = PageCursor::decode_any(bytes)?;
+        if cursor.collection_id != collection_id {
+            return Err(invalid("belongs to another collection, or to one that was dropped"));
+        }
+        Ok(cursor)
+    }
+
+    /// The caller checks the collection.
+    pub fn decode_any(bytes: &Bytes) -> Result<PageCursor, Failure> {
         let mut key = bytes.clone();
         if key.len() < Self::HEADER_BYTES || key.get_u8() != FORMAT {
             return Err(invalid("is malformed"));
         }
-        let (id, position) = (key.get_u64(), key.get_u64());
-        if id != collection_id {
-            return Err(invalid("belongs to another collection, or to one that was dropped"));
-        }
+        let (collection_id, position) = (key.get_u64(), key.get_u64());
         if position == 0 || key.len() > KEY_BYTES_MAX {
             return Err(invalid("is malformed"));
         }

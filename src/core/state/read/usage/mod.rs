@@ -243,6 +243,7 @@ fn holder(
     Ok(match owner {
         RetainedBy::Tag { name, .. } => format!("tag {name}"),
         RetainedBy::Log(_) => "undo of merges and imports".to_owned(),
+        RetainedBy::MergeBase(_) => "the base of a merge".to_owned(),
         RetainedBy::Lease(id) => format!("lease {id}"),
         RetainedBy::Merge(_) => "a running merge".to_owned(),
         RetainedBy::Layer(clone) => match super::collection_of(view, *clone)? {

@@ -1,0 +1,274 @@
+//! How a clone relates to its source: which collections belong together, and what they have in common.
+//!
+//! The *base* of a pair is its last common content. At first, that is the clone when it was created. After
+//! a merge, it is the moment of the clone that was merged. After an update, it is the moment of the source
+//! that the clone has received. Neither direction accepts a moment from before the base, so there is always
+//! exactly one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::codec::stored::{Descriptor, Layer, MergeBase, RunningTime};
+use crate::kv::View;
+use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Moment, Scope};
+
+use super::read_view::{ReadView, read_view_at};
+use crate::state::error::{RequestError, StateError};
+use crate::state::files::UPLOADS_COLLECTION;
+use crate::state::key::Key;
+use crate::state::{catalog, rows, staging};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Direction {
+    /// From the clone to its source.
+    Merge,
+    /// From the source to the clone.
+    Update,
+}
+
+impl Direction {
+    /// `moment` is that of the clone.
+    pub fn of(is_update: bool, moment: &Moment) -> Result<Direction, Failure> {
+        match (is_update, moment) {
+            (false, _) => Ok(Direction::Merge),
+            (true, Moment::Now) => Ok(Direction::Update),
+            (true, _) => Err(Failure::new(Code::InvalidArgument, "an update takes no moment")),
+        }
+    }
+
+    /// The target and the other side.
+    pub fn sides<T>(self, clone: T, source: T) -> [T; 2] {
+        match self {
+            Direction::Merge => [source, clone],
+            Direction::Update => [clone, source],
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Member {
+    pub name: CollectionName,
+    pub id: CollectionId,
+}
+
+pub struct Pair {
+    pub clone: Member,
+    pub source: Member,
+    /// False: both namespaces have created a collection with this name. Then their base is empty.
+    pub is_related: bool,
+}
+
+/// What a merge or an update concerns.
+#[derive(Default)]
+pub struct Branch {
+    pub pairs: Vec<Pair>,
+    /// The collections that the target does not have yet.
+    pub additions: Vec<Member>,
+}
+
+/// The collection or namespace that a clone is merged into.
+pub fn source_of(view: &dyn View, clone: &Scope) -> Result<Scope, RequestError> {
+    let source = match clone.collection() {
+        Some(name) => {
+            let source_id = source_id(view, catalog::collection(view, &name)?.collection_id)?;
+            let source = source_id.map(|id| catalog::current_name(view, id)).transpose()?;
+            source.map(|name| name.as_ref().map(Scope::from))
+        }
+        None => {
+            let row = catalog::require_namespace(view, &clone.namespace)?;
+            let source = catalog::source_of(view, &row)?;
+            row.source.map(|_| source.as_ref().map(Scope::from))
+        }
+    };
+    let is_no_clone = || {
+        Failure::new(Code::InvalidArgument, format!("{clone} is not a clone of this cluster"))
+            .hint("`ratoon diff A B` compares any two collections")
+    };
+    Ok(source.ok_or_else(is_no_clone)?.ok_or_else(|| source_is_dropped(clone))?)
+}
+
+fn source_is_dropped(clone: &Scope) -> Failure {
+    Failure::new(Code::CollectionNotFound, format!("the source of {clone} was dropped"))
+}
+
+fn stored_base(view: &dyn View, clone: CollectionId) -> Result<Option<MergeBase>, StateError> {
+    rows::find(view, &Key::MergeBase(clone))
+}
+
+fn source_id(view: &dyn View, clone: CollectionId) -> Result<Option<CollectionId>, StateError> {
+    Ok(match stored_base(view, clone)? {
+        Some(base) => Some(base.source_id),
+        None => catalog::newest_descriptor(view, clone)?.origin.map(|origin| origin.collection_id),
+    })
+}
+
+/// The collections of a scope that existed at an index, and still do. Unfinished uploads are no content.
+pub fn members(
+    view: &dyn View,
+    scope: &Scope,
+    index: Index,
+) -> Result<Vec<(Member, Descriptor)>, RequestError> {
+    let mut members = Vec::new();
+    for (name, entry) in catalog::collections_in(view, scope)? {
+        let descriptor = catalog::newest_descriptor(view, entry.collection_id)?;
+        let is_content =
+            descriptor.created.index <= index && name.name.as_str() != UPLOADS_COLLECTION;
+        if is_content || scope.name.is_some() {
+            members.push((Member { name, id: entry.collection_id }, descriptor));
+        }
+    }
+    Ok(members)
+}
+
+impl Branch {
+    /// `index` is the moment of the side that gives its changes.
+    pub fn of(
+        view: &dyn View,
+        clone: &Scope,
+        direction: Direction,
+        index: Index,
+    ) -> Result<Branch, RequestError> {
+        let source = source_of(view, clone)?;
+        if let Some(names) = clone.collection().zip(source.collection()) {
+            let member = |name| {
+                catalog::collection(view, &name)
+                    .map(|entry| Member { name, id: entry.collection_id })
+            };
+            let pair = Pair { clone: member(names.0)?, source: member(names.1)?, is_related: true };
+            return Ok(Branch { pairs: vec![pair], additions: Vec::new() });
+        }
+        // The target counts as it is now.
+        let (source_index, clone_index) = match direction {
+            Direction::Merge => (Index::MAX, index),
+            Direction::Update => (index, Index::MAX),
+        };
+        let namespace = catalog::require_namespace(view, &clone.namespace)?;
+        if clone_index < namespace.created_index {
+            let message = format!("{clone} did not exist at index {clone_index}");
+            return Err(Failure::new(Code::InvalidArgument, message).into());
+        }
+        let sources = members(view, &source, source_index)?;
+        let by_id: BTreeMap<_, _> = sources.iter().map(|(member, _)| (member.id, member)).collect();
+        let by_name: BTreeMap<_, _> =
+            by_id.values().map(|member| (&member.name.name, *member)).collect();
+        let mut branch = Branch::default();
+        for (member, Descriptor { created, .. }) in members(view, clone, clone_index)? {
+            let source_id = source_id(view, member.id)?;
+            let related = source_id.and_then(|id| by_id.get(&id));
+            if let Some(source) = related.or(by_name.get(&member.name.name)) {
+                branch.pairs.push(Pair {
+                    clone: member,
+                    source: (*source).clone(),
+                    is_related: related.is_some(),
+                });
+            } else if direction == Direction::Merge {
+                let base = stored_base(view, member.id)?;
+                if created.index > namespace.created_index && base.is_none() {
+                    branch.additions.push(member);
+                } else if is_changed_since(
+                    view,
+                    member.id,
+                    base.map_or(created.index, |base| base.since),
+                )? {
+                    let failure = source_is_dropped(&(&member.name).into());
+                    return Err(failure
+                        .hint("its changes would be lost: drop it, or restore its source")
+                        .into());
+                }
+            }
+        }
+        let paired = branch.paired_sources()?;
+        if direction == Direction::Update {
+            // An older collection without a partner is one that the clone has dropped.
+            let cloned_to = namespace.source.map_or(0, |source| source.cloned_to);
+            let new = sources.into_iter().filter(|(member, descriptor)| {
+                descriptor.created.index > cloned_to && !paired.contains(&member.id)
+            });
+            branch.additions.extend(new.map(|(member, _)| member));
+        }
+        Ok(branch)
+    }
+
+    /// Fails if two collections have the same source.
+    fn paired_sources(&self) -> Result<BTreeSet<CollectionId>, Failure> {
+        let mut paired = BTreeSet::new();
+        match self.pairs.iter().find(|pair| !paired.insert(pair.source.id)) {
+            None => Ok(paired),
+            Some(Pair { clone, source, .. }) => {
+                let message =
+                    format!("{} and another collection both belong to {}", clone.name, source.name);
+                Err(Failure::new(Code::InvalidArgument, message)
+                    .hint("merge the collections one by one"))
+            }
+        }
+    }
+}
+
+impl Pair {
+    /// The base for a merge of the clone at an index, or for an update. None: it is empty.
+    pub fn base(
+        &self,
+        view: &dyn View,
+        clone_index: Index,
+    ) -> Result<Option<ReadView>, RequestError> {
+        if !self.is_related {
+            return Ok(None);
+        }
+        let Some(MergeBase { layer, at, since, .. }) = stored_base(view, self.clone.id)? else {
+            return first_content(view, &self.clone).map(Some);
+        };
+        if clone_index < since {
+            let message = format!(
+                "{} was merged or updated at index {since}, after that moment",
+                self.clone.name
+            );
+            return Err(Failure::new(Code::ConditionFailed, message)
+                .hint("review a later moment")
+                .into());
+        }
+        Ok(Some(ReadView::of_earlier(view, layer, &catalog::layer(view, layer)?, at)?))
+    }
+}
+
+/// The content of a clone when it was created.
+fn first_content(view: &dyn View, Member { name, id }: &Member) -> Result<ReadView, RequestError> {
+    let Descriptor { created, origin, .. } = catalog::newest_descriptor(view, *id)?;
+    // The first layer of a clone has the id of the collection. Until the clone is materialized or
+    // truncated, that layer retains the source's layers, so the first content is still readable.
+    let first = rows::find::<Layer>(view, &Key::Layer(*id))?;
+    if let Some(layer) = first.filter(|layer| !layer.copies.complete && !layer.is_being_removed()) {
+        return Ok(ReadView::of_layer(*id, &layer, created.index, created.time));
+    }
+    // Otherwise the history of the clone, or that of its source, may still reach back far enough.
+    let origin = origin.map(|origin| (origin.collection_id, origin.at.index));
+    for (id, index) in [(*id, created.index)].into_iter().chain(origin) {
+        match read_view_at(view, name, id, index) {
+            Ok(base) if has_original_expiry(&base) => return Ok(base),
+            // The other collection may still have this content.
+            Ok(_) | Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let message = format!("{name} was materialized or truncated, and its first content is gone");
+    let hint = "`ratoon diff` still compares it with its source; next time, clone from a tag";
+    Err(Failure::new(Code::BelowGcHorizon, message).hint(hint).into())
+}
+
+/// Whether the view shows expiry times as they were written. `shift` is added to each of them.
+fn has_original_expiry(read_view: &ReadView) -> bool {
+    read_view.layers.first().is_some_and(|top| top.shift == RunningTime::default())
+}
+
+/// Whether a collection was created, truncated or written after an index. The answer does not depend on
+/// the length of its history.
+pub fn is_changed_since(
+    view: &dyn View,
+    id: CollectionId,
+    index: Index,
+) -> Result<bool, StateError> {
+    let layer_id = catalog::newest_descriptor(view, id)?.layer;
+    let layer = catalog::layer(view, layer_id)?;
+    let then = catalog::descriptor_at(view, id, index)?;
+    Ok(then.is_none_or(|then| then.layer != layer_id)
+        || layer.changes.trimmed_to > index
+        || staging::next_change(view, layer_id, &layer, index + 1)?.is_some())
+}

@@ -1,0 +1,231 @@
+//! The diff of two collections or namespaces, or of a merge, page by page.
+//!
+//! The first page fixes an index for each side. The cursor consists of one page cursor for each. That of ours
+//! comes first. It has no key, and therefore a fixed length.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::kv::View;
+use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
+use crate::proto::v1;
+use crate::types::{Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Moment, Scope};
+
+use super::branch::{Branch, Direction, Member, Pair, members, source_of};
+use super::diff::{Comparison, Difference, Resolver};
+use super::lookup::Value;
+use super::merge_iterator::ScanBudget;
+use super::page_cursor::{PageCursor, invalid};
+use super::read_view::{BEFORE_EXPIRY, ReadView, index_of, read_view_at, require_applied, resolve};
+use crate::state::error::RequestError;
+
+/// What `DiffOptions::to` is compared with.
+#[derive(Clone, Debug)]
+pub enum Against {
+    /// Any other collection, or namespace.
+    Other(Scope, Moment),
+    /// Its source: the diff shows what a merge or an update would write.
+    Source(Direction, MergeRules),
+}
+
+#[derive(Clone, Debug)]
+pub struct DiffOptions {
+    pub against: Against,
+    pub to: (Scope, Moment),
+    pub bounds: KeyBounds,
+    pub cursor: Bytes,
+    pub keys_only: bool,
+}
+
+/// A collection on the sides ours and theirs. It has at least one.
+struct Compared {
+    sides: [Option<Member>; 2],
+    /// For a merge.
+    pair: Option<Pair>,
+}
+
+/// Where a page begins.
+struct Position {
+    /// Of the collection on both sides; 0: it is absent there.
+    ids: [u64; 2],
+    indexes: [Index; 2],
+    key: Bytes,
+}
+
+impl Compared {
+    fn ids(&self) -> [u64; 2] {
+        self.sides.each_ref().map(|side| side.as_ref().map_or(0, |member| member.id))
+    }
+
+    fn comparison(
+        &self,
+        view: &dyn View,
+        indexes: [Index; 2],
+        against: &Against,
+    ) -> Result<Comparison, RequestError> {
+        let empty = || ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new() };
+        let [ours, theirs] = [0, 1].map(|side| match &self.sides[side] {
+            Some(Member { name, id }) => read_view_at(view, name, *id, indexes[side]),
+            None => Ok(empty()),
+        });
+        let (ours, theirs) = (ours?, theirs?);
+        let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
+            return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
+        };
+        let [target, _] = direction.sides(&pair.clone, &pair.source);
+        let clone_index = if *direction == Direction::Merge { theirs.index } else { ours.index };
+        // The base is read at the time of theirs, so that an expired record does not count as a deletion.
+        let base =
+            ReadView { time: theirs.time, ..pair.base(view, clone_index)?.unwrap_or_else(empty) };
+        Ok(Comparison {
+            ours,
+            theirs,
+            base: Some(base),
+            resolver: Resolver::new(rules, target.name.name.as_str()),
+        })
+    }
+}
+
+impl Position {
+    fn encode(self) -> Bytes {
+        let cursor = |side: usize, key| PageCursor {
+            collection_id: self.ids[side],
+            position: self.indexes[side],
+            key,
+        };
+        [cursor(0, Bytes::new()).encode(), cursor(1, self.key.clone()).encode()].concat().into()
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Position, Failure> {
+        let mut theirs = bytes.clone();
+        let ours =
+            PageCursor::decode_any(&theirs.split_to(PageCursor::HEADER_BYTES.min(theirs.len())))?;
+        let theirs = PageCursor::decode_any(&theirs)?;
+        let (ids, indexes) =
+            ([ours.collection_id, theirs.collection_id], [ours.position, theirs.position]);
+        Ok(Position { ids, indexes, key: theirs.key })
+    }
+}
+
+/// The indexes of ours and theirs for a first page.
+fn first_indexes(view: &dyn View, options: &DiffOptions) -> Result<[Index; 2], RequestError> {
+    let index = |scope: &Scope, moment| match scope.collection() {
+        Some(name) => resolve(view, &name, moment).map(|(_, read_view)| read_view.index),
+        None => index_of(view, scope, moment)
+            .and_then(|index| require_applied(view, index).map(|_| index)),
+    };
+    let (scope, moment) = &options.to;
+    let named = index(scope, moment)?;
+    Ok(match &options.against {
+        Against::Other(other, moment) => [index(other, moment)?, named],
+        Against::Source(direction, _) => {
+            direction.sides(named, index(&source_of(view, scope)?, &Moment::Now)?)
+        }
+    })
+}
+
+/// In the order of the pages.
+fn collections(
+    view: &dyn View,
+    options: &DiffOptions,
+    indexes: [Index; 2],
+) -> Result<Vec<Compared>, RequestError> {
+    let (scope, _) = &options.to;
+    match &options.against {
+        Against::Other(other, _) if other.name.is_some() != scope.name.is_some() => {
+            let message = "a collection can only be compared with a collection, and a namespace with a namespace";
+            Err(Failure::new(Code::InvalidArgument, message).into())
+        }
+        Against::Other(other, _) => {
+            let mut by_name = BTreeMap::<_, [Option<Member>; 2]>::new();
+            for (side, scope) in [other, scope].into_iter().enumerate() {
+                for (member, _) in members(view, scope, indexes[side])? {
+                    let name = scope.name.is_none().then(|| member.name.name.clone());
+                    by_name.entry(name).or_default()[side] = Some(member);
+                }
+            }
+            Ok(by_name.into_values().map(|sides| Compared { sides, pair: None }).collect())
+        }
+        Against::Source(direction, _) => {
+            let Branch { pairs, additions } = Branch::of(view, scope, *direction, indexes[1])?;
+            let pairs = pairs.into_iter().map(|pair| {
+                let sides = direction.sides(Some(pair.clone.clone()), Some(pair.source.clone()));
+                Compared { sides, pair: Some(pair) }
+            });
+            let additions = additions
+                .into_iter()
+                .map(|member| Compared { sides: [None, Some(member)], pair: None });
+            Ok(pairs.chain(additions).collect())
+        }
+    }
+}
+
+/// One page of a diff. `from` is ours, and `to` is theirs.
+pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, RequestError> {
+    let position =
+        (!options.cursor.is_empty()).then(|| Position::decode(&options.cursor)).transpose()?;
+    let indexes = position
+        .as_ref()
+        .map_or_else(|| first_indexes(view, options), |position| Ok(position.indexes))?;
+    let all = collections(view, options, indexes)?;
+    let (first, mut start) = match position {
+        None => (0, Bytes::new()),
+        Some(Position { ids, key, .. }) => {
+            let found = all.iter().position(|compared| compared.ids() == ids);
+            (
+                found.ok_or_else(|| {
+                    invalid("belongs to another collection, or to one that was dropped")
+                })?,
+                key,
+            )
+        }
+    };
+    let mut response =
+        v1::DiffResponse { from_index: indexes[0], to_index: indexes[1], ..Default::default() };
+    let mut budget = ScanBudget { rows: SCAN_PAGE_RECORDS_MAX, bytes: SCAN_PAGE_BYTES_MAX as u64 };
+    // A page passes over the collections that are equal.
+    for (number, compared) in all.iter().enumerate().skip(first) {
+        let comparison = compared.comparison(view, indexes, &options.against)?;
+        let KeyBounds { start: lowest, end } = options.bounds.clone();
+        let page = comparison.page(
+            view,
+            &KeyBounds { start: std::mem::take(&mut start).max(lowest), end },
+            budget,
+        )?;
+        budget = budget.minus(page.spent);
+        let times = [comparison.ours.time, comparison.theirs.time];
+        response.differences = page
+            .differences
+            .into_iter()
+            .map(|found| message(found, times, options.keys_only))
+            .collect();
+        [response.from, response.to] =
+            compared.sides.each_ref().map(|side| side.as_ref().map(|member| (&member.name).into()));
+        let is_unfinished = page.next_key.is_some();
+        let next = match page.next_key {
+            Some(key) => Some((compared, key)),
+            None => all.get(number + 1).map(|next| (next, Bytes::new())),
+        };
+        response.cursor = next
+            .map(|(next, key)| Position { ids: next.ids(), indexes, key }.encode())
+            .unwrap_or_default();
+        let is_one_sided = compared.sides.contains(&None);
+        if is_unfinished || is_one_sided || !response.differences.is_empty() || budget.is_spent() {
+            break;
+        }
+    }
+    Ok(response)
+}
+
+fn message(difference: Difference, times: [CommitTime; 2], keys_only: bool) -> v1::Difference {
+    let Difference { key, ours, theirs, is_conflict } = difference;
+    let record = |value: Option<Value>, time| {
+        let record = value?.into_record(key.clone(), time);
+        // Only its value tells a folder marker from another record.
+        let has_value = !keys_only || key.ends_with(b"/");
+        Some(if has_value { record } else { v1::Record { value: Bytes::new(), ..record } })
+    };
+    let (from, to) = (record(ours, times[0]), record(theirs, times[1]));
+    v1::Difference { key, from, to, conflict: is_conflict }
+}
