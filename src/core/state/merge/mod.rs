@@ -1,0 +1,436 @@
+//! Merges a clone into its source, updates a clone from its source, and resets a collection, or a range of
+//! its keys, to an earlier moment.
+//!
+//! All three write the difference between two contents into the *target*. Every replica computes that
+//! difference itself, so the log contains no records. The sides are named as in git:
+//!
+//! | | *ours*, the target | *theirs* | *base* |
+//! |---|---|---|---|
+//! | merge | the source | the clone | their last common content: see `read/branch.rs` |
+//! | update | the clone | the source | the same |
+//! | reset | the collection | the collection at the earlier moment | none |
+//!
+//! A merge has one *part* for each collection, and an *addition* for each collection that only their
+//! namespace has. Theirs and the base are retained until it ends.
+//!
+//! | file | does |
+//! |---|---|
+//! | this one | checks a command, and writes a small difference in the entry of that command |
+//! | `steps.rs` | stages a larger difference in many entries, beside the writers of the target |
+//! | `publish.rs` | the last entry of either: it makes all parts visible, and logs them |
+
+mod publish;
+mod steps;
+
+use bytes::Bytes;
+
+use crate::codec::stored::{Commit, Layer};
+use crate::kv::View;
+use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart};
+use crate::proto::v1::{self, log_entry::Kind};
+use crate::types::{
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note, Reply,
+    Right, Scope,
+};
+
+use super::apply::Execution;
+use super::collections::right_to_finish;
+use super::cuts::require_idle;
+use super::error::{RequestError, StateError};
+use super::key::{Key, RetainedBy};
+use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
+use super::read::diff::{Comparison, Difference, Resolver};
+use super::read::lookup::Value;
+use super::read::merge_iterator::ScanBudget;
+use super::read::read_view::{ReadView, require_applied};
+use super::write::{Values, shown_key};
+use super::{epochs, rows};
+
+/// The work charged for each row that a merge reads, so that a writer cannot occupy the applier.
+const ROW_COST_BYTES: usize = 1_024;
+
+/// The status of a merge or reset that has taken several entries. Its request has named `namespace`.
+pub fn describe_merge(
+    view: &dyn View,
+    namespace: &Name,
+    began_index: Index,
+) -> Result<v1::MergeResponse, RequestError> {
+    require_applied(view, began_index)?;
+    for key in [Key::Merge(began_index), Key::MergeOutcome(began_index)] {
+        let merge = rows::message::<Merge>(view, &key)?;
+        if let Some(merge) = merge.filter(|merge| merge.namespace == namespace.as_str()) {
+            return Ok(merge.status.unwrap_or_default());
+        }
+    }
+    let message = format!("no merge of the last day began in {namespace} at index {began_index}");
+    Err(Failure::new(Code::InvalidArgument, message).into())
+}
+
+impl Merge {
+    fn status_mut(&mut self) -> &mut v1::MergeResponse {
+        self.status.get_or_insert_default()
+    }
+
+    fn began_index(&self) -> Index {
+        self.status.as_ref().map_or(0, |status| status.began_index)
+    }
+
+    fn kind(&self) -> Kind {
+        self.entry.as_ref().map_or(Kind::Unspecified, v1::LogEntry::kind)
+    }
+
+    fn budget(&self) -> ScanBudget {
+        ScanBudget::of_step(self.step_rows)
+    }
+
+    fn bounds_from(&self, key: &Bytes) -> KeyBounds {
+        KeyBounds { start: key.max(&self.start_key).clone(), end: self.end_key.clone() }
+    }
+}
+
+impl MergePart {
+    fn new(
+        target: &CollectionName,
+        layer: u64,
+        from: &CollectionName,
+        theirs: &ReadView,
+    ) -> MergePart {
+        let (target, from) = (Some(target.into()), Some(from.into()));
+        MergePart {
+            target_layer: layer,
+            target,
+            from,
+            theirs: Some(theirs.top()),
+            ..MergePart::default()
+        }
+    }
+
+    fn shown(&self, key: &[u8]) -> String {
+        let v1::CollectionName { namespace, name } = self.target.clone().unwrap_or_default();
+        format!("{} of {namespace}/{name}", shown_key(key))
+    }
+
+    /// The value that a difference writes. Fails for a conflict, and if the target cannot take it.
+    fn accept(
+        &self,
+        target: &Layer,
+        difference: Difference,
+    ) -> Result<(Bytes, Option<Value>), Failure> {
+        let Difference { key, theirs, is_conflict, .. } = difference;
+        if is_conflict {
+            let message =
+                format!("{} was changed in the clone and in its source", self.shown(&key));
+            return Err(Failure::new(Code::MergeConflict, message).hint(""));
+        }
+        let limit = target.settings.value_bytes_max;
+        if theirs.as_ref().is_some_and(|value| value.bytes.len() as u64 > limit) {
+            let message = format!(
+                "{} has a value over the collection's limit of {limit} bytes",
+                self.shown(&key)
+            );
+            let hint = "`ratoon collection set --value-bytes-max` raises the limit";
+            return Err(Failure::new(Code::ValueTooLarge, message).hint(hint));
+        }
+        Ok((key, theirs))
+    }
+}
+
+fn target_has_changed(target: impl std::fmt::Display) -> Failure {
+    Failure::new(
+        Code::ConditionFailed,
+        format!("{target} was written after the moment of the condition"),
+    )
+    .hint("`ratoon diff` shows what a merge would change now")
+}
+
+impl Execution<'_> {
+    /// Merges or updates a clone. `step_rows` limits the rows that one entry compares.
+    pub fn merge(
+        &mut self,
+        clone: &Scope,
+        options: MergeOptions,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let direction = Direction::of(options.update, &options.moment)?;
+        let source = source_of(&self.transaction, clone)?;
+        self.require_rights_for(clone, &source, direction)?;
+        let [target, from] = direction.sides(clone, &source);
+        self.check_conditions(target, &options)?;
+        let from_index = self.moment_index(from, &options.moment)?;
+        // An owner's merge may overdraw the quota once it has begun. A writer could abuse that.
+        let is_draft = clone.collection().is_some_and(|name| right_to_finish(&name) < Right::Own);
+        let kind = match direction {
+            Direction::Update => Kind::Update,
+            Direction::Merge if is_draft => Kind::Import,
+            Direction::Merge => Kind::Merge,
+        };
+        let mut merge = Merge {
+            rules: Some(options.rules),
+            is_bound_by_quota: is_draft,
+            needs_unchanged_target: options.if_unchanged_since.is_some(),
+            step_rows,
+            ..self.new_merge(
+                &clone.namespace,
+                target,
+                from_index,
+                self.log_entry(kind, options.note),
+            )
+        };
+        let Branch { pairs, additions } =
+            Branch::of(&self.transaction, clone, direction, from_index)?;
+        for pair in &pairs {
+            merge.parts.push(self.new_part(pair, direction, from_index)?);
+        }
+        for member in &additions {
+            let theirs = self.content_at(member, from_index)?;
+            self.retain_side(&theirs)?;
+            merge.additions.push(MergeAddition {
+                from: Some((&member.name).into()),
+                theirs: Some(theirs.top()),
+            });
+        }
+        self.begin_merge(merge)
+    }
+
+    /// Gives the keys within `bounds` the content that they had at an earlier moment.
+    pub fn reset(
+        &mut self,
+        name: &CollectionName,
+        moment: &Moment,
+        bounds: KeyBounds,
+        note: Note,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let (_, theirs) = self.own_moment(name, moment)?;
+        let part = MergePart::new(name, self.writable_layer(name)?, name, &theirs);
+        self.retain_side(&theirs)?;
+        let merge = self.new_merge(
+            &name.namespace,
+            &name.into(),
+            theirs.index,
+            self.log_entry(Kind::Reset, note),
+        );
+        let KeyBounds { start: start_key, end: end_key } = bounds;
+        self.begin_merge(Merge { parts: vec![part], start_key, end_key, step_rows, ..merge })
+    }
+
+    fn new_merge(
+        &self,
+        namespace: &Name,
+        target: &Scope,
+        from_index: Index,
+        entry: v1::LogEntry,
+    ) -> Merge {
+        let (began_index, target) = (self.index(), target.to_string());
+        let status = v1::MergeResponse { began_index, target, from_index, ..Default::default() };
+        Merge {
+            namespace: namespace.to_string(),
+            status: Some(status),
+            entry: Some(entry),
+            ..Merge::default()
+        }
+    }
+
+    fn require_rights_for(
+        &self,
+        clone: &Scope,
+        source: &Scope,
+        direction: Direction,
+    ) -> Result<(), Failure> {
+        let Some(client) = &self.client else { return Ok(()) };
+        match (direction, clone.collection()) {
+            (Direction::Update, _) => client.require(&source.namespace, Right::Read),
+            (Direction::Merge, None) => client.require(&source.namespace, Right::Own),
+            (Direction::Merge, Some(name)) => {
+                self.require_may_finish(&name, &clone.namespace)?;
+                self.require_may_finish(&name, &source.namespace)
+            }
+        }
+    }
+
+    fn check_conditions(&self, target: &Scope, options: &MergeOptions) -> Result<(), RequestError> {
+        if let Some(expected) = options.target.as_ref().filter(|expected| *expected != target) {
+            let message = format!("the target is {target}, not {expected}");
+            let hint = "a clone is merged into what it was cloned from";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        }
+        let Some(moment) = &options.if_unchanged_since else { return Ok(()) };
+        let index = self.past_index(self.moment_index(target, moment)?)?;
+        for (member, _) in members(&self.transaction, target, Index::MAX)? {
+            if is_changed_since(&self.transaction, member.id, index)? {
+                return Err(target_has_changed(member.name).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the index is this entry, or an earlier one of this cluster.
+    fn past_index(&self, index: Index) -> Result<Index, RequestError> {
+        if index > self.index() {
+            return Err(Failure::new(
+                Code::InvalidArgument,
+                format!("index {index} is in the future"),
+            )
+            .into());
+        }
+        epochs::require_kept(&self.transaction, index).map(|()| index)
+    }
+
+    /// A review can outlast the history. A collection that was not written since still has that content.
+    fn content_at(&self, member: &Member, index: Index) -> Result<ReadView, RequestError> {
+        if self.past_index(index)? == self.index() {
+            return Ok(self.current_read_view(member.id)?);
+        }
+        match self.own_moment(&member.name, &Moment::Index(index)) {
+            Err(RequestError::Refused(Failure { code: Code::BelowGcHorizon, .. }))
+                if !is_changed_since(&self.transaction, member.id, index)? =>
+            {
+                Ok(self.current_read_view(member.id)?)
+            }
+            found => found.map(|(_, read_view)| read_view),
+        }
+    }
+
+    fn new_part(
+        &mut self,
+        pair: &Pair,
+        direction: Direction,
+        from_index: Index,
+    ) -> Result<MergePart, RequestError> {
+        let [target, from] = direction.sides(&pair.clone, &pair.source);
+        let layer = self.writable_layer(&target.name)?;
+        self.refuse_opposite_merge(from, target)?;
+        let theirs = self.content_at(from, from_index)?;
+        let clone_index = if direction == Direction::Merge { theirs.index } else { self.index() };
+        let base = pair.base(&self.transaction, clone_index)?;
+        for side in [&theirs].into_iter().chain(&base) {
+            self.retain_side(side)?;
+        }
+        let base = base.as_ref().map(ReadView::top);
+        Ok(MergePart { base, ..MergePart::new(&target.name, layer, &from.name, &theirs) })
+    }
+
+    fn writable_layer(&self, name: &CollectionName) -> Result<u64, RequestError> {
+        let id = self.collection(name)?.layer;
+        let layer = self.layer(id)?;
+        require_idle(name, &layer)?;
+        self.require_writable(name, &layer)?;
+        Ok(id)
+    }
+
+    /// A merge and an update of one pair at the same time would leave it with two bases.
+    fn refuse_opposite_merge(&self, from: &Member, target: &Member) -> Result<(), RequestError> {
+        let layer_id = self.collection(&from.name)?.layer;
+        let layer = self.layer(layer_id)?;
+        if layer.staging.is_none() {
+            return Ok(());
+        }
+        for (_, row) in rows::merges().all(&self.transaction)? {
+            let parts = rows::decode_message::<Merge>(row)?.parts;
+            if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
+                && self.layer(part.theirs.unwrap_or_default().layer)?.collection_id == target.id
+            {
+                require_idle(&from.name, &layer)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn retain_side(&mut self, side: &ReadView) -> Result<(), StateError> {
+        let LayerAt { layer, index } = side.top();
+        self.retain_readable(
+            layer,
+            Commit { index, time: side.time },
+            RetainedBy::Merge(self.index()),
+        )
+    }
+
+    /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
+    fn begin_merge(&mut self, mut merge: Merge) -> Result<Reply, RequestError> {
+        let (mut budget, mut all, mut is_complete) = (merge.budget(), Vec::new(), true);
+        for part in &merge.parts {
+            let (values, next_key) = self.compare_page(&merge, part, &Bytes::new(), &mut budget)?;
+            all.push(values);
+            is_complete =
+                next_key.is_none() && (all.len() == merge.parts.len() || !budget.is_spent());
+            if !is_complete {
+                break;
+            }
+        }
+        if is_complete {
+            self.publish_merge(&mut merge, all)?;
+            let v1::MergeResponse { changed, from_index, .. } = *merge.status_mut();
+            return Ok(Reply::Collections { count: changed, index: from_index });
+        }
+        let first = all
+            .iter()
+            .flatten()
+            .filter_map(|(key, value)| Some(key.len() + value.as_ref()?.bytes.len()));
+        if let bytes @ 1.. = first.sum::<usize>() {
+            let target: Scope = merge.status_mut().target.parse()?;
+            self.require_quota(&target.namespace, bytes as u64)?;
+        }
+        self.begin_attempt(&mut merge, false)?;
+        self.transaction.put_message(&Key::Merge(self.index()), &merge);
+        Ok(Reply::Started)
+    }
+
+    /// The sides of a part, with the target as it is now.
+    fn comparison(
+        &self,
+        merge: &Merge,
+        part: &MergePart,
+        target: &Layer,
+    ) -> Result<Comparison, StateError> {
+        // All sides are read at the same time, so that a record expires on all of them alike.
+        let time = self.time();
+        let side = |LayerAt { layer, index }| {
+            ReadView::of_earlier(
+                &self.transaction,
+                layer,
+                &self.layer(layer)?,
+                Commit { index, time },
+            )
+        };
+        let base = match part.base {
+            Some(base) => Some(side(base)?),
+            None if merge.kind() == Kind::Reset => None,
+            None => Some(ReadView { index: 0, time, layers: Vec::new() }),
+        };
+        let name = part.target.as_ref().map_or("", |target| &target.name);
+        Ok(Comparison {
+            ours: ReadView::of_layer(part.target_layer, target, self.index(), time),
+            theirs: side(part.theirs.unwrap_or_default())?,
+            base,
+            resolver: merge
+                .rules
+                .as_ref()
+                .map(|rules| Resolver::new(rules, name))
+                .unwrap_or_default(),
+        })
+    }
+
+    /// The values to write from a key on, and the key at which the next page begins. That key is None
+    /// after the last page.
+    fn compare_page(
+        &self,
+        merge: &Merge,
+        part: &MergePart,
+        from: &Bytes,
+        budget: &mut ScanBudget,
+    ) -> Result<(Values, Option<Bytes>), RequestError> {
+        let target = self.layer(part.target_layer)?;
+        let page = self.comparison(merge, part, &target)?.page(
+            &self.transaction,
+            &merge.bounds_from(from),
+            *budget,
+        )?;
+        // Even a merge that is refused has read this much.
+        self.work_bytes
+            .update(|bytes| bytes + page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);
+        *budget = budget.minus(page.spent);
+        let values =
+            page.differences.into_iter().map(|difference| part.accept(&target, difference));
+        Ok((values.collect::<Result<_, _>>()?, page.next_key))
+    }
+}

@@ -1,0 +1,153 @@
+//! The last entry of a merge. It makes all parts visible, moves their bases, and adds them to the logs.
+
+use crate::codec::stored::{Applied, Commit, MergeBase, Retention};
+use crate::proto::collection_from;
+use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart};
+use crate::proto::v1::{self, LogEntry, log_entry::Kind};
+use crate::types::{CollectionId, Scope};
+
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Key, RetainedBy};
+use crate::state::read::read_view::ReadView;
+use crate::state::write::Values;
+use crate::state::{catalog, rows};
+
+impl Merge {
+    /// The entry for the log of one target.
+    fn entry_for(
+        &self,
+        from: &Option<v1::CollectionName>,
+        theirs: LayerAt,
+        changed: u64,
+    ) -> LogEntry {
+        let entry = LogEntry { changed, ..self.entry.clone().unwrap_or_default() };
+        match self.kind() {
+            // The name of a draft tells nothing.
+            Kind::Import => entry,
+            _ => LogEntry { from: from.clone(), from_index: Some(theirs.index), ..entry },
+        }
+    }
+}
+
+impl Execution<'_> {
+    /// `unstaged` has, for each part, the values that this entry writes.
+    pub(super) fn publish_merge(
+        &mut self,
+        merge: &mut Merge,
+        unstaged: Vec<Values>,
+    ) -> Result<(), RequestError> {
+        let (target, mut changed) = (merge.status_mut().target.parse()?, 0);
+        for (part, values) in merge.parts.iter().zip(&unstaged) {
+            changed += self.publish_part(merge, part, values)?;
+        }
+        for addition in &merge.additions {
+            changed += self.publish_addition(merge, addition, &target)?;
+        }
+        if merge.kind() == Kind::Update && target.name.is_none() {
+            let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
+            row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());
+            self.transaction.put(&Key::Namespace(target.namespace), &row);
+        }
+        merge.status_mut().changed = changed;
+        Ok(self.release_sides(merge)?)
+    }
+
+    /// Returns the number of changed records.
+    fn publish_part(
+        &mut self,
+        merge: &Merge,
+        part: &MergePart,
+        values: &Values,
+    ) -> Result<u64, RequestError> {
+        let (id, theirs) = (part.target_layer, part.theirs.unwrap_or_default());
+        let mut layer = self.layer(id)?;
+        // This entry has not replaced that row yet.
+        let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
+        let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
+        self.publish_staged(id, &mut layer)?;
+        let changed =
+            part.changed + self.write_values(id, &mut layer, values, u64::MAX)?.rows as u64;
+        self.put_layer(id, &layer)?;
+        self.move_base(merge, layer.collection_id, theirs)?;
+        if changed > 0 {
+            self.append_to_log(
+                layer.collection_id,
+                merge.entry_for(&part.from, theirs, changed),
+                Some(before),
+            )?;
+        }
+        Ok(changed)
+    }
+
+    /// Returns the number of records, which may be an estimate.
+    fn publish_addition(
+        &mut self,
+        merge: &Merge,
+        addition: &MergeAddition,
+        target: &Scope,
+    ) -> Result<u64, RequestError> {
+        let (from, theirs) =
+            (collection_from(addition.from.clone())?, addition.theirs.unwrap_or_default());
+        let (layer, at) = (self.layer(theirs.layer)?, self.commit_of(merge, theirs)?);
+        let read_view = ReadView::of_earlier(&self.transaction, theirs.layer, &layer, at)?;
+        let (name, is_clone) = (target.with_name(from.name.clone()), merge.kind() == Kind::Update);
+        let id = self.adopt(from, read_view, &name, is_clone)?;
+        self.move_base(merge, id, theirs)?;
+        let records = layer.published_counts().records;
+        self.append_to_log(id, merge.entry_for(&addition.from, theirs, records), None)?;
+        Ok(records)
+    }
+
+    /// The index and the time of a side that the merge retains.
+    fn commit_of(
+        &self,
+        merge: &Merge,
+        LayerAt { layer, index }: LayerAt,
+    ) -> Result<Commit, StateError> {
+        let key = Key::Retention { layer, index, owner: RetainedBy::Merge(merge.began_index()) };
+        rows::required(&self.transaction, &key).map(|Retention { time }| Commit { index, time })
+    }
+
+    /// What the target has received is the base of the next merge or update.
+    fn move_base(
+        &mut self,
+        merge: &Merge,
+        target: CollectionId,
+        theirs: LayerAt,
+    ) -> Result<(), StateError> {
+        let from = self.layer(theirs.layer)?.collection_id;
+        let (clone, source_id, since) = match merge.kind() {
+            Kind::Reset => return Ok(()),
+            Kind::Update => (target, from, self.index()),
+            _ => (from, target, theirs.index),
+        };
+        let at = self.commit_of(merge, theirs)?;
+        self.set_merge_base(clone, Some(MergeBase { source_id, layer: theirs.layer, at, since }))
+    }
+
+    /// Replaces the base of a clone, and retains the new one instead of the old.
+    pub fn set_merge_base(
+        &mut self,
+        clone: CollectionId,
+        new: Option<MergeBase>,
+    ) -> Result<(), StateError> {
+        let (key, owner) = (Key::MergeBase(clone), RetainedBy::MergeBase(clone));
+        if let Some(old) = self.find::<MergeBase>(&key)? {
+            self.release(old.layer, old.at.index, owner.clone())?;
+            self.transaction.delete(&key);
+        }
+        let Some(new) = new else { return Ok(()) };
+        self.transaction.put(&key, &new);
+        self.retain_readable(new.layer, new.at, owner)
+    }
+
+    pub(super) fn release_sides(&mut self, merge: &Merge) -> Result<(), StateError> {
+        let of_parts = merge.parts.iter().flat_map(|part| [part.theirs, part.base]);
+        for side in of_parts.chain(merge.additions.iter().map(|addition| addition.theirs)).flatten()
+        {
+            self.release(side.layer, side.index, RetainedBy::Merge(merge.began_index()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,312 @@
+//! The entries of a merge that is too large for one. The leader proposes them, and clients go on writing the
+//! target in between.
+//!
+//! 1. Steps *stage* the difference, in key order, where readers do not see it: see `staging.rs`.
+//! 2. Steps *catch up*: they compare again each key that a client has written since the merge began, and take
+//!    its staged row back. If the merge must still write the key, it is *deferred* to the last entry.
+//! 3. The step that catches up with the log publishes the merge. So it has the result of a merge that runs
+//!    entirely in that entry. Only a reset differs: it leaves those keys as the clients have written them.
+//!
+//! | phase | event | next |
+//! |---|---|---|
+//! | staging | it has caught up | the merge is published |
+//! | staging | the catch-up takes too many steps | staging, and writers wait |
+//! | staging | the deferred keys exceed one entry | restarting |
+//! | staging | a refusal, such as a conflict | failing |
+//! | restarting | no staged row is left | staging from the start, and writers wait |
+//! | failing | no staged row is left | the merge has failed |
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use crate::codec::stored::Layer;
+use crate::proto::failure_to_proto;
+use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
+use crate::proto::v1::log_entry::Kind;
+use crate::types::{Code, Failure, Index};
+
+use super::target_has_changed;
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Expiring, Key};
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::rows;
+use crate::state::write::Values;
+
+/// Without a limit, a client that writes faster than the merge reads would delay it for ever.
+const CATCH_UP_STEPS_MAX: u32 = 500;
+/// Every step stores the deferred keys again, so each of their bytes counts this often.
+const DEFERRED_KEY_WEIGHT: usize = 8;
+const OUTCOME_KEPT_MS: u64 = 24 * 3_600_000;
+
+/// A key that a client has written. If the merge must still write it, the size of that value.
+type Written = (Bytes, Option<usize>);
+
+#[derive(PartialEq, Eq)]
+enum Progress {
+    Continues,
+    Ended,
+}
+
+impl Merge {
+    fn begin_discarding(&mut self, phase: Phase) {
+        self.set_phase(phase);
+        self.parts.iter_mut().for_each(|part| part.next_key = Some(Bytes::new()));
+    }
+
+    fn defers_too_much(&self) -> bool {
+        let keys: usize = self.parts.iter().map(|part| part.deferred.len()).sum();
+        keys > self.budget().rows || self.deferred_bytes > self.budget().bytes
+    }
+}
+
+impl Execution<'_> {
+    /// Begins to stage all parts, with the index of this entry as their version.
+    pub(super) fn begin_attempt(
+        &mut self,
+        merge: &mut Merge,
+        blocks_writers: bool,
+    ) -> Result<(), StateError> {
+        merge.set_phase(Phase::Staging);
+        (merge.catch_up_steps, merge.deferred_bytes) = (0, 0);
+        for part in &mut merge.parts {
+            let mut layer = self.layer(part.target_layer)?;
+            self.begin_staging(&mut layer, blocks_writers);
+            self.put_layer(part.target_layer, &layer)?;
+            *part = MergePart {
+                next_key: Some(Bytes::new()),
+                unseen_index: self.index() + 1,
+                unseen_key: Bytes::new(),
+                deferred: Vec::new(),
+                changed: 0,
+                ..part.clone()
+            };
+        }
+        Ok(())
+    }
+
+    /// Applies one step of a merge. Does nothing if that has ended.
+    pub fn advance_merge(&mut self, step: &AdvanceMerge) -> Result<(), StateError> {
+        let key = Key::Merge(step.began_index);
+        let Some(mut merge) = rows::message::<Merge>(&self.transaction, &key)? else {
+            return Ok(());
+        };
+        let progress = match merge.phase() {
+            Phase::Staging => self.stage_or_fail(&mut merge, step.is_disk_full)?,
+            Phase::Restarting | Phase::Failing => self.discard_step(&mut merge)?,
+        };
+        if progress == Progress::Continues {
+            self.transaction.put_message(&key, &merge);
+            return Ok(());
+        }
+        merge.status_mut().index = self.index();
+        let outcome =
+            Merge { namespace: merge.namespace, status: merge.status, ..Merge::default() };
+        self.transaction.delete(&key);
+        self.transaction.put_message(&Key::MergeOutcome(step.began_index), &outcome);
+        self.set_deadline(Expiring::MergeOutcome(step.began_index), Some(OUTCOME_KEPT_MS))
+    }
+
+    /// A step that is refused leaves nothing but the refusal.
+    fn stage_or_fail(
+        &mut self,
+        merge: &mut Merge,
+        is_disk_full: bool,
+    ) -> Result<Progress, StateError> {
+        let mut next = merge.clone();
+        let staged = match is_disk_full {
+            // The merge fails instead of waiting, because its target cannot free space while it runs.
+            true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge")),
+            false => self.attempt(|execution| execution.stage_step(&mut next))?,
+        };
+        match staged {
+            Ok(progress) => {
+                *merge = next;
+                Ok(progress)
+            }
+            Err(failure) => {
+                merge.status_mut().failure = Some(failure_to_proto(&failure));
+                merge.begin_discarding(Phase::Failing);
+                Ok(Progress::Continues)
+            }
+        }
+    }
+
+    fn stage_step(&mut self, merge: &mut Merge) -> Result<Progress, RequestError> {
+        let mut budget = merge.budget();
+        let is_staged = self.stage_parts(merge, &mut budget)?;
+        let has_caught_up = is_staged && self.catch_up(merge, &mut budget)?;
+        let mut progress = Progress::Continues;
+        if merge.defers_too_much() {
+            merge.begin_discarding(Phase::Restarting);
+        } else if has_caught_up {
+            let deferred = merge.parts.iter().map(|part| self.deferred_values(merge, part));
+            let deferred = deferred.collect::<Result<_, _>>()?;
+            self.publish_merge(merge, deferred)?;
+            progress = Progress::Ended;
+        }
+        if merge.is_bound_by_quota {
+            self.charge_growth(false)?;
+        }
+        Ok(progress)
+    }
+
+    /// Returns whether all parts are staged.
+    fn stage_parts(
+        &mut self,
+        merge: &mut Merge,
+        budget: &mut ScanBudget,
+    ) -> Result<bool, RequestError> {
+        for number in 0..merge.parts.len() {
+            let part = &merge.parts[number];
+            let Some(from) = &part.next_key else { continue };
+            if budget.is_spent() {
+                return Ok(false);
+            }
+            let (values, next_key) = self.compare_page(merge, part, from, budget)?;
+            let part = &mut merge.parts[number];
+            let mut layer = self.layer(part.target_layer)?;
+            part.changed += self.stage(part.target_layer, &mut layer, values)?;
+            self.put_layer(part.target_layer, &layer)?;
+            part.next_key = next_key;
+            if part.next_key.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the merge has seen all writes of clients.
+    fn catch_up(
+        &mut self,
+        merge: &mut Merge,
+        budget: &mut ScanBudget,
+    ) -> Result<bool, RequestError> {
+        merge.catch_up_steps += 1;
+        let mut has_caught_up = true;
+        for number in 0..merge.parts.len() {
+            let mut part = std::mem::take(&mut merge.parts[number]);
+            let mut layer = self.layer(part.target_layer)?;
+            let before = layer.clone();
+            has_caught_up &= self.catch_up_part(merge, &mut part, &mut layer, budget)?;
+            if let Some(staging) = &mut layer.staging {
+                staging.blocks_writers |= merge.catch_up_steps >= CATCH_UP_STEPS_MAX;
+            }
+            if layer != before {
+                self.put_layer(part.target_layer, &layer)?;
+            }
+            merge.parts[number] = part;
+        }
+        Ok(has_caught_up)
+    }
+
+    fn catch_up_part(
+        &mut self,
+        merge: &mut Merge,
+        part: &mut MergePart,
+        layer: &mut Layer,
+        budget: &mut ScanBudget,
+    ) -> Result<bool, RequestError> {
+        let (written, is_complete) = self.compare_written(merge, part, layer, budget)?;
+        for (key, value_bytes) in written {
+            if self.unstage(part.target_layer, layer, &key)? {
+                part.changed -= 1;
+            }
+            if let (Some(value_bytes), Err(position)) =
+                (value_bytes, part.deferred.binary_search(&key))
+            {
+                merge.deferred_bytes += (DEFERRED_KEY_WEIGHT * key.len() + value_bytes) as u64;
+                part.deferred.insert(position, key);
+            }
+        }
+        Ok(is_complete)
+    }
+
+    /// The next keys that clients have written, and whether they are the last.
+    fn compare_written(
+        &self,
+        merge: &Merge,
+        part: &mut MergePart,
+        layer: &Layer,
+        budget: &mut ScanBudget,
+    ) -> Result<(Vec<Written>, bool), RequestError> {
+        let comparison = self.comparison(merge, part, layer)?;
+        let (mut lookup, mut written) = (comparison.lookup(&self.transaction), Vec::new());
+        let unseen =
+            rows::changes_from(part.target_layer, part.unseen_index, part.unseen_key.clone());
+        for row in unseen.rows(&self.transaction) {
+            let ((index, key), _) = row?;
+            if merge.needs_unchanged_target {
+                return Err(target_has_changed(part.shown(&key)).into());
+            }
+            if budget.is_spent() {
+                (part.unseen_index, part.unseen_key) = (index, key);
+                return Ok((written, false));
+            }
+            let work_bytes = Cell::new(0);
+            let difference = match merge.kind() {
+                Kind::Reset => None,
+                _ => comparison.at(&mut lookup, &key, &work_bytes)?,
+            };
+            let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
+            *budget = budget.minus(ScanBudget { rows: 1, bytes: work_bytes.get() as u64 });
+            written.push((key, value.map(|(_, value)| value.map_or(0, |value| value.size()))));
+        }
+        (part.unseen_index, part.unseen_key) = (self.index(), Bytes::new());
+        Ok((written, true))
+    }
+
+    fn deferred_values(&self, merge: &Merge, part: &MergePart) -> Result<Values, RequestError> {
+        let layer = self.layer(part.target_layer)?;
+        let comparison = self.comparison(merge, part, &layer)?;
+        let (mut lookup, mut values) = (comparison.lookup(&self.transaction), Values::new());
+        for key in &part.deferred {
+            let difference = comparison.at(&mut lookup, key, &self.work_bytes)?;
+            values
+                .extend(difference.map(|difference| part.accept(&layer, difference)).transpose()?);
+        }
+        Ok(values)
+    }
+
+    fn discard_step(&mut self, merge: &mut Merge) -> Result<Progress, StateError> {
+        let mut budget = merge.budget();
+        for part in &mut merge.parts {
+            let Some(from) = part.next_key.take() else { continue };
+            let mut layer = self.layer(part.target_layer)?;
+            part.next_key =
+                self.discard_staged_rows(part.target_layer, &mut layer, from, &mut budget)?;
+            self.put_layer(part.target_layer, &layer)?;
+            if part.next_key.is_some() {
+                return Ok(Progress::Continues);
+            }
+        }
+        if merge.phase() == Phase::Restarting {
+            return self.begin_attempt(merge, true).map(|()| Progress::Continues);
+        }
+        for part in &merge.parts {
+            let layer = Layer { staging: None, ..self.layer(part.target_layer)? };
+            self.put_layer(part.target_layer, &layer)?;
+        }
+        self.release_sides(merge).map(|()| Progress::Ended)
+    }
+
+    /// After a take-over, the old cluster may have given a staged version to other values.
+    pub fn restart_merges_after(&mut self, committed: Index) -> Result<(), StateError> {
+        for (began_index, row) in rows::merges().all(&self.transaction)? {
+            let mut merge: Merge = rows::decode_message(row)?;
+            let Some(part) = merge.parts.first().filter(|_| merge.phase() == Phase::Staging) else {
+                continue;
+            };
+            if self
+                .layer(part.target_layer)?
+                .staging
+                .is_some_and(|staging| staging.version > committed)
+            {
+                merge.begin_discarding(Phase::Restarting);
+                self.transaction.put_message(&Key::Merge(began_index), &merge);
+            }
+        }
+        Ok(())
+    }
+}
