@@ -71,17 +71,17 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             SetSlot(Read): SetSlotRequest { scope: scope(), name: "s".into(), ..Default::default() };
             DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
             ListSlots(Nothing): ListSlotsRequest::default();
-            Diff(Read): DiffRequest { from: of("none"), to: name("a", "records"), ..Default::default() };
+            Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
             Log(Read): LogRequest { scope: scope(), ..Default::default() };
             LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
             CreateDraft(Write): CreateDraftRequest { collection: of("none"), session: None };
-            Merge(Own): MergeRequest { clone: of("none"), ..Default::default() };
+            Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
             Rehearse(Own): RehearseRequest {
                 command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), ..Default::default() })),
             };
-            DescribeMerge(Read): DescribeMergeRequest { collection: of("none"), consistency: None };
+            DescribeMerge(Read): DescribeMergeRequest { namespace: text.clone(), ..Default::default() };
         }
         "Files": {
             PutFile(Write): PutFileRequest { collection: of("none"), ..Default::default() };

@@ -56,6 +56,7 @@ rows! {
     Layer = "layer row", 7;
     Retention = "retention row", 2;
     Tag = "tag row", 3;
+    MergeBase = "merge base row", 1;
     Lease = "lease row", 2;
     Node = "node row", 3;
     AtIndex = "index row", 1;
@@ -442,6 +443,18 @@ pub struct Tag {
     pub client: String,
     pub author: String,
     pub message: String,
+}
+
+/// What a clone and its source had in common after their last merge or update; the clone's id is the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct MergeBase {
+    /// The collection that the clone is merged into.
+    pub source_id: u64,
+    /// The side that was taken: a layer of the clone after a merge, and one of the source after an update.
+    pub layer: u64,
+    pub at: Commit,
+    /// The clone contains the base from this index on.
+    pub since: u64,
 }
 
 /// A moment of a collection kept readable for a client; its id is the key.

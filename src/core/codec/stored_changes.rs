@@ -40,7 +40,6 @@ pub struct Frozen {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub enum FreezeReason {
-    Merge,
     /// The staged rows are being deleted; those with lower versions than this are gone.
     Rollback(u64),
     Fetch,

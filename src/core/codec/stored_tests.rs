@@ -232,7 +232,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 published_counts: None,
             }),
         },
-        "070c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030401010400000000000105010601",
+        "070c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030401000400000000000105010601",
         &mut Vec::new(),
     );
 }
@@ -263,6 +263,16 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
 
 #[test]
 fn the_encoding_of_retention_and_record_rows_is_stable() {
+    golden(
+        &MergeBase {
+            source_id: 1,
+            layer: 2,
+            at: Commit { index: 3, time: CommitTime::new(4) },
+            since: 5,
+        },
+        "0101020304040405",
+        &mut Vec::new(),
+    );
     golden(&Retention { time: CommitTime::new(7) }, "02070707", &mut Vec::new());
     golden(
         &Tag {

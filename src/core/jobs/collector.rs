@@ -56,7 +56,8 @@ impl Job for Collector {
             return Ok(JobStep::Idle { pause_ms: CHECK_MS });
         };
         let is_purge = matches!(step, Step::Collect(Command::Purge(_)));
-        let writers_wait = matches!(step, Step::Collect(Command::AdvanceLayer(_)));
+        let clients_wait =
+            matches!(step, Step::Collect(Command::AdvanceLayer(_) | Command::AdvanceMerge(_)));
         let began_ms = self.host.elapsed_ms();
         let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
         match &answer {
@@ -69,7 +70,7 @@ impl Job for Collector {
             }
             _ => {}
         }
-        let took_ms = if writers_wait { 0 } else { self.host.elapsed_ms() - began_ms };
+        let took_ms = if clients_wait { 0 } else { self.host.elapsed_ms() - began_ms };
         answer.map(|_| JobStep::Worked { pause_ms: took_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) })
     }
 

@@ -3,7 +3,7 @@
 use crate::proto::v1;
 use crate::types::{
     CloneCollection, CollectionId, CollectionName, Command, CreateTag, DeleteRange, Dependants,
-    Moment, Name, OnConflict, OpenLease, SettingsChange,
+    MergeOptions, Moment, Name, OnConflict, OpenLease, Scope, SettingsChange,
 };
 
 impl Command {
@@ -93,13 +93,16 @@ impl Command {
     }
 
     pub fn merge_clone(clone: CollectionName, on_conflict: OnConflict, step_rows: u32) -> Command {
-        let (clone, on_conflict) = (field(clone), on_conflict.into());
-        v1::MergeRequest { clone, on_conflict, step_rows, session: None }.into()
+        Command::merge_with(&(&clone).into(), &on_conflict.into(), step_rows)
+    }
+
+    pub fn merge_with(clone: &Scope, options: &MergeOptions, step_rows: u32) -> Command {
+        v1::MergeRequest { step_rows, ..options.request(clone) }.into()
     }
 
     pub fn reset(collection: CollectionName, moment: Moment, step_rows: u32) -> Command {
         let (collection, moment) = (field(collection), (&moment).into());
-        v1::ResetRequest { collection, moment, step_rows, session: None }.into()
+        v1::ResetRequest { collection, moment, step_rows, ..Default::default() }.into()
     }
 
     pub fn resume_remote(name: Name) -> Command {

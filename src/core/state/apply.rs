@@ -166,21 +166,31 @@ impl<'a> Execution<'a> {
 
     /// Executes a command, regardless of its session.
     pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
+        let Plan { rules, effect } = plan;
+        let audit = rules.audit.map(|audit| self.classify(audit)).transpose()?;
+        let result = self.attempt(|execution| {
+            let reply = execution.perform(effect)?;
+            execution.charge_growth(rules.may_overdraw_quota).map(|()| reply)
+        })?;
+        if let Ok(reply) = &result {
+            self.audit(audit, reply)?;
+        }
+        Ok(result)
+    }
+
+    /// Does all of the work, or nothing if it is refused.
+    pub fn attempt<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, RequestError>,
+    ) -> Result<Result<T, Failure>, StateError> {
         let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
-        let audit = plan.rules.audit.map(|audit| self.classify(audit)).transpose()?;
-        let performed = self.perform(plan.effect);
-        let charged = performed
-            .and_then(|reply| self.charge_growth(plan.rules.may_overdraw_quota).map(|()| reply));
-        match charged {
-            Ok(reply) => {
-                self.audit(audit, &reply)?;
-                Ok(Ok(reply))
-            }
+        match work(self) {
+            Ok(done) => Ok(Ok(done)),
             Err(RequestError::State(error)) => Err(error),
             Err(refusal) => {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
-                self.keep_new_counts();
+                self.forget_growth();
                 Ok(Err(refusal.into()))
             }
         }

@@ -1,5 +1,5 @@
-//! Makes the writes of many log entries visible at once, for changes that are too large for one
-//! entry: a merge, or a copy from another cluster.
+//! Makes the writes of many log entries visible at once, for a copy from another cluster. A merge
+//! must not stop the writers of its target, and uses `staging.rs` instead.
 //!
 //! A *layer* stores the records of a collection, each with its *version*: the log index of its
 //! write. A *frozen* layer refuses the writes of clients, and readers see it as it was at one
@@ -24,11 +24,13 @@ use ratoon_api::files::content_bytes;
 use crate::codec::stored::{Commit, CommitTime, Cut, FreezeReason, Frozen, Layer};
 use crate::kv::{Family, View};
 use crate::limits::GARBAGE_STEP_BYTES_MAX;
+use crate::proto::internal::v1::AdvanceLayer;
 use crate::types::{Code, CollectionName, Failure, Index, LayerId};
 
 use super::apply::Execution;
 use super::error::StateError;
 use super::key::Key;
+use super::read::merge_iterator::ScanBudget;
 use super::rows;
 use super::write::change_bytes;
 
@@ -123,7 +125,6 @@ pub fn cut_by_time(
 pub fn require_thawed(name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
     let Some(frozen) = &layer.frozen else { return Ok(()) };
     let (code, problem) = match frozen.reason {
-        FreezeReason::Merge => (Code::CollectionBusy, "is the target of a running merge or reset"),
         FreezeReason::Rollback(_) => (Code::CollectionBusy, "is discarding unpublished changes"),
         FreezeReason::Fetch => (Code::ReadOnly, "is the target of an unfinished fetch or push"),
         FreezeReason::Mirror => (Code::ReadOnly, "is a mirror"),
@@ -141,7 +142,7 @@ pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure>
     require_thawed(name, layer)
 }
 
-/// These methods change the layer's row in memory. The caller stores it with `put_layer`.
+/// The methods that get a layer's row change it in memory. The caller stores it with `put_layer`.
 impl Execution<'_> {
     /// Makes this entry the cut of a layer. `time` decides what has expired there.
     pub fn cut(&mut self, id: LayerId, layer: &mut Layer, reason: FreezeReason, time: CommitTime) {
@@ -176,8 +177,18 @@ impl Execution<'_> {
         }
     }
 
+    /// Applies one step of the rollback for which a layer is frozen. Does nothing if that has ended.
+    pub fn advance_layer(&mut self, step: &AdvanceLayer) -> Result<(), StateError> {
+        let Some(mut layer) = self.find::<Layer>(&Key::Layer(step.layer))? else { return Ok(()) };
+        if let Some(Frozen { reason: FreezeReason::Rollback(from), .. }) = layer.frozen {
+            self.roll_back(step.layer, &mut layer, from, ScanBudget::of_step(step.rows).rows)?;
+            self.put_layer(step.layer, &layer)?;
+        }
+        Ok(())
+    }
+
     /// Deletes up to `rows_max` staged rows, from the version `from` on. Thaws the layer after the last.
-    pub fn roll_back(
+    fn roll_back(
         &mut self,
         id: LayerId,
         layer: &mut Layer,

@@ -1,4 +1,5 @@
-//! Things that end by themselves: clones with a time to live, and what the log of a collection retains.
+//! Things that end by themselves: clones with a time to live, what the log of a collection retains, and the
+//! outcomes of merges.
 //!
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
@@ -54,15 +55,9 @@ impl Execution<'_> {
     pub fn expire(&mut self) -> Result<Reply, RequestError> {
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {
-            let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
-            match self.end(&owner) {
+            match self.attempt(|execution| execution.end(&owner))? {
                 Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
-                Err(RequestError::State(error)) => return Err(error.into()),
-                Err(_refusal) => {
-                    self.transaction.roll_back(savepoint);
-                    self.state.counters = counters;
-                    self.set_deadline(owner, Some(RETRY_MS))?;
-                }
+                Err(_refusal) => self.set_deadline(owner, Some(RETRY_MS))?,
             }
         }
         let names = (!purged.is_empty()).then(|| purged.join(", "));
@@ -84,6 +79,10 @@ impl Execution<'_> {
                 Ok(Some((&name).into()))
             }
             Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
+            Expiring::MergeOutcome(index) => {
+                self.transaction.delete(&Key::MergeOutcome(*index));
+                Ok(self.set_deadline(owner.clone(), None).map(|()| None)?)
+            }
         }
     }
 }

@@ -265,6 +265,7 @@ impl Execution<'_> {
             }
         };
         self.renew_versions(&new.tail)?;
+        new.tail.after.map_or(Ok(()), |committed| self.restart_merges_after(committed))?;
         self.audit(Some(Audit::access(action, format!("node {}", new.node.id))), &Reply::Done)?;
         self.close(&counters);
         Ok(())

@@ -71,6 +71,8 @@ pub const DEADLINE: u8 = 0x50;
 pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
+pub const MERGE_BASE: u8 = 0x54;
+pub const MERGE_OUTCOME: u8 = 0x55;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -144,8 +146,12 @@ pub enum Key {
     },
     /// A slot, by its namespace and its own name.
     Slot(CollectionName),
-    /// The last merge into a layer that took several entries.
-    Merge(LayerId),
+    /// A merge that runs in the background, by the index at which it began.
+    Merge(Index),
+    /// Such a merge after its end.
+    MergeOutcome(Index),
+    /// By the id of a clone.
+    MergeBase(CollectionId),
     /// A merge, reset or import in the log of a collection. The newest comes first.
     Log {
         collection_id: CollectionId,
@@ -220,6 +226,7 @@ pub enum Expiring {
     Namespace(Name),
     /// What an entry in the log of a collection retains.
     Undo(CollectionId, Index),
+    MergeOutcome(Index),
 }
 
 impl Expiring {
@@ -228,6 +235,7 @@ impl Expiring {
         match self {
             Expiring::Collection(id) => tagged(COLLECTION, &[&id.to_be_bytes()]),
             Expiring::Undo(id, index) => tagged(LOG, &[&id.to_be_bytes(), &index.to_be_bytes()]),
+            Expiring::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -237,6 +245,7 @@ impl Expiring {
         match *tag {
             COLLECTION => number(rest).map(Expiring::Collection),
             NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
+            MERGE_OUTCOME => number(rest).map(Expiring::MergeOutcome),
             LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
             _ => None,
         }
@@ -253,8 +262,10 @@ pub enum RetainedBy {
         name: Name,
     },
     Lease(u64),
-    /// A running merge into this layer.
-    Merge(LayerId),
+    /// A running merge, by the index at which it began.
+    Merge(Index),
+    /// The base of the next merge of this clone.
+    MergeBase(CollectionId),
     /// The entry with this index in the log of the layer's collection.
     Log(Index),
 }
@@ -264,11 +275,12 @@ const RETAINED_BY_TAG: u8 = 2;
 const RETAINED_BY_LEASE: u8 = 3;
 const RETAINED_BY_MERGE: u8 = 4;
 const RETAINED_BY_LOG: u8 = 5;
+const RETAINED_BY_MERGE_BASE: u8 = 6;
 
 impl RetainedBy {
     /// Whether it belongs to what the collection knows of its past, and so ends with the collection.
     pub fn ends_with_collection(&self) -> bool {
-        matches!(self, RetainedBy::Tag { .. } | RetainedBy::Log(_))
+        matches!(self, RetainedBy::Tag { .. } | RetainedBy::Log(_) | RetainedBy::MergeBase(_))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -277,7 +289,8 @@ impl RetainedBy {
             RetainedBy::Tag { collection_id, name } => {
                 tagged(RETAINED_BY_TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
-            RetainedBy::Merge(layer) => tagged(RETAINED_BY_MERGE, &[&layer.to_be_bytes()]),
+            RetainedBy::Merge(index) => tagged(RETAINED_BY_MERGE, &[&index.to_be_bytes()]),
+            RetainedBy::MergeBase(clone) => tagged(RETAINED_BY_MERGE_BASE, &[&clone.to_be_bytes()]),
             RetainedBy::Log(index) => tagged(RETAINED_BY_LOG, &[&index.to_be_bytes()]),
             RetainedBy::Lease(lease) => tagged(RETAINED_BY_LEASE, &[&lease.to_be_bytes()]),
         }
@@ -293,6 +306,7 @@ impl RetainedBy {
             }
             RETAINED_BY_MERGE => number(rest).map(RetainedBy::Merge),
             RETAINED_BY_LOG => number(rest).map(RetainedBy::Log),
+            RETAINED_BY_MERGE_BASE => number(rest).map(RetainedBy::MergeBase),
             RETAINED_BY_LEASE => number(rest).map(RetainedBy::Lease),
             _ => None,
         }
@@ -320,7 +334,7 @@ impl Key {
             Key::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
             Key::Collection(name) => tagged(COLLECTION, &[&full_name(name)]),
             Key::Descriptor { collection_id, index } => {
-                tagged(DESCRIPTOR, &[&collection_id.to_be_bytes(), &(!index).to_be_bytes()])
+                numbered(DESCRIPTOR, *collection_id, !index)
             }
             Key::Layer(layer) => tagged(LAYER, &[&layer.to_be_bytes()]),
             // Names contain no 00, so that rows stay sorted by name.
@@ -334,18 +348,14 @@ impl Key {
                 tagged(TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
             Key::Lease(lease) => tagged(LEASE, &[&lease.to_be_bytes()]),
-            Key::Cut { layer, index } => tagged(CUT, &[&layer.to_be_bytes(), &index.to_be_bytes()]),
-            Key::Event { index, collection_id } => {
-                tagged(EVENT, &[&index.to_be_bytes(), &collection_id.to_be_bytes()])
-            }
-            Key::Window { layer, end } => {
-                tagged(WINDOW, &[&layer.to_be_bytes(), &end.to_be_bytes()])
-            }
+            Key::Cut { layer, index } => numbered(CUT, *layer, *index),
+            Key::Event { index, collection_id } => numbered(EVENT, *index, *collection_id),
+            Key::Window { layer, end } => numbered(WINDOW, *layer, *end),
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
-            Key::Merge(layer) => tagged(MERGE, &[&layer.to_be_bytes()]),
-            Key::Log { collection_id, index } => {
-                tagged(LOG, &[&collection_id.to_be_bytes(), &(!index).to_be_bytes()])
-            }
+            Key::Merge(index) => tagged(MERGE, &[&index.to_be_bytes()]),
+            Key::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
+            Key::MergeBase(clone) => tagged(MERGE_BASE, &[&clone.to_be_bytes()]),
+            Key::Log { collection_id, index } => numbered(LOG, *collection_id, !index),
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
             Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
@@ -465,6 +475,10 @@ pub fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
+fn numbered(tag: u8, first: u64, second: u64) -> Vec<u8> {
+    tagged(tag, &[&first.to_be_bytes(), &second.to_be_bytes()])
+}
+
 /// Tag, name of a client, 00, and the rest.
 pub fn of_client(tag: u8, client: &Name, rest: &[u8]) -> Vec<u8> {
     tagged(tag, &[client.as_str().as_bytes(), &[0], rest])
@@ -544,6 +558,8 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         WINDOW => two_numbers(rest).map(|(layer, end)| Key::Window { layer, end }),
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
+        MERGE_OUTCOME => number(rest).map(Key::MergeOutcome),
+        MERGE_BASE => number(rest).map(Key::MergeBase),
         LOG => two_numbers(rest)
             .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),
         DEADLINE => Expiring::decode(rest).map(Key::Deadline),

@@ -26,6 +26,7 @@ fn owner() -> impl Strategy<Value = RetainedBy> {
         number().prop_map(RetainedBy::Layer),
         number().prop_map(RetainedBy::Lease),
         number().prop_map(RetainedBy::Log),
+        number().prop_map(RetainedBy::MergeBase),
         (number(), collection_name())
             .prop_map(|(collection_id, name)| RetainedBy::Tag { collection_id, name: name.name }),
     ]
@@ -66,6 +67,9 @@ fn any_key() -> impl Strategy<Value = Key> {
         (number(), number()).prop_map(|(collection_id, index)| Key::Log { collection_id, index }),
         (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
         (number(), number()).prop_map(|(layer, end)| Key::Window { layer, end }),
+        number().prop_map(Key::MergeBase),
+        number().prop_map(Key::MergeOutcome),
+        number().prop_map(|index| Key::Deadline(Expiring::MergeOutcome(index))),
         number().prop_map(Key::Session),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),
         (collection_name(), number())

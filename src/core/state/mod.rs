@@ -12,7 +12,9 @@
 //! | try a command without changing anything | `rehearsal.rs` |
 //! | write records | `write/` |
 //! | read records, or what is known about collections | `read/` |
-//! | create, clone, merge, materialize, retain and drop collections | `collections/` |
+//! | create, clone, materialize, retain and drop collections | `collections/` |
+//! | merge, update and reset them | `merge/` |
+//! | end what has a time to live | `deadlines.rs` |
 //! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
@@ -45,6 +47,7 @@ mod key;
 mod keyring;
 pub mod links;
 mod membership;
+mod merge;
 mod quotas;
 pub mod read;
 mod rehearsal;

@@ -176,8 +176,9 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Call it after a refused command was rolled back.
-    pub fn keep_new_counts(&mut self) {
+    /// Call it after refused work was rolled back. Its new counts stay.
+    pub fn forget_growth(&mut self) {
+        self.ledger.growth.clear();
         for (namespace, quota) in std::mem::take(&mut self.ledger.new_counts) {
             self.transaction.put(&Key::Quota(namespace), &quota);
         }

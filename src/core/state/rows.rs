@@ -237,6 +237,11 @@ pub fn windows(layer: LayerId) -> Table<Index, AtIndex> {
     Table::new(Family::Meta, prefix, fields!(Key::Window { end, .. } => end))
 }
 
+/// The running merges, by the index at which they began.
+pub fn merges() -> Table<Index, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::MERGE], fields!(Key::Merge(index) => index))
+}
+
 pub fn events() -> Table<(Index, CollectionId), stored::CollectionEvent> {
     let take = fields!(Key::Event { index, collection_id } => (index, collection_id));
     Table::new(Family::Meta, vec![key::EVENT], take)

@@ -164,9 +164,9 @@ impl Execution<'_> {
         Ok(true)
     }
 
-    /// Deletes the staged rows from a key on, as far as the budget reaches, and then ends the staging.
-    /// Returns the key at which to continue.
-    pub fn discard_staging(
+    /// Deletes the staged rows from a key on, as far as the budget reaches. Returns the key at which to
+    /// continue. After the last, the staging may end or begin anew.
+    pub fn discard_staged_rows(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
@@ -183,7 +183,6 @@ impl Execution<'_> {
             let bytes = self.delete_staged(id, layer, key, version)?;
             *budget = budget.minus(ScanBudget { rows: 1, bytes });
         }
-        layer.staging = None;
         Ok(None)
     }
 

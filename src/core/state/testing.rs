@@ -269,6 +269,32 @@ impl Replica {
         done
     }
 
+    /// Applies steps of the merge that began at an index. After its end, they do nothing.
+    pub fn advance_merge(&mut self, began_index: Index, steps: usize) {
+        for _ in 0..steps {
+            let step =
+                crate::proto::internal::v1::AdvanceMerge { began_index, is_disk_full: false };
+            self.run(step).unwrap();
+        }
+    }
+
+    /// Begins a merge or a reset that needs several entries, and returns its index.
+    #[track_caller]
+    pub fn begin_merge(&mut self, command: impl Into<Command>) -> Index {
+        assert_eq!(self.run(command), Ok(Reply::Started));
+        self.state.applied()
+    }
+
+    /// Applies the remaining steps of a merge in the namespace `default`. Returns its number of changes.
+    pub fn finish_merge(&mut self, began_index: Index) -> Result<u64, Failure> {
+        self.advance_merge(began_index, 40);
+        let status = read::describe_merge(&self.view(), &name("default"), began_index)?;
+        assert_ne!(status.index, 0, "the merge does not end");
+        status
+            .failure
+            .map_or(Ok(status.changed), |failure| Err(crate::proto::failure_from_proto(failure)))
+    }
+
     /// Advances the clock, then applies steps until none is due.
     pub fn run_steps_after(&mut self, ms: u64) -> Vec<Done> {
         self.clock_ms += ms;

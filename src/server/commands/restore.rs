@@ -291,9 +291,7 @@ impl Sender<'_> {
         for (target, source) in &pairs {
             let mut tags = read::list_tags(&*self.view, source)?;
             let known = self.client.list_tags(target).await.unwrap_or_default();
-            tags.retain(|tag| {
-                tag.name != "merge-base" && known.iter().all(|it| it.name != tag.name)
-            });
+            tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
             tags.sort_by_key(|tag| tag.index);
             for tag in tags {
                 let note = Note { author: tag.author, message: tag.message };

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::stored::{
-    CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, SourceNamespace,
+    CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
 };
 use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
 use crate::types::{
@@ -32,6 +32,13 @@ struct Source {
     read_view: ReadView,
     /// None: unknown.
     counts: Option<Counts>,
+}
+
+impl Source {
+    fn origin(&self) -> Origin {
+        let at = Commit { index: self.read_view.index, time: self.read_view.time };
+        Origin { collection_id: self.collection_id, at }
+    }
 }
 
 impl Execution<'_> {
@@ -69,11 +76,7 @@ impl Execution<'_> {
     }
 
     /// `Now` is this entry.
-    pub(super) fn moment_index(
-        &self,
-        scope: &Scope,
-        moment: &Moment,
-    ) -> Result<Index, RequestError> {
+    pub fn moment_index(&self, scope: &Scope, moment: &Moment) -> Result<Index, RequestError> {
         match self.earlier(moment)? {
             Moment::Now => Ok(self.index()),
             moment => index_of(&self.transaction, scope, &moment),
@@ -170,6 +173,39 @@ impl Execution<'_> {
         target: &CollectionName,
         change: &SettingsChange,
     ) -> Result<CollectionId, RequestError> {
+        let source_layer = self.descriptor(source.collection_id)?.layer;
+        let settings = updated_settings(self.layer(source_layer)?.settings, change);
+        self.create_over(source, target, settings, Some(source.origin()))
+    }
+
+    /// Gives a namespace a collection of another one, which may have been dropped since the read view.
+    /// Unless it `is_clone`, it does not name that as its source, and copies the records in the background.
+    pub fn adopt(
+        &mut self,
+        from: CollectionName,
+        read_view: ReadView,
+        target: &CollectionName,
+        is_clone: bool,
+    ) -> Result<CollectionId, RequestError> {
+        self.require_free(target)?;
+        self.require_capacity(1)?;
+        let Layer { collection_id, settings, .. } = self.layer(read_view.top().layer)?;
+        let source = self.source(collection_id, from, read_view)?;
+        let id = self.create_over(&source, target, settings, is_clone.then(|| source.origin()))?;
+        if !is_clone {
+            self.want_copies(id, true)?;
+        }
+        Ok(id)
+    }
+
+    /// Creates a collection whose layer lies over those of the source.
+    fn create_over(
+        &mut self,
+        source: &Source,
+        target: &CollectionName,
+        settings: Settings,
+        origin: Option<Origin>,
+    ) -> Result<CollectionId, RequestError> {
         let Source { read_view, .. } = source;
         let since = self.time().since(read_view.time);
         let mut below = Vec::with_capacity(read_view.layers.len());
@@ -192,18 +228,12 @@ impl Execution<'_> {
             );
             return Err(Failure::new(Code::DepthExceeded, message).into());
         }
-        let source_layer = self.descriptor(source.collection_id)?.layer;
-        let settings = updated_settings(self.layer(source_layer)?.settings, change);
         let id = self.new_id()?;
         for layer in &below {
             self.retain(layer.layer, layer.max_version, RetainedBy::Layer(id), &source.name)?;
         }
         let layer = Layer { below, counts, ..self.new_layer(id, settings) };
-        let origin = Origin {
-            collection_id: source.collection_id,
-            at: Commit { index: read_view.index, time: read_view.time },
-        };
-        self.put_collection(target, id, &layer, Some(origin))?;
+        self.put_collection(target, id, &layer, origin)?;
         Ok(id)
     }
 

@@ -5,10 +5,7 @@
 //! test suite.
 
 use crate::codec::stored::{CollectionEvent, Layer, Namespace};
-use crate::limits::{
-    CLONES_PER_COMMAND_MAX, GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, GRANTS_MAX,
-    RETENTIONS_PER_LAYER_MAX,
-};
+use crate::limits::{CLONES_PER_COMMAND_MAX, GRANTS_MAX, RETENTIONS_PER_LAYER_MAX};
 use crate::types::{
     Code, CollectionId, Dependants, Failure, LayerId, Name, RegisteredClient, Reply, Right, Scope,
 };
@@ -68,7 +65,7 @@ impl Execution<'_> {
         mut dropped: Vec<CollectionId>,
         disposal: Disposal,
     ) -> Result<(), RequestError> {
-        let mut budget = ScanBudget { rows: GARBAGE_STEP_ROWS_MAX, bytes: GARBAGE_STEP_BYTES_MAX };
+        let mut budget = ScanBudget::of_step(0);
         if disposal == Disposal::Keep {
             return dropped.into_iter().try_for_each(|id| self.evict_siblings(id, &mut budget));
         }

@@ -48,7 +48,7 @@ impl Execution<'_> {
         Ok(Reply::Collections { count, index: self.index() })
     }
 
-    fn want_copies(&mut self, id: LayerId, wanted: bool) -> Result<bool, StateError> {
+    pub(super) fn want_copies(&mut self, id: LayerId, wanted: bool) -> Result<bool, StateError> {
         let mut layer = self.layer(id)?;
         if layer.below.is_empty() || !(wanted || layer.copies.wanted) {
             return Ok(false);

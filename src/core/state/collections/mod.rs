@@ -12,7 +12,6 @@ mod disposal;
 mod drafts;
 mod log;
 mod materialize;
-mod merge;
 mod retention;
 
 use crate::codec::stored::{
@@ -40,7 +39,6 @@ use super::write::change_bytes;
 pub use disposal::Disposal;
 pub use drafts::{draft_name, right_to_finish};
 pub use materialize::next_step;
-pub use merge::describe_merge;
 
 impl Execution<'_> {
     pub fn create_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {

@@ -18,7 +18,6 @@ use crate::state::apply::Execution;
 use crate::state::catalog::{self, below_gc_horizon};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
-use crate::state::read::diff::merge_base_tag;
 use crate::state::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
@@ -108,7 +107,6 @@ impl Execution<'_> {
         moment: &Moment,
         note: Note,
     ) -> Result<Reply, RequestError> {
-        refuse_merge_base(tag)?;
         let (client, Note { author, message }) = (self.client_name().to_owned(), note);
         let row = Tag { client, author, message, ..Tag::default() };
         let at = match scope.collection() {
@@ -165,7 +163,6 @@ impl Execution<'_> {
     }
 
     pub fn drop_tag(&mut self, scope: &Scope, tag: &Name) -> Result<Reply, RequestError> {
-        refuse_merge_base(tag)?;
         // This fails if there is no such tag.
         index_of(&self.transaction, scope, &Moment::Tag(tag.clone()))?;
         let tagged = match scope.collection() {
@@ -320,17 +317,10 @@ impl Execution<'_> {
     }
 }
 
-/// A log has its own limit, so that merges do not use up the clones and tags of their target.
+/// Merges do not use up the clones and tags of a collection. Its log has its own limit, and a clone has
+/// only one base.
 fn is_counted(owner: &RetainedBy) -> bool {
-    !matches!(owner, RetainedBy::Log(_))
-}
-
-fn refuse_merge_base(tag: &Name) -> Result<(), Failure> {
-    if *tag != merge_base_tag() {
-        return Ok(());
-    }
-    Err(Failure::new(Code::InvalidArgument, format!("only merges change the tag {tag}"))
-        .hint("the next merge needs it; it is removed with its clone"))
+    !matches!(owner, RetainedBy::Log(_) | RetainedBy::MergeBase(_))
 }
 
 fn no_lease(id: u64) -> Failure {

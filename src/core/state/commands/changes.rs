@@ -1,16 +1,18 @@
 //! Commands on slots and merges. `changes.proto` explains their fields.
 
 use super::records::shown_range;
-use super::{Plan, Rules, enumerated};
+use super::{Plan, Rules};
 use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::proto::internal::v1 as internal;
 use crate::proto::v1::log_entry::Kind;
 use crate::proto::{
-    DecodeError, bounds_from, collection_from, moment_from, namespace_from, note_from, v1,
+    DecodeError, bounds_from, collection_from, moment_from, namespace_from, note_from, rules_from,
+    v1,
 };
 use crate::state::audit::Audit;
 use crate::state::collections::right_to_finish;
-use crate::types::{CollectionName, KeyBounds, Name, OnConflict, Right, SetSlot};
+use crate::state::read::branch::Direction;
+use crate::types::{CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot};
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
@@ -54,39 +56,49 @@ pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
     ))
 }
 
-/// The effect checks the right in the target, and whose draft the clone is.
+/// The effect checks the right in the source, and whose draft the clone is.
 pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
-    let clone = collection_from(request.clone)?;
-    let on_conflict: OnConflict = enumerated("on_conflict", request.on_conflict)?;
-    let step_rows = request.step_rows;
-    Ok(Rules::needs(right_to_finish(&clone), &clone.namespace)
+    let clone: Scope = request.clone.parse()?;
+    let if_unchanged_since = request.if_unchanged_since.map(|moment| moment_from(Some(moment)));
+    let options = MergeOptions {
+        moment: moment_from(request.moment)?,
+        update: request.update,
+        rules: rules_from(request.rules)?,
+        target: (!request.target.is_empty()).then(|| request.target.parse()).transpose()?,
+        if_unchanged_since: if_unchanged_since.transpose()?,
+        note: note_from(request.note)?,
+    };
+    Direction::of(options.update, &options.moment)?;
+    let (right, audit) = match (options.update, clone.collection()) {
+        (true, _) => (Right::Own, Audit::data("update clone", &clone).within(clone.clone())),
+        (false, Some(name)) => (right_to_finish(&name), Audit::data("merge clone", &clone)),
+        (false, None) => (Right::Own, Audit::data("merge clone", &clone)),
+    };
+    Ok(Rules::needs(right, &clone.namespace)
         .stores_data()
         .metered()
-        .audit(Audit::data("merge clone", &clone))
-        .call(move |execution| execution.merge(&clone, on_conflict, step_rows)))
+        .audit(audit)
+        .call(move |execution| execution.merge(&clone, options, request.step_rows)))
 }
 
 pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
-    let collection = collection_from(request.collection)?;
-    let moment = moment_from(request.moment)?;
-    let step_rows = request.step_rows;
-    Ok(Rules::needs(Right::Own, &collection.namespace)
-        .stores_data()
-        .metered()
-        .audit(Audit::data("reset collection", &collection))
-        .call(move |execution| {
-            execution.reset(&collection, &moment, KeyBounds::default(), step_rows)
-        }))
+    let v1::ResetRequest { collection, moment, step_rows, note, .. } = request;
+    reset_range(v1::ResetRangeRequest { collection, moment, step_rows, note, ..Default::default() })
 }
 
 pub fn reset_range(request: v1::ResetRangeRequest) -> Result<Plan, DecodeError> {
     let collection = collection_from(request.collection)?;
-    let moment = moment_from(request.moment)?;
+    let (moment, note) = (moment_from(request.moment)?, note_from(request.note)?);
     let bounds = bounds_from(request.start, request.end)?;
-    let step_rows = request.step_rows;
+    let audit = match bounds == KeyBounds::default() {
+        true => Audit::data("reset collection", &collection),
+        false => Audit::data("reset range", shown_range(&collection, &bounds.start, &bounds.end)),
+    };
     Ok(Rules::needs(Right::Own, &collection.namespace)
         .stores_data()
         .metered()
-        .audit(Audit::data("reset range", shown_range(&collection, &bounds.start, &bounds.end)))
-        .call(move |execution| execution.reset(&collection, &moment, bounds, step_rows)))
+        .audit(audit.within(&collection.namespace))
+        .call(move |execution| {
+            execution.reset(&collection, &moment, bounds, note, request.step_rows)
+        }))
 }

@@ -3,8 +3,9 @@
 use super::{Plan, Rules};
 use crate::proto::DecodeError;
 use crate::proto::internal::v1::{
-    AdvanceLayer, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
+    AdvanceLayer, AdvanceMerge, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
 };
+use crate::types::Reply;
 
 pub fn purge(step: Purge) -> Result<Plan, DecodeError> {
     Ok(Rules::admin().call(move |execution| execution.purge(&step)))
@@ -29,12 +30,16 @@ pub fn end_copy(step: EndCopy) -> Result<Plan, DecodeError> {
     Ok(Rules::admin().call(move |execution| execution.end_copy(step.layer, step.proved)))
 }
 
-/// Continues a merge, or the rollback of staged rows.
 pub fn advance_layer(step: AdvanceLayer) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin()
+        .call(move |execution| Ok(execution.advance_layer(&step).map(|()| Reply::Done)?)))
+}
+
+pub fn advance_merge(step: AdvanceMerge) -> Result<Plan, DecodeError> {
     Ok(Rules::admin()
         .stores_data_if(!step.is_disk_full)
         .overdraws_quota()
-        .call(move |execution| execution.advance_layer(&step)))
+        .call(move |execution| Ok(execution.advance_merge(&step).map(|()| Reply::Done)?)))
 }
 
 pub fn expire(_: Expire) -> Result<Plan, DecodeError> {

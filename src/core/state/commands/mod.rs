@@ -101,6 +101,7 @@ commands! {
     CopyBelow(internal::CopyBelow) => gc::copy_below;
     EndCopy(internal::EndCopy) => gc::end_copy;
     AdvanceLayer(internal::AdvanceLayer) => gc::advance_layer;
+    AdvanceMerge(internal::AdvanceMerge) => gc::advance_merge;
     Expire(internal::Expire) => gc::expire;
 
     CreateClient(internal::CreateClient) => clients::create_client;

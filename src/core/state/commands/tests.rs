@@ -105,6 +105,7 @@ fn changes_and_links() -> Vec<Row> {
         (Command::merge_clone(named("a/ratoon-tmp-draft-1"), OnConflict::Refuse, 0), "a=write, stores, metered, Data of clients: merge clone <a/ratoon-tmp-draft-1>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
         (v1::LogImportRequest { collection: Some((&named("a/c")).into()), ..Default::default() }.into(), "a=write, stores, metered"),
+        (MergeOptions { update: true, ..Default::default() }.request(&"a".parse().unwrap()).into(), "a=own, stores, metered, Data of clients: update clone <a>"),
         (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
         (v1::ResetRangeRequest { collection: Some((&named("a/c")).into()), start: "k".into(), ..Default::default() }.into(), r#"a=own, stores, metered, Data of clients: reset range <a/c from "k" to "">"#),
         (Command::set_remote(remote("r:1"), false), "admin, Access of all: set remote <r>"),
@@ -150,8 +151,9 @@ fn files_and_garbage() -> Vec<Row> {
         (TrimTimes { to_ms: 1 }.into(), "admin"),
         (CopyBelow::default().into(), "admin, stores"),
         (Command::end_copy(1, true), "admin"),
-        (internal::AdvanceLayer::default().into(), "admin, stores"),
-        (internal::AdvanceLayer { is_disk_full: true, ..Default::default() }.into(), "admin"),
+        (internal::AdvanceLayer::default().into(), "admin"),
+        (internal::AdvanceMerge::default().into(), "admin, stores"),
+        (internal::AdvanceMerge { is_disk_full: true, ..Default::default() }.into(), "admin"),
     ]
 }
 

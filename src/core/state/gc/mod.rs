@@ -293,8 +293,12 @@ impl Execution<'_> {
         let collection_id = layer.collection_id;
         // Only references that end with the collection are left.
         for ((index, owner), _) in rows::retentions(id).all(&self.transaction)? {
-            if let RetainedBy::Tag { collection_id, name } = owner.clone() {
-                self.transaction.delete(&Key::Tag { collection_id, name });
+            match owner.clone() {
+                RetainedBy::Tag { collection_id, name } => {
+                    self.transaction.delete(&Key::Tag { collection_id, name })
+                }
+                RetainedBy::MergeBase(clone) => self.transaction.delete(&Key::MergeBase(clone)),
+                _ => {}
             }
             self.transaction.delete(&Key::Retention { layer: id, index, owner });
         }
@@ -304,7 +308,6 @@ impl Execution<'_> {
         }
         if layer.changes.first_cut > 0 {
             self.transaction.delete(&Key::Cut { layer: id, index: layer.changes.first_cut });
-            self.transaction.delete(&Key::Merge(id));
         }
 
         // The newest descriptor of a dropped collection records the drop, and stays until its last
@@ -316,6 +319,7 @@ impl Execution<'_> {
         }
         if is_last {
             self.clear_log(collection_id)?;
+            self.set_merge_base(collection_id, None)?;
         }
         for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
             if age == 0 && descriptor.layer == id {
@@ -525,7 +529,7 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
     Ok(true)
 }
 
-/// Whether tags and the log retain a layer. After a drop, they no longer retain the collection's last layer.
+/// Whether tags, the log and bases of merges retain a layer. After a drop, they no longer retain the collection's last layer.
 /// They retain its earlier layers until the collection cannot be restored.
 fn do_tags_count(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
     match descriptor_at(view, layer.collection_id, Index::MAX)? {

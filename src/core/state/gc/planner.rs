@@ -27,7 +27,7 @@ use crate::types::{Command, Index, LayerId, Purge, Request};
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
+use crate::proto::internal::v1::{AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes};
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
 use crate::state::cuts::cut_at;
@@ -41,7 +41,7 @@ use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows::{self, KeyRange};
 use crate::state::slots::Slots;
 
-/// Writers wait for a merge or rollback, so it gets this many steps in a row.
+/// Clients wait for a merge or a rollback, so it gets this many steps in a row.
 const ADVANCES_PER_TURN: u32 = 50;
 
 /// A step for the leader to propose.
@@ -91,8 +91,11 @@ pub struct Planner {
     /// The layer that was inspected last in this round.
     last_layer: Option<LayerId>,
     round: Round,
-    /// The layer of the last step of a merge or rollback, and how many more it gets out of turn.
+    /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
+    /// The merge that has had the last step, and the steps of merges since another one had a chance.
+    last_merge: Index,
+    merge_steps: u32,
     superseded: u64,
     /// The applied index when the last step was returned, until that step is applied.
     returned_at: Option<Index>,
@@ -100,7 +103,7 @@ pub struct Planner {
     ahead_ms: u64,
     /// Materializations copy nothing before this time.
     copies_from_ms: u64,
-    /// The last step of a merge or rollback was refused, because a disk is full.
+    /// The last step of a merge was refused, because a disk is full.
     is_disk_full: bool,
 }
 
@@ -153,17 +156,8 @@ impl Planner {
         let (commits, expiries) = (BTreeMap::new(), BTreeMap::new());
         let (sizes, copies) = (self.sizes, clock_ms >= self.copies_from_ms);
         let slots = Slots::load(view)?;
-        let step = self.plan(Inspector {
-            is_disk_full: self.is_disk_full,
-            slots,
-            view,
-            now,
-            applied,
-            sizes,
-            copies,
-            commits,
-            expiries,
-        })?;
+        let step =
+            self.plan(Inspector { slots, view, now, applied, sizes, copies, commits, expiries })?;
         self.is_disk_full &= step.is_some();
         if step.is_some() {
             self.returned_at = Some(applied.index);
@@ -171,13 +165,37 @@ impl Planner {
         Ok(step)
     }
 
-    fn plan(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
+    fn plan(&mut self, inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
         if inspector.has_ended_lease()? {
             return Ok(Some(Step::Time));
         }
         if !deadlines::due(inspector.view, inspector.now)?.is_empty() {
             return Ok(Some(Step::Collect(Command::Expire(Expire {}))));
         }
+        let merge = self.next_merge(inspector.view)?;
+        let is_turn_of_layers = merge.is_none() || self.merge_steps >= ADVANCES_PER_TURN;
+        if is_turn_of_layers {
+            self.merge_steps = 0;
+            if let Some(step) = self.plan_layers(inspector)? {
+                return Ok(Some(step));
+            }
+        }
+        let Some(began_index) = merge else { return Ok(None) };
+        (self.last_merge, self.merge_steps) = (began_index, self.merge_steps + 1);
+        let step = AdvanceMerge { began_index, is_disk_full: self.is_disk_full };
+        Ok(Some(Step::Collect(step.into())))
+    }
+
+    /// Running merges take turns.
+    fn next_merge(&self, view: &dyn View) -> Result<Option<Index>, StateError> {
+        let next = match rows::merges().starting_at(&Key::Merge(self.last_merge + 1)).first(view)? {
+            None => rows::merges().first(view)?,
+            later => later,
+        };
+        Ok(next.map(|(began_index, _)| began_index))
+    }
+
+    fn plan_layers(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
         if let Some((id, left @ 1..)) = self.advancing.take()
             && let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))?
             && let Some(step) = inspector.advance(id, &layer)
@@ -261,7 +279,6 @@ struct Inspector<'a> {
     sizes: StepSizes,
     /// Whether materializations may copy.
     copies: bool,
-    is_disk_full: bool,
     /// Cached results of `last_of_age`: most layers have a history of the same length.
     commits: BTreeMap<u64, Option<Commit>>,
     /// The earliest expiry of layers that clones read.
@@ -310,13 +327,8 @@ impl Inspector<'_> {
     }
 
     fn advance(&self, id: LayerId, layer: &Layer) -> Option<Step> {
-        let is_due =
-            matches!(layer.frozen?.reason, FreezeReason::Merge | FreezeReason::Rollback(_));
-        let step = AdvanceLayer {
-            layer: id,
-            rows: self.sizes.rows as u32,
-            is_disk_full: self.is_disk_full,
-        };
+        let is_due = matches!(layer.frozen?.reason, FreezeReason::Rollback(_));
+        let step = AdvanceLayer { layer: id, rows: self.sizes.rows as u32 };
         is_due.then_some(Step::Collect(Command::AdvanceLayer(step)))
     }
 

@@ -6,11 +6,12 @@ use futures::stream::{self, BoxStream};
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
-    bounds_from, collection_from, cursor_from, failure_to_proto, invalid, moment_from,
+    WriteRequest, bounds_from, collection_from, cursor_from, failure_to_proto, invalid,
+    moment_from, namespace_from, rules_from,
 };
-use ratoon_core::state::read::{self, DiffOptions};
+use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
 use ratoon_core::state::{admit, draft_name, rehearse};
-use ratoon_core::types::{self, Command, Failure, Index, Reply, Right, Scope};
+use ratoon_core::types::{self, Command, Failure, Index, RegisteredClient, Reply, Right, Scope};
 use tonic::{Request, Response, Status};
 
 use super::collections::may_read;
@@ -19,7 +20,7 @@ use super::watch::{SharedFeeds, Watcher};
 use super::{client_of, commands, execute, propose, refuse};
 use crate::api::grpc::changes_server::Changes;
 use crate::api::middleware::Caller;
-use crate::node::Handle;
+use crate::node::{Handle, StateView};
 
 pub(in crate::api) struct ChangesService {
     pub(super) handle: Handle,
@@ -48,14 +49,71 @@ impl ChangesService {
     }
 }
 
-fn merged(began_index: Index, reply: Reply) -> Result<MergeResponse, Reply> {
-    match reply {
-        Reply::Started => Ok(MergeResponse { began_index, ..MergeResponse::default() }),
-        Reply::Collections { count: changed, index } => {
-            Ok(MergeResponse { began_index, index, changed, failure: None })
-        }
-        other => Err(other),
+impl ChangesService {
+    /// Executes a merge or a reset. Its target is the scope that it names, or the source of that.
+    async fn begin_merge<Message: WriteRequest + Into<Command>>(
+        &self,
+        request: Request<Message>,
+        named: Scope,
+        direction: Direction,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let client = client_of(&request)?;
+        let mut response = execute(&self.handle, request, |began_index, reply| match reply {
+            Reply::Started => Ok(MergeResponse { began_index, ..MergeResponse::default() }),
+            Reply::Collections { count: changed, index: from_index } => Ok(MergeResponse {
+                began_index,
+                index: began_index,
+                changed,
+                from_index,
+                ..Default::default()
+            }),
+            other => Err(other),
+        })
+        .await?;
+        let target = match direction {
+            Direction::Update => Ok(named),
+            Direction::Merge => {
+                let applied =
+                    types::Consistency::Stale { min_index: response.get_ref().began_index };
+                let reading =
+                    move |state: &StateView, _: &_| Ok(read::source_of(&*state.view, &named)?);
+                self.reads.read(client, applied, reading).await.map(|(source, _)| source)
+            }
+        };
+        // The merge has happened, even if another client has dropped the clone since.
+        response.get_mut().target = target.map(|target| target.to_string()).unwrap_or_default();
+        Ok(response)
     }
+}
+
+/// What a diff compares, if the client may read it.
+fn diff_options(
+    request: DiffRequest,
+    state: &StateView,
+    client: &RegisteredClient,
+) -> Result<DiffOptions, Failure> {
+    let (to, moment): (Scope, _) = (request.to.parse()?, moment_from(request.to_moment)?);
+    client.require(&to.namespace, Right::Read)?;
+    let (other, against) = if request.from.is_empty() && request.from_moment.is_none() {
+        let direction = Direction::of(request.update, &moment)?;
+        (
+            read::source_of(&*state.view, &to)?,
+            Against::Source(direction, rules_from(request.rules)?),
+        )
+    } else if request.rules.is_none() && !request.update {
+        let from: Scope = request.from.parse()?;
+        (from.clone(), Against::Other(from, state.resolve(moment_from(request.from_moment)?)))
+    } else {
+        return Err(invalid("only the diff of a merge has rules and a direction"));
+    };
+    client.require(&other.namespace, Right::Read)?;
+    Ok(DiffOptions {
+        against,
+        to: (to, state.resolve(moment)),
+        bounds: bounds_from(request.start, request.end)?,
+        cursor: cursor_from(request.cursor)?,
+        keys_only: request.keys_only,
+    })
 }
 
 #[tonic::async_trait]
@@ -111,22 +169,7 @@ impl Changes for ChangesService {
         let consistency = request.get_ref().consistency;
         self.reads
             .answer(request, consistency, |request, state, client| {
-                let (to, is_merge) = (collection_from(request.to)?, request.from.is_none());
-                client.require(&to.namespace, Right::Read)?;
-                let from = match is_merge {
-                    true => read::merge_target(&*state.view, &to)?,
-                    false => collection_from(request.from)?,
-                };
-                client.require(&from.namespace, Right::Read)?;
-                let options = DiffOptions {
-                    from: (from, state.resolve(moment_from(request.from_moment)?)),
-                    to: (to, state.resolve(moment_from(request.to_moment)?)),
-                    is_merge,
-                    bounds: bounds_from(request.start, request.end)?,
-                    cursor: cursor_from(request.cursor)?,
-                    keys_only: request.keys_only,
-                };
-                Ok(read::diff(&*state.view, &options)?)
+                Ok(read::diff(&*state.view, &diff_options(request, state, client)?)?)
             })
             .await
     }
@@ -167,21 +210,26 @@ impl Changes for ChangesService {
         &self,
         request: Request<MergeRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
-        execute(&self.handle, request, merged).await
+        let MergeRequest { clone, update, .. } = request.get_ref();
+        let clone = clone.parse::<Scope>().map_err(refuse)?;
+        let direction = if *update { Direction::Update } else { Direction::Merge };
+        self.begin_merge(request, clone, direction).await
     }
 
     async fn reset(
         &self,
         request: Request<ResetRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
-        execute(&self.handle, request, merged).await
+        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
+        self.begin_merge(request, (&collection).into(), Direction::Update).await
     }
 
     async fn reset_range(
         &self,
         request: Request<ResetRangeRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
-        execute(&self.handle, request, merged).await
+        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
+        self.begin_merge(request, (&collection).into(), Direction::Update).await
     }
 
     async fn rehearse(
@@ -206,9 +254,11 @@ impl Changes for ChangesService {
         let consistency = request.get_ref().consistency;
         self.reads
             .answer(request, consistency, |request, state, client| {
-                let name = collection_from(request.collection)?;
-                client.require(&name.namespace, Right::Read)?;
-                Ok(read::describe_merge(&*state.view, &name)?)
+                let namespace = namespace_from(&request.namespace)?;
+                client.require(&namespace, Right::Read)?;
+                let status = read::describe_merge(&*state.view, &namespace, request.began_index)?;
+                client.require(&status.target.parse::<Scope>()?.namespace, Right::Read)?;
+                Ok(status)
             })
             .await
     }
