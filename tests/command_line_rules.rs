@@ -24,7 +24,7 @@ const CALLING: &str = "
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
     increment a/b k
-    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, log a/b
+    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, log a/b
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
     file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k

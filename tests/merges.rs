@@ -102,7 +102,7 @@ fn a_review_counts_by_directory_and_shows_what_changed_within_records_and_files(
     let review = |flags: &str| {
         let outcome = cluster.script(&format!("ratoon diff d {flags}"));
         assert_eq!(outcome.code, Some(1), "{outcome:?}");
-        outcome.stdout
+        outcome.stdout.split("to merge no later change: ").next().unwrap().to_owned()
     };
     assert_eq!(review("--patch --prefix eu/"), "change\teu/1\n-/price: 1\n+/price: 2\n");
     let of_file = review("--patch --prefix docs/");

@@ -71,6 +71,14 @@ impl fmt::Display for Named {
     }
 }
 
+/// A scope as [`location`] reads it.
+pub fn shown(scope: &Scope) -> String {
+    match scope.name {
+        Some(_) => scope.to_string(),
+        None => format!("{scope}/"),
+    }
+}
+
 // clap calls the functions below to parse arguments, and prints their errors.
 
 /// `[PROFILE:]NS/NAME`, for commands that only use the current state.

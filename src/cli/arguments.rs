@@ -100,10 +100,12 @@ pub enum Verb {
     Clone(clone::Arguments),
     /// Change when a clone expires.
     Expire(clone::ExpireArguments),
-    /// Show the records that differ between two collections or moments.
+    /// Show the records that differ between two collections, namespaces or moments.
     Diff(diff::Arguments),
     /// Write the changes of a clone to its source.
-    Merge(diff::MergeArguments),
+    Merge(diff::merge::MergeArguments),
+    /// Write the newer changes of its source to a clone.
+    Update(diff::merge::UpdateArguments),
     /// Show who has tagged, merged, reset and imported what, and why.
     Log(log::Arguments),
     /// Follow the changes of a collection or namespace.
@@ -213,6 +215,7 @@ impl Verb {
             | Verb::Increment(_)
             | Verb::Delete(_)
             | Verb::Merge(_)
+            | Verb::Update(_)
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)

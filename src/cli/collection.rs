@@ -29,7 +29,7 @@ pub enum Verb {
     /// Delete all records of a collection at once. Its history and its clones keep them.
     Truncate(Target),
     /// Give a collection, or a range of its keys, the records of an earlier moment, all at once.
-    Reset(diff::ResetArguments),
+    Reset(diff::merge::ResetArguments),
     /// Copy into a clone all records that it reads through its source.
     Materialize(materialize::Arguments),
     /// Drop a collection with all its records.
@@ -220,7 +220,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let index = client.truncate_collection(&target.collection).await?;
             changed(context, &target, index, "truncated collection")
         }
-        Verb::Reset(arguments) => diff::reset(context, arguments).await,
+        Verb::Reset(arguments) => diff::merge::reset(context, arguments).await,
         Verb::Materialize(arguments) => materialize::run(context, arguments).await,
         Verb::Drop(arguments) => drop_one(context, arguments).await,
         Verb::Undrop(UndropArguments { target, id }) => {

@@ -23,7 +23,7 @@ mod content;
 pub mod context;
 mod delete;
 pub mod describe;
-mod diff;
+pub mod diff;
 mod digest;
 mod dry_run;
 mod du;
@@ -295,7 +295,8 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Export(arguments) => export::run(context, arguments).await,
         Verb::Watch(arguments) => watch::run(context, arguments).await,
         Verb::Diff(arguments) => diff::run(context, arguments).await,
-        Verb::Merge(arguments) => diff::merge(context, arguments).await,
+        Verb::Merge(arguments) => diff::merge::merge(context, arguments.into_merge(context)?).await,
+        Verb::Update(arguments) => diff::merge::merge(context, arguments.into_merge()?).await,
         Verb::Log(arguments) => log::run(context, arguments).await,
         Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).await,
         Verb::Push(arguments) => fetch::run_push(context, arguments).await,

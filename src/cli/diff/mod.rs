@@ -1,25 +1,29 @@
-//! `diff`, `merge` and `collection reset`.
+//! `diff`. The commands that write a diff are in `merge.rs`.
 
 mod content;
 mod fields;
+pub(crate) mod merge;
 mod print;
 mod screen;
 mod stat;
 
 use clap::Args;
-use serde_json::json;
 
-use self::print::{Form, Printer};
-use super::address::{self, Address};
+pub use self::content::{Patch, Side};
+use self::merge::RuleFlags;
+use self::print::{Form, Printed, Printer};
+pub use self::stat::Stat;
+use super::address::{self, Address, Location, Named};
 use super::context::Context;
 use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
+use super::fetch;
 use super::range_flags::RangeFlags;
-use super::{fetch, text};
+use crate::export::directory_of_marker;
 use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
-    CloneCollection, Code, CollectionName, Failure, KeyBounds, LinkAction, Moment, Name,
-    OnConflict, SettingsChange,
+    CloneCollection, CollectionName, Failure, LinkAction, MergeOptions, Moment, Name,
+    SettingsChange,
 };
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -30,6 +34,7 @@ argument. Records differ by value, content type or expiry; files by content, met
 code is 1 if there is a difference.
 
 With one argument, a clone: what `ratoon merge` would change in its source, with conflicts marked.
+In a namespace, each key begins with its collection and a slash.
 
 On a terminal, the output has colours and goes through `less`; NO_COLOR and PAGER change that. Empty
 records whose key ends with '/' stand for directories, and only --json lists them.
@@ -38,43 +43,23 @@ Examples:
   ratoon diff lab/users                        before a merge
   ratoon diff lab/users --stat
   ratoon diff lab/users --patch --prefix eu/
+  ratoon diff pr-12/ --stat                    a cloned namespace
   ratoon diff prod/users@-1h prod/users        what has changed in the last hour
   ratoon diff prod/users lab/users --values
   ratoon diff central:prod/users shop/users    with a remote";
 
-const MERGE_EXAMPLES: &str = "\
-Writes to the source what the clone has changed since it was created or last merged. Readers see all
-changes at once. The clone stays as it is, and can be merged again.
-
-A conflict is a record that both have changed, with different results. Conflicts are listed, nothing is
-merged, and the exit code is 1. Make these records equal, or choose a side.
-
-A merge of more than 5,000 changes runs in the cluster, and continues if you interrupt the command.
-Other writes to the source wait for it.
-
-Examples:
-  ratoon merge lab/users
-  ratoon merge lab/users --theirs";
-
-const RESET_EXAMPLES: &str = "\
-The records that differ get new versions, so watches and mirrors follow, and another reset can undo this
-one. Tags, clones and settings stay. Records that have expired stay expired. With a range, all keys
-outside of it stay as they are.
-
-Examples:
-  ratoon collection reset prod/users@-10m --dry-run     what it would replace
-  ratoon collection reset prod/users@-10m
-  ratoon collection reset prod/users@4711 --prefix eu/  undo a wrong delete";
-
 #[derive(Debug, Args)]
 #[command(after_help = DIFF_EXAMPLES)]
-pub struct Arguments {
-    /// The old content; or a clone, if it is the only argument.
-    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
-    first: Address,
+pub(crate) struct Arguments {
+    /// The old content; or a clone, if it is the only argument. NS/ is a whole namespace.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::location_with_moment)]
+    first: Location,
     /// The new content.
-    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::collection_with_moment)]
-    second: Option<Address>,
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::location_with_moment)]
+    second: Option<Location>,
+    /// Show what `ratoon update` would change in the clone.
+    #[arg(long, conflicts_with = "second")]
+    update: bool,
     /// Only count the differences, by directory.
     #[arg(long, group = "form")]
     stat: bool,
@@ -86,6 +71,8 @@ pub struct Arguments {
     values: bool,
     #[command(flatten)]
     range: RangeFlags,
+    #[command(flatten)]
+    rules: RuleFlags,
 }
 
 impl Arguments {
@@ -99,85 +86,78 @@ impl Arguments {
     }
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = MERGE_EXAMPLES)]
-pub struct MergeArguments {
-    /// The clone.
-    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    pub clone: Address,
-    /// In a conflict, keep the record of the source.
-    #[arg(long, conflicts_with = "theirs")]
-    ours: bool,
-    /// In a conflict, take the record of the clone.
-    #[arg(long)]
-    theirs: bool,
-}
-
-impl MergeArguments {
-    pub fn on_conflict(&self) -> OnConflict {
-        match (self.ours, self.theirs) {
-            (true, _) => OnConflict::Ours,
-            (_, true) => OnConflict::Theirs,
-            _ => OnConflict::Refuse,
-        }
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = RESET_EXAMPLES)]
-pub struct ResetArguments {
-    /// The collection and the moment.
-    #[arg(value_name = "NS/NAME@MOMENT", value_parser = address::collection_with_moment)]
-    target: Address,
-    #[command(flatten)]
-    pub range: RangeFlags,
-}
-
-impl ResetArguments {
-    /// Fails unless the address has a moment.
-    pub fn target(&self) -> Result<&Address, CliError> {
-        if self.target.moment != Moment::Now {
-            return Ok(&self.target);
-        }
-        let hint = format!("write for example {}@-10m", self.target.collection);
-        Err(CliError::usage("a reset needs an earlier moment", hint))
-    }
-}
-
-pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let (form, bounds) = (arguments.form(), arguments.range.bounds()?.unwrap_or_default());
-    let print = Printer { output: context.output, form, bounds };
-    let Arguments { first, second, .. } = arguments;
-    let count = match &second {
-        None => print.all(&context.client(&first)?, None, &first).await?,
-        Some(second) if fetch::is_remote(context, &first.profile, &second.profile).await? => {
-            with_copy(context, &first, second, async |client, copy| {
-                print.all(client, Some(copy), second).await
-            })
-            .await?
+    let printer = Printer { output: context.output, form, bounds };
+    let printed = match &arguments.second {
+        None => of_merge(context, &printer, &arguments).await?,
+        Some(_) if arguments.rules != RuleFlags::default() => {
+            let hint = "name only the clone, to see what a merge would change";
+            return Err(CliError::usage("a diff of two arguments has no conflicts", hint));
         }
-        Some(second) if fetch::is_remote(context, &second.profile, &first.profile).await? => {
-            with_copy(context, second, &first, async |client, copy| {
-                print.all(client, Some(&first), copy).await
-            })
-            .await?
-        }
-        Some(second) => {
-            context.same_cluster(first.profile.as_deref(), second.profile.as_deref())?;
-            print.all(&context.client(&first)?, Some(&first), second).await?
-        }
+        Some(second) => of_two(context, &printer, &arguments.first, second).await?,
     };
-    if count == 0 { Ok(()) } else { Err(CliError::silent(EXIT_NEGATIVE)) }
+    if printed.count == 0 { Ok(()) } else { Err(CliError::silent(EXIT_NEGATIVE)) }
+}
+
+async fn of_merge(
+    context: &Context,
+    printer: &Printer,
+    arguments: &Arguments,
+) -> Result<Printed, CliError> {
+    let Location { profile, what, moment } = arguments.first.clone();
+    let (client, clone) = (context.client_of(profile.as_deref())?, what.scope());
+    let (update, rules) = (arguments.update, arguments.rules.rules(&clone)?);
+    let options = MergeOptions { moment, update, rules, ..MergeOptions::default() };
+    let diff = client.diff_of_merge(clone.clone(), &options, printer.is_keys_only());
+    let printed = printer.all(&client, diff, &clone).await?;
+    if printed.count > 0 && !update && !context.output.json {
+        let profile = profile.map(|name| name + ":").unwrap_or_default();
+        let reviewed = format!("{profile}{what}@{}", printed.to_index);
+        context.output.note(&format!("to merge no later change: ratoon merge {reviewed}"));
+    }
+    Ok(printed)
+}
+
+async fn of_two(
+    context: &Context,
+    printer: &Printer,
+    from: &Location,
+    to: &Location,
+) -> Result<Printed, CliError> {
+    let compare = async |client: &Client, from: &Location, to: &Location| {
+        let sides = [from, to].map(|side| (side.what.scope(), &side.moment));
+        let [from_side, to_side] = sides;
+        let diff = client.diff(from_side, to_side, printer.is_keys_only());
+        printer.all(client, diff, &to.what.scope()).await
+    };
+    if fetch::is_remote(context, &from.profile, &to.profile).await? {
+        with_copy(context, from, to, async |client, copy| compare(client, copy, to).await).await
+    } else if fetch::is_remote(context, &to.profile, &from.profile).await? {
+        with_copy(context, to, from, async |client, copy| compare(client, from, copy).await).await
+    } else {
+        context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
+        compare(&context.client_of(from.profile.as_deref())?, from, to).await
+    }
+}
+
+fn single_collection(Location { profile, what, moment }: &Location) -> Result<Address, CliError> {
+    let Named::Collection(collection) = what.clone() else {
+        let hint = "compare the collections one by one, or fetch the namespace first";
+        return Err(CliError::usage("a namespace cannot be compared with a remote", hint));
+    };
+    Ok(Address { profile: profile.clone(), collection, moment: moment.clone() })
 }
 
 /// Fetches a remote collection into a temporary clone of a local one, so that only the ranges that
 /// differ are sent.
 async fn with_copy(
     context: &Context,
-    remote: &Address,
-    local: &Address,
-    compare: impl AsyncFnOnce(&Client, &Address) -> Result<u64, CliError>,
-) -> Result<u64, CliError> {
+    remote: &Location,
+    local: &Location,
+    compare: impl AsyncFnOnce(&Client, &Location) -> Result<Printed, CliError>,
+) -> Result<Printed, CliError> {
+    let (remote, local) = (&single_collection(remote)?, &single_collection(local)?);
     let (client, name) = (context.client(local)?, Name::temporary(rand::random()));
     let target = CollectionName { namespace: name.clone(), name };
     client.create_namespace(&target.namespace).await?;
@@ -192,11 +172,8 @@ async fn with_copy(
             ..Default::default()
         };
         fetch::fetch(context, &client, request).await?;
-        compare(
-            &client,
-            &Address { profile: None, collection: target.clone(), moment: Moment::Now },
-        )
-        .await
+        let what = Named::Collection(target.clone());
+        compare(&client, &Location { profile: None, what, moment: Moment::Now }).await
     };
     let result = tokio::select! {
         result = work => result,
@@ -251,42 +228,48 @@ impl Operation {
     }
 }
 
-pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<(), CliError> {
-    let (on_conflict, clone) = (arguments.on_conflict(), arguments.clone);
-    let (client, name) = (context.patient(&context.client(&clone)?), &clone.collection);
-    let merged = match client.merge(name, on_conflict).await {
-        Err(failure) if failure.code == Code::MergeConflict => {
-            let (output, bounds) = (context.output, KeyBounds::default());
-            let print = Printer { output, form: Form::Conflicts, bounds };
-            let conflicts = text::counted(print.all(&client, None, &clone).await?, "conflict");
-            let message = format!("{name} has {conflicts} with its source; nothing was merged");
-            return Err(Failure { message, ..failure }.into());
-        }
-        merged => merged?,
-    };
-    report(context, "merged", name, &merged)
+/// Like git, a diff does not show that a directory comes or goes. It shows any other change of a marker.
+fn is_marker(v1::Difference { key, from, to, conflict }: &v1::Difference) -> bool {
+    let ((Some(only), None) | (None, Some(only))) = (from, to) else { return false };
+    directory_of_marker(key).is_some() && only.content_bytes() == 0 && !conflict
 }
 
-pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
-    let (target, bounds) = (arguments.target()?, arguments.range.bounds()?);
-    let Address { collection, moment, .. } = target;
-    let client = context.patient(&context.client(target)?);
-    let reset = match bounds {
-        Some(bounds) => client.reset_range(collection, moment, &bounds).await?,
-        None => client.reset(collection, moment).await?,
-    };
-    report(context, "reset", collection, &reset)
+/// The name of the collection that a page belongs to, without its namespace.
+fn collection_of(page: &v1::DiffResponse) -> &str {
+    page.from.as_ref().or(page.to.as_ref()).map_or("", |name| &name.name)
 }
 
-fn report(
-    context: &Context,
-    verb: &str,
-    name: &CollectionName,
-    done: &v1::MergeResponse,
-) -> Result<(), CliError> {
-    let document = json!({"collection": name.to_string(), "changed_records": done.changed, "index": done.index});
-    context.output.result(
-        document,
-        &format!("{verb} {name}: {} changed", text::counted(done.changed, "record")),
-    )
+/// Lets each key of a page begin with its collection and a slash, as the diff of a namespace shows it.
+pub fn qualify_keys(page: &mut v1::DiffResponse) {
+    let prefix = format!("{}/", collection_of(page));
+    for difference in &mut page.differences {
+        difference.key = [prefix.as_bytes(), &difference.key].concat().into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub fn added(key: &'static str, value: &'static str) -> v1::Difference {
+        let to = Some(v1::Record { value: value.into(), ..Default::default() });
+        v1::Difference { key: key.into(), to, ..Default::default() }
+    }
+
+    #[test]
+    fn only_an_empty_record_without_a_conflict_is_hidden_as_a_folder_marker() {
+        assert!(is_marker(&added("dir/", "")));
+        assert!(!is_marker(&added("dir/", "content")) && !is_marker(&added("file", "")));
+        assert!(!is_marker(&v1::Difference { conflict: true, ..added("dir/", "") }));
+    }
+
+    #[test]
+    fn in_a_namespace_a_key_has_the_name_of_its_collection_in_the_target() {
+        let name =
+            |name: &str| Some(v1::CollectionName { name: name.into(), ..Default::default() });
+        let (from, to, differences) = (name("users"), name("renamed"), vec![added("k", "")]);
+        let mut page = v1::DiffResponse { from, to, differences, ..Default::default() };
+        qualify_keys(&mut page);
+        assert_eq!(page.differences[0].key, "users/k");
+    }
 }

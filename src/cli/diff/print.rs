@@ -3,19 +3,17 @@
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 
-use super::Operation;
 use super::content::{COMPARED_BYTES_MAX, Line, Patch, Side, Style};
 use super::screen::Screen;
 use super::stat::Stat;
-use crate::address::Address;
-use crate::export::directory_of_marker;
+use super::{Operation, collection_of, is_marker, qualify_keys};
 use crate::failure::CliError;
 use crate::output::Output;
 use crate::{record_json, text};
 use ratoon_api::proto::collection_from;
-use ratoon_api::types::{CollectionName, Failure, KeyBounds, Moment, Record};
-use ratoon_api::v1::Difference;
-use ratoon_client::Client;
+use ratoon_api::types::{Failure, Index, KeyBounds, Moment, Record, Scope};
+use ratoon_api::v1::{self, DiffResponse, Difference};
+use ratoon_client::{Client, Diff};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
@@ -33,10 +31,18 @@ pub struct Printer {
     pub bounds: KeyBounds,
 }
 
+#[derive(Default)]
+pub struct Printed {
+    /// The differences, including collections that only one namespace has.
+    pub count: u64,
+    /// The moment at which the new content was read.
+    pub to_index: Index,
+}
+
 /// A collection at the index at which the diff reads it.
 struct Origin<'a> {
     client: &'a Client,
-    collection: &'a CollectionName,
+    collection: &'a Option<v1::CollectionName>,
     index: u64,
 }
 
@@ -49,8 +55,8 @@ impl Origin<'_> {
     }
 
     async fn content(&self, record: &Record) -> Result<Bytes, Failure> {
-        let moment = Moment::Index(self.index);
-        let mut download = self.client.read_file(self.collection, record, &moment)?;
+        let (name, moment) = (collection_from(self.collection.clone())?, Moment::Index(self.index));
+        let mut download = self.client.read_file(&name, record, &moment)?;
         let mut content = BytesMut::new();
         while let Some(piece) = download.next().await? {
             content.extend_from_slice(&piece);
@@ -60,53 +66,87 @@ impl Origin<'_> {
 }
 
 impl Printer {
-    /// Returns the number of differences. Without `from`, they are those of a merge.
+    pub fn is_keys_only(&self) -> bool {
+        matches!(self.form, Form::Keys | Form::Conflicts)
+    }
+
+    /// `scope` is one side of the diff.
     pub async fn all(
         &self,
         client: &Client,
-        from: Option<&Address>,
-        to: &Address,
-    ) -> Result<u64, CliError> {
-        let from = from.map(|from| (&from.collection, &from.moment));
-        let keys_only = matches!(self.form, Form::Keys | Form::Conflicts);
-        let diff = client.diff(from, (&to.collection, &to.moment), keys_only);
+        diff: Diff,
+        scope: &Scope,
+    ) -> Result<Printed, CliError> {
         let mut diff = diff.within(&self.bounds);
-        let (mut screen, mut stat) = (None, Stat::new());
-        let (mut count, mut markers) = (0, 0);
-        while let Some(page) = diff.next().await? {
-            let origins = [
-                Origin { client, collection: &collection_from(page.from)?, index: page.from_index },
-                Origin { client, collection: &to.collection, index: page.to_index },
-            ];
-            let is_wanted = |found: &&Difference| found.conflict || self.form != Form::Conflicts;
-            let mut lines = Vec::new();
-            for difference in page.differences.iter().filter(is_wanted) {
-                count += 1;
-                let is_listed = self.output.json && self.form != Form::Stat;
-                if is_marker(difference) && !is_listed {
-                    markers += 1;
-                } else if self.form == Form::Stat {
-                    stat.add(difference);
-                } else {
-                    lines.extend(self.lines(difference, &origins).await?);
-                }
-                // A patch can be much larger than its page.
-                if self.form == Form::Patch {
-                    self.print(&mut screen, &std::mem::take(&mut lines))?;
-                }
+        let (mut screen, mut stat) = (None, Stat::default());
+        let (mut printed, mut collection) = (Printed::default(), String::new());
+        while let Some(mut page) = diff.next().await? {
+            printed.to_index = page.to_index;
+            if scope.name.is_none() {
+                qualify_keys(&mut page);
             }
-            self.print(&mut screen, &lines)?;
+            let is_first_page = collection != collection_of(&page);
+            collection_of(&page).clone_into(&mut collection);
+            if let Some(line) = self.lone_collection(&page).filter(|_| is_first_page) {
+                printed.count += 1;
+                self.print(&mut screen, &[line])?;
+            }
+            page.differences.retain(|found| found.conflict || self.form != Form::Conflicts);
+            printed.count += page.differences.len() as u64;
+            page.differences.iter().for_each(|difference| stat.add(difference));
+            if self.form != Form::Stat {
+                self.page(client, &page, &mut screen).await?;
+            }
         }
         drop(screen);
         if self.form == Form::Stat {
             let mut document = stat.json();
-            document["folder_markers"] = markers.into();
+            document["to_index"] = printed.to_index.into();
             self.output.result(document, &stat.text())?;
         }
-        if markers > 0 {
-            self.output.note(&format!("not shown: {}", text::counted(markers, "folder marker")));
+        if stat.folder_markers > 0 && !self.output.json {
+            let markers = text::counted(stat.folder_markers, "folder marker");
+            self.output.note(&format!("not shown: {markers}"));
         }
-        Ok(count)
+        Ok(printed)
+    }
+
+    /// The line for a collection that only one of two namespaces has. It may have no records.
+    fn lone_collection(&self, page: &DiffResponse) -> Option<Line> {
+        let (style, operation) = match (&page.from, &page.to, self.form) {
+            (_, _, Form::Conflicts | Form::Stat) => return None,
+            (None, Some(_), _) => (Style::Added, Operation::Add.name()),
+            (Some(_), None, _) => (Style::Removed, Operation::Delete.name()),
+            _ => return None,
+        };
+        let name = collection_of(page);
+        Some(match self.output.json {
+            true => Line(style, json!({"op": operation, "collection": name}).to_string()),
+            false => Line(style, format!("{operation} collection\t{name}")),
+        })
+    }
+
+    async fn page(
+        &self,
+        client: &Client,
+        page: &DiffResponse,
+        screen: &mut Option<Screen>,
+    ) -> Result<(), CliError> {
+        let origins = [
+            Origin { client, collection: &page.from, index: page.from_index },
+            Origin { client, collection: &page.to, index: page.to_index },
+        ];
+        let mut lines = Vec::new();
+        for difference in
+            page.differences.iter().filter(|found| self.output.json || !is_marker(found))
+        {
+            lines.extend(self.lines(difference, &origins).await?);
+            // A patch can be much larger than its page.
+            if self.form == Form::Patch {
+                self.print(screen, &std::mem::take(&mut lines))?;
+            }
+        }
+        self.print(screen, &lines)
     }
 
     /// The pager starts with the first line, so that it does not hide an error or a word while waiting.
@@ -141,12 +181,6 @@ impl Printer {
     }
 }
 
-/// Like git, a diff does not show that a directory comes or goes. It shows any other change of a marker.
-fn is_marker(Difference { key, from, to, conflict }: &Difference) -> bool {
-    let ((Some(only), None) | (None, Some(only))) = (from, to) else { return false };
-    directory_of_marker(key).is_some() && only.content_bytes() == 0 && !conflict
-}
-
 fn document(difference: &Difference, has_values: bool) -> Value {
     let Difference { key, from, to, conflict } = difference;
     let encode = |record| record_json::encode(record, has_values);
@@ -179,18 +213,7 @@ fn summary(difference: &Difference, has_values: bool) -> Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn added(key: &'static str, value: &'static str) -> Difference {
-        let to = Some(Record { value: value.into(), ..Record::default() });
-        Difference { key: key.into(), to, ..Difference::default() }
-    }
-
-    #[test]
-    fn only_an_empty_record_without_a_conflict_is_hidden_as_a_folder_marker() {
-        assert!(is_marker(&added("dir/", "")));
-        assert!(!is_marker(&added("dir/", "content")) && !is_marker(&added("file", "")));
-        assert!(!is_marker(&Difference { conflict: true, ..added("dir/", "") }));
-    }
+    use crate::diff::tests::added;
 
     #[test]
     fn a_summary_has_values_only_on_request() {

@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Operation;
+use super::{Operation, is_marker};
 use crate::{record_json, text};
 use ratoon_api::types::Record;
 use ratoon_api::v1::Difference;
@@ -75,14 +75,23 @@ pub struct Stat {
     directories: Directories,
     depth: usize,
     total: Counts,
+    /// They are in no other count.
+    pub folder_markers: u64,
+}
+
+impl Default for Stat {
+    fn default() -> Stat {
+        let (directories, total) = Default::default();
+        Stat { directories, depth: DEPTH_MAX, total, folder_markers: 0 }
+    }
 }
 
 impl Stat {
-    pub fn new() -> Stat {
-        Stat { directories: Directories::new(), depth: DEPTH_MAX, total: Counts::default() }
-    }
-
     pub fn add(&mut self, difference: &Difference) {
+        if is_marker(difference) {
+            self.folder_markers += 1;
+            return;
+        }
         let (directory, counts) = (directory(&difference.key, self.depth), Counts::of(difference));
         *self.directories.entry(directory.to_vec()).or_default() += counts;
         self.total += counts;
@@ -114,7 +123,7 @@ impl Stat {
             document
         };
         let directories: Vec<Value> = self.level().into_iter().map(entry).collect();
-        json!({"total": self.total, "directories": directories})
+        json!({"total": self.total, "directories": directories, "folder_markers": self.folder_markers})
     }
 
     /// With the directories that have the most differences.
@@ -149,7 +158,7 @@ mod tests {
     use super::*;
 
     fn added(keys: impl IntoIterator<Item = String>) -> Stat {
-        let mut stat = Stat::new();
+        let mut stat = Stat::default();
         for key in keys {
             let to = Some(Record { value: "12345".into(), ..Record::default() });
             stat.add(&Difference { key: key.into(), to, ..Difference::default() });

@@ -65,7 +65,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Patch(arguments) => records::write(context, arguments.into_write()?).await,
         Verb::Increment(arguments) => records::write(context, arguments.into_write()?).await,
         Verb::Delete(arguments) => records::delete(context, arguments).await,
-        Verb::Merge(arguments) => records::merge(context, arguments).await,
+        Verb::Merge(arguments) => records::merge(context, arguments.into_merge(context)?).await,
+        Verb::Update(arguments) => records::merge(context, arguments.into_merge()?).await,
         Verb::Export(arguments) => local_files::export(context, arguments).await,
         Verb::File(file::Verb::Get(arguments)) => local_files::get(context, arguments).await,
         Verb::File(file::Verb::Put(arguments)) => {

@@ -1,5 +1,7 @@
 //! Previews of commands that delete or overwrite records and files.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -7,14 +9,15 @@ use super::{Loss, Preview, Rehearsed, refusal_of, refusal_of_write};
 use crate::address::Address;
 use crate::context::Context;
 use crate::delete::{self, Deletion};
-use crate::diff::{MergeArguments, ResetArguments};
+use crate::diff::merge::{Merge, ResetArguments};
 use crate::failure::CliError;
 use crate::file::Relocation;
 use crate::text::{self, Listing};
 use ratoon_api::limits::IMPORT_LISTED_MAX;
+use ratoon_api::proto::collection_from;
 use ratoon_api::types::{
-    Action, Code, CollectionName, DeleteRange, Failure, KeyBounds, Moment, OnConflict, Record,
-    ScanOptions, ScanShow, Write,
+    Action, CollectionName, DeleteRange, Failure, KeyBounds, Moment, Record, ScanOptions, ScanShow,
+    Write,
 };
 use ratoon_api::v1;
 use ratoon_client::{Client, Diff};
@@ -48,8 +51,8 @@ impl Tally {
 /// What a merge or a reset does to its target.
 #[derive(Default)]
 struct Replacement {
-    deleted: Listing,
-    overwritten: Listing,
+    /// The keys that it deletes and that it overwrites in each collection.
+    losses: BTreeMap<CollectionName, [Listing; 2]>,
     conflicts: u64,
 }
 
@@ -104,73 +107,64 @@ pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<Previ
     let (target, bounds) = (arguments.target()?, arguments.range.bounds()?.unwrap_or_default());
     let (client, name) = (context.client(target)?, &target.collection);
     let now_unix_ms = client.describe_collection(name).await?.now_unix_ms;
-    let diff =
-        context.patient(&client).diff(Some((name, &Moment::Now)), (name, &target.moment), true);
-    let replacement =
-        Replacement::of(diff.within(&bounds), OnConflict::Theirs, now_unix_ms).await?;
+    let diff = context.patient(&client).diff((name, &Moment::Now), (name, &target.moment), true);
+    let replacement = Replacement::of(diff.within(&bounds), now_unix_ms).await?;
     let (collection, moment) = (Some(name.into()), (&target.moment).into());
     let KeyBounds { start, end } = bounds;
     let request = v1::ResetRangeRequest { collection, moment, start, end, ..Default::default() };
-    Preview::of(&client, Rehearsed::ResetRange(request), replacement.into_losses(name)).await
+    Preview::of(&client, Rehearsed::ResetRange(request), replacement.into_losses()).await
 }
 
-pub async fn merge(context: &Context, arguments: MergeArguments) -> Result<Preview, CliError> {
-    let (client, clone) = (context.client(&arguments.clone)?, &arguments.clone.collection);
-    let described = client.describe_collection(clone).await?;
-    let on_conflict = arguments.on_conflict();
-    let diff = context.patient(&client).diff(None, (clone, &Moment::Now), true);
-    let replacement = Replacement::of(diff, on_conflict, described.now_unix_ms).await?;
-    let source = described.collection.and_then(|clone| clone.origin?.name);
-    let source = ratoon_api::proto::collection_from(source)?;
-    let conflicts = replacement.conflicts;
-    let request = v1::MergeRequest {
-        clone: Some(clone.into()),
-        on_conflict: on_conflict.into(),
-        ..Default::default()
-    };
-    let losses = replacement.into_losses(&source);
-    let mut preview = Preview::of(&client, Rehearsed::Merge(request), losses).await?;
-    if on_conflict == OnConflict::Refuse && conflicts > 0 {
+pub async fn merge(context: &Context, merge: Merge) -> Result<Preview, CliError> {
+    let Merge { profile, clone, options } = &merge;
+    let client = context.client_of(profile.as_deref())?;
+    let diff = context.patient(&client).diff_of_merge(clone.clone(), options, true);
+    // The diff of a merge leaves out what has expired.
+    let replacement = Replacement::of(diff, 0).await?;
+    let (conflicts, command) = (replacement.conflicts, options.clone().request(clone));
+    let mut preview =
+        Preview::of(&client, Rehearsed::Merge(command), replacement.into_losses()).await?;
+    if conflicts > 0 {
         // The rehearsal of a large merge sees only the conflicts of its first step.
-        let message =
-            format!("{clone} has {} with its source", text::counted(conflicts, "conflict"));
-        preview.refusal.get_or_insert(Failure::new(Code::MergeConflict, message).into());
+        preview.refusal.get_or_insert(merge.conflicts(conflicts).into());
     }
     Ok(preview)
 }
 
 impl Replacement {
-    async fn of(
-        mut diff: Diff,
-        on_conflict: OnConflict,
-        now_unix_ms: u64,
-    ) -> Result<Self, Failure> {
+    async fn of(mut diff: Diff, now_unix_ms: u64) -> Result<Self, Failure> {
         let mut replacement = Replacement::default();
+        // A diff shows the records of an earlier moment even if they have expired since.
+        let is_alive =
+            |record: &Record| record.expires_unix_ms.is_none_or(|expires| expires > now_unix_ms);
         while let Some(page) = diff.next().await? {
+            if page.from.is_none() {
+                continue;
+            }
+            let [deleted, overwritten] =
+                replacement.losses.entry(collection_from(page.from)?).or_default();
             for v1::Difference { key, from, to, conflict } in page.differences {
                 if conflict {
                     replacement.conflicts += 1;
                 }
-                if from.is_none() || (conflict && on_conflict == OnConflict::Ours) {
-                    continue;
-                }
-                // A diff shows the records of an earlier moment even if they have expired since.
-                let is_alive = |record: &Record| {
-                    record.expires_unix_ms.is_none_or(|expires| expires > now_unix_ms)
-                };
-                match to.filter(is_alive) {
-                    Some(_) => replacement.overwritten.push(|| text::escape(&key)),
-                    None => replacement.deleted.push(|| text::escape(&key)),
+                match (from, to.filter(is_alive)) {
+                    (None, _) => {}
+                    (Some(_), Some(_)) => overwritten.push(|| text::escape(&key)),
+                    (Some(_), None) => deleted.push(|| text::escape(&key)),
                 }
             }
         }
         Ok(replacement)
     }
 
-    fn into_losses(self, target: &CollectionName) -> Vec<Loss> {
-        let lists = [("delete", self.deleted), ("overwrite", self.overwritten)].into_iter();
-        let loss = |(action, keys)| Loss::new(action, "records", target).listing(keys, None);
-        lists.filter_map(loss).collect()
+    fn into_losses(self) -> Vec<Loss> {
+        let mut losses = Vec::new();
+        for (target, lists) in self.losses {
+            for (action, keys) in ["delete", "overwrite"].into_iter().zip(lists) {
+                losses.extend(Loss::new(action, "records", &target).listing(keys, None));
+            }
+        }
+        losses
     }
 }
 

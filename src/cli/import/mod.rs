@@ -38,11 +38,14 @@ use super::context::Context;
 use super::end::interrupted;
 use super::failure::CliError;
 use super::format::Format;
+use super::log::NoteFlags;
 use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
 use super::{content, dry_run, parse, text};
-use ratoon_api::types::{Code, CollectionName, Failure, OnConflict, Write};
+use ratoon_api::types::{
+    Code, CollectionName, Failure, Index, MergeOptions, Note, OnConflict, Write,
+};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -65,6 +68,8 @@ skipped and counted.
 Other records of the collection remain, except with --replace. It writes all changes in one atomic
 step, so that no reader sees a part of them; only an empty collection is filled in several steps if
 necessary. With --prefix, it removes only records with this prefix. The grant NS=write suffices.
+
+`ratoon log` shows the import. If it has replaced records, the content before it stays readable for 30 days.
 
 Exit code 6: some files could not be read, for example because they had vanished. They are listed,
 and the others were imported. --replace then removes nothing.
@@ -126,21 +131,18 @@ pub struct Arguments {
     /// refusing to start.
     #[arg(long, conflicts_with = "replace")]
     skip_bad_lines: bool,
+    #[command(flatten)]
+    note: NoteFlags,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let prefix = parse::key_bound(&arguments.prefix, false)?;
+    let (prefix, note) = (parse::key_bound(&arguments.prefix, false)?, arguments.note.note()?);
     let (input, _downloads) = open(context, &arguments, &prefix).await?;
-    if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
-        return Err(CliError::usage(
-            "--replace cannot skip lines: it would remove their records",
-            "omit --skip-too-large",
-        ));
-    }
     let collection = &arguments.target.collection;
     let client = context.client(&arguments.target)?;
     let found = describe(&client, collection, arguments.create).await?;
-    let mut now_unix_ms = found.as_ref().map_or(0, |found| found.now_unix_ms);
+    let (mut now_unix_ms, index) =
+        found.as_ref().map_or((0, 0), |found| (found.now_unix_ms, found.index));
     let before = found.and_then(|found| found.collection);
     let settings = before.as_ref().and_then(|found| found.settings.clone()).unwrap_or_default();
     let skip = Skip {
@@ -188,9 +190,30 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let refusal = refusal(&client, &arguments, &counts, before.is_some()).await?;
         dry_run::report(context, report.document(), &report.dry_run_text(), refusal)?;
     } else {
+        log(&client, collection, note, &counts, index).await?;
         context.output.result(report.document(), &report.text())?;
     }
     require_all(collection, &unread)
+}
+
+/// Adds an import to the log, unless its merge has done so. `before` precedes its first write.
+async fn log(
+    client: &Client,
+    collection: &CollectionName,
+    note: Note,
+    counts: &Counts,
+    before: Index,
+) -> Result<(), Failure> {
+    let changed = counts.written_records() + counts.removed_records;
+    if changed == 0 || counts.is_merged {
+        return Ok(());
+    }
+    let undo_index = (changed > counts.new_records).then_some(before);
+    let logged = client.log_import(collection, note, changed, undo_index).await;
+    logged.map(drop).map_err(|failure| {
+        let message = format!("the import is complete, but is not in the log: {}", failure.message);
+        Failure { message, ..failure }
+    })
 }
 
 /// Also returns the temporary copies that the input reads.
@@ -208,16 +231,15 @@ async fn open(
         copies.push(copy);
     }
     let Arguments { format, follow_links, .. } = *arguments;
-    Ok((
-        Input::choose(Wanted {
-            paths: &paths,
-            format,
-            key: arguments.key.as_ref(),
-            prefix,
-            follow_links,
-        })?,
-        copies,
-    ))
+    let key = arguments.key.as_ref();
+    let input = Input::choose(Wanted { paths: &paths, format, key, prefix, follow_links })?;
+    if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
+        return Err(CliError::usage(
+            "--replace cannot skip lines: it would remove their records",
+            "omit --skip-too-large",
+        ));
+    }
+    Ok((input, copies))
 }
 
 fn require_all(collection: &CollectionName, unread: &Listing) -> Result<(), CliError> {
@@ -285,7 +307,7 @@ async fn replace(
     }
     let removed = removes.then_some(prefix);
     match needs_steps && !arguments.non_atomic {
-        true => write_by_merge(context, importer, checked, removed).await,
+        true => write_by_merge(context, importer, checked, removed, arguments.note.note()?).await,
         false => write_in_steps(importer, checked, removed).await,
     }
 }
@@ -327,6 +349,7 @@ async fn write_by_merge(
     importer: &mut Importer,
     checked: Checked,
     removed: Option<&[u8]>,
+    note: Note,
 ) -> Result<(Counts, Listing), CliError> {
     importer.collection =
         importer.client.create_draft(&importer.collection).await.map_err(|failure| {
@@ -342,8 +365,8 @@ async fn write_by_merge(
     let Importer { client, collection: clone, .. } = &*importer;
     let merging = async {
         let (counts, unread) = write_in_steps(importer, checked, removed).await?;
-        client.merge(clone, OnConflict::Theirs).await?;
-        Ok((Counts { is_atomic: true, ..counts }, unread))
+        client.merge(clone, MergeOptions { note, ..OnConflict::Theirs.into() }).await?;
+        Ok((Counts { is_atomic: true, is_merged: true, ..counts }, unread))
     };
     let result = merging.await;
     if let Err(failure) = client.drop_collection(clone).await {

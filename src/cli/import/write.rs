@@ -51,6 +51,8 @@ pub struct Counts {
     pub expired_records: u64,
     /// Readers see all of the changes or none.
     pub is_atomic: bool,
+    /// They were written by the merge of a draft.
+    pub is_merged: bool,
 }
 
 impl Counts {

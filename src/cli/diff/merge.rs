@@ -1,0 +1,270 @@
+//! `merge`, `update` and `collection reset`.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+use clap::Args;
+use serde_json::json;
+
+use super::print::{Form, Printer};
+use crate::address::{self, Address, Location};
+use crate::context::Context;
+use crate::failure::CliError;
+use crate::log::NoteFlags;
+use crate::range_flags::RangeFlags;
+use crate::{parse, text};
+use ratoon_api::types::{
+    Code, Failure, KeyBounds, MergeOptions, MergeRules, Moment, Name, OnConflict, Resolution, Scope,
+};
+use ratoon_api::v1;
+
+const MERGE_EXAMPLES: &str = "\
+Writes to the source what the clone has changed since it was created or last merged. Readers see all
+changes at once, also those of a whole namespace. The clone stays as it is, and can be merged again.
+
+A conflict is a record that both have changed, with different results. Conflicts are listed, nothing is
+merged, and the exit code is 1. Make these records equal, or choose a side.
+
+A merge of more than 5,000 changes runs in the cluster, and continues if you interrupt the command.
+Clients go on writing to the source meanwhile.
+
+Examples:
+  ratoon merge lab/users -m 'Add the region'
+  ratoon merge lab/users@4711                  only what was reviewed: `ratoon diff` names that index
+  ratoon merge lab/users@4711 --into prod/users --if-unchanged-since 4711
+  ratoon merge lab/users --by-field --theirs-key u17 --ours-key u18
+  ratoon merge pr-12/                          all collections of a cloned namespace";
+
+const UPDATE_EXAMPLES: &str = "\
+Writes to the clone what its source has changed since the clone was created, updated or merged. This is a
+merge in the other direction: `ours` is the clone, and `theirs` is the source. The source stays as it is.
+
+Examples:
+  ratoon diff lab/users --update               what it would change
+  ratoon update lab/users
+  ratoon update pr-12/ --ours";
+
+const RESET_EXAMPLES: &str = "\
+The records that differ get new versions, so watches and mirrors follow, and another reset can undo this
+one. Tags, clones and settings stay. Records that have expired stay expired. With a range, all keys
+outside of it stay as they are.
+
+Examples:
+  ratoon collection reset prod/users@-10m --dry-run     what it would replace
+  ratoon collection reset prod/users@-10m
+  ratoon collection reset prod/users@4711 --prefix eu/  undo a wrong delete";
+
+/// What happens to the records that both sides have changed.
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Conflicts")]
+pub struct RuleFlags {
+    /// Keep the records of the target.
+    #[arg(long, conflicts_with = "theirs")]
+    ours: bool,
+    /// Take the records of the other side.
+    #[arg(long)]
+    theirs: bool,
+    /// Keep the target's record of this key; in a namespace, COLLECTION/KEY. May be repeated.
+    #[arg(long, value_name = "KEY")]
+    ours_key: Vec<OsString>,
+    /// Take the other side's record of this key. May be repeated.
+    #[arg(long, value_name = "KEY")]
+    theirs_key: Vec<OsString>,
+    /// Merge JSON objects field by field. A chosen side then decides only the fields that both have changed.
+    #[arg(long)]
+    by_field: bool,
+}
+
+impl RuleFlags {
+    pub fn rules(&self, clone: &Scope) -> Result<MergeRules, CliError> {
+        let on_conflict = match (self.ours, self.theirs) {
+            (true, _) => OnConflict::Ours,
+            (_, true) => OnConflict::Theirs,
+            _ => OnConflict::Refuse,
+        };
+        if let Some(key) = self.ours_key.iter().find(|key| self.theirs_key.contains(key)) {
+            let message = format!("both sides are chosen for {}", key.display());
+            return Err(CliError::usage(message, "name each key once"));
+        }
+        let ours = self.ours_key.iter().map(|key| resolution(clone, key, OnConflict::Ours));
+        let theirs = self.theirs_key.iter().map(|key| resolution(clone, key, OnConflict::Theirs));
+        let resolutions = ours.chain(theirs).collect::<Result<_, _>>()?;
+        Ok(MergeRules { on_conflict: on_conflict.into(), resolutions, by_field: self.by_field })
+    }
+}
+
+/// `text` is a key as a diff of `clone` prints it.
+fn resolution(clone: &Scope, text: &OsStr, take: OnConflict) -> Result<Resolution, CliError> {
+    let (mut collection, mut key) = (String::new(), text.as_bytes());
+    if clone.name.is_none() {
+        let slash = memchr::memchr(b'/', key).ok_or_else(|| {
+            let message = format!("{} names no collection", text.display());
+            CliError::usage(message, "in a namespace, write COLLECTION/KEY")
+        })?;
+        let name = Name::parse("collection", &String::from_utf8_lossy(&key[..slash]))?;
+        (collection, key) = (name.to_string(), &key[slash + 1..]);
+    }
+    let key = parse::key(OsStr::from_bytes(key), false)?;
+    Ok(Resolution { collection, key, take: take.into() })
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = MERGE_EXAMPLES)]
+pub struct MergeArguments {
+    /// The clone, or a cloned namespace: NS/.
+    #[arg(value_name = "NS/NAME[@MOMENT]", value_parser = address::location_with_moment)]
+    clone: Location,
+    /// Fail unless the clone's source is this collection or namespace.
+    #[arg(long, value_name = "NS/NAME", value_parser = address::location)]
+    into: Option<Location>,
+    /// Fail if the source was written after this moment.
+    #[arg(long, value_name = "MOMENT", value_parser = address::bare_moment, allow_hyphen_values = true)]
+    if_unchanged_since: Option<Moment>,
+    #[command(flatten)]
+    note: NoteFlags,
+    #[command(flatten)]
+    rules: RuleFlags,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = UPDATE_EXAMPLES)]
+pub struct UpdateArguments {
+    /// The clone, or a cloned namespace: NS/.
+    #[arg(value_name = "NS/NAME", value_parser = address::location)]
+    clone: Location,
+    #[command(flatten)]
+    note: NoteFlags,
+    #[command(flatten)]
+    rules: RuleFlags,
+}
+
+/// A merge in either direction.
+pub struct Merge {
+    pub profile: Option<String>,
+    pub clone: Scope,
+    pub options: MergeOptions,
+}
+
+impl MergeArguments {
+    pub fn into_merge(self, context: &Context) -> Result<Merge, CliError> {
+        let Location { profile, what, moment } = self.clone;
+        if let Some(other) = self.into.as_ref().and_then(|target| target.profile.as_deref()) {
+            context.same_cluster(profile.as_deref(), Some(other))?;
+        }
+        let clone = what.scope();
+        let options = MergeOptions {
+            moment,
+            update: false,
+            rules: self.rules.rules(&clone)?,
+            target: self.into.map(|target| target.what.scope()),
+            if_unchanged_since: self.if_unchanged_since,
+            note: self.note.note()?,
+        };
+        Ok(Merge { profile, clone, options })
+    }
+}
+
+impl UpdateArguments {
+    pub fn into_merge(self) -> Result<Merge, CliError> {
+        let clone = self.clone.what.scope();
+        let (rules, note) = (self.rules.rules(&clone)?, self.note.note()?);
+        let options = MergeOptions { update: true, rules, note, ..MergeOptions::default() };
+        Ok(Merge { profile: self.clone.profile, clone, options })
+    }
+}
+
+impl Merge {
+    pub fn conflicts(&self, count: u64) -> Failure {
+        let (clone, conflicts) = (address::shown(&self.clone), text::counted(count, "conflict"));
+        let message = format!("{clone} has {conflicts} with its source; nothing was merged");
+        let hint = "choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
+        Failure::new(Code::MergeConflict, message).hint(hint)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = RESET_EXAMPLES)]
+pub struct ResetArguments {
+    /// The collection and the moment.
+    #[arg(value_name = "NS/NAME@MOMENT", value_parser = address::collection_with_moment)]
+    target: Address,
+    #[command(flatten)]
+    note: NoteFlags,
+    #[command(flatten)]
+    pub range: RangeFlags,
+}
+
+impl ResetArguments {
+    /// Fails unless the address has a moment.
+    pub fn target(&self) -> Result<&Address, CliError> {
+        if self.target.moment != Moment::Now {
+            return Ok(&self.target);
+        }
+        let hint = format!("write for example {}@-10m", self.target.collection);
+        Err(CliError::usage("a reset needs an earlier moment", hint))
+    }
+}
+
+pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
+    let Merge { profile, clone, options } = &merge;
+    let client = context.patient(&context.client_of(profile.as_deref())?);
+    let merged = match client.merge(clone.clone(), options.clone()).await {
+        Err(failure) if failure.code == Code::MergeConflict => {
+            let (output, bounds) = (context.output, KeyBounds::default());
+            let printer = Printer { output, form: Form::Conflicts, bounds };
+            let diff = client.diff_of_merge(clone.clone(), options, true);
+            return Err(merge.conflicts(printer.all(&client, diff, clone).await?.count).into());
+        }
+        merged => merged?,
+    };
+    let (clone, target) = (address::shown(clone), address::shown(&merged.target.parse()?));
+    let what = match options.update {
+        true => format!("updated {target} from its source"),
+        false => format!("merged {clone}@{} into {target}", merged.from_index),
+    };
+    report(context, &what, &merged)
+}
+
+pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
+    let (target, bounds) = (arguments.target()?, arguments.range.bounds()?.unwrap_or_default());
+    let Address { collection, moment, .. } = target;
+    let client = context.patient(&context.client(target)?);
+    let reset = client.reset(collection, moment, &bounds, arguments.note.note()?).await?;
+    report(context, &format!("reset {collection}"), &reset)
+}
+
+fn report(context: &Context, what: &str, done: &v1::MergeResponse) -> Result<(), CliError> {
+    let v1::MergeResponse { target, changed, index, from_index, .. } = done;
+    let document = json!({"target": target, "changed_records": changed, "index": index, "from_index": from_index});
+    context
+        .output
+        .result(document, &format!("{what}: {} changed", text::counted(*changed, "record")))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn chosen(clone: &str, ours: &str, theirs: &str) -> Result<Vec<Resolution>, CliError> {
+        let (ours_key, theirs_key) = (vec![ours.into()], vec![theirs.into()]);
+        let flags = RuleFlags { ours_key, theirs_key, ..RuleFlags::default() };
+        Ok(flags.rules(&clone.parse().unwrap())?.resolutions)
+    }
+
+    #[test]
+    fn a_side_is_chosen_for_a_key_as_the_diff_prints_it() {
+        let named = |clone| {
+            let first = chosen(clone, r"users/eu/\xff", "users/b").unwrap().remove(0);
+            (first.collection, first.key)
+        };
+        assert_eq!(named("lab/users"), (String::new(), b"users/eu/\xff"[..].into()));
+        assert_eq!(named("lab"), ("users".to_owned(), b"eu/\xff"[..].into()));
+    }
+
+    #[test]
+    fn an_unclear_choice_is_refused() {
+        assert!(chosen("lab/users", "a", "a").is_err());
+        assert!(chosen("lab", "a", "users/b").is_err());
+    }
+}
