@@ -51,7 +51,13 @@ ROUTES = {
     "listMirrors": ("nothing", "GET /v1/mirrors"),
     "usage": ("nothing", "GET /v1/usage"),
     "diff": ("read", "GET /v1/diff/N/trial"),
+    "namespaceDiff": ("read", "GET /v1/diff/N?from=N"),
+    "diffStat": ("read", "GET /v1/diffstat/N/trial"),
+    "namespaceDiffStat": ("read", "GET /v1/diffstat/N?from=N"),
+    "patch": ("read", "GET /v1/patch/N/trial/k?from=N/items"),
     "merge": ("own", "POST /v1/merge/N/trial"),
+    "mergeNamespace": ("own", "POST /v1/merge/N?into=default"),
+    "reset": ("own", "POST /v1/reset/N/items?at=none"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
 }

@@ -1,4 +1,4 @@
-// One collection with its records, tags and changes, and one record with its history.
+// One collection with its records, tags, log and changes, and one record with its history.
 // Keys, values and content types are hostile input. They are only shown as text, whatever their type claims.
 
 import { Failure, collectionPath, evenIfStale, get, getContent } from "../api.js";
@@ -12,6 +12,8 @@ const PAGE_RECORDS = 50;
 const PAGE_VERSIONS = 20;
 // The API has no limit for a page of a diff, and a browser draws many rows slowly. So `skip` selects a part of a page.
 const PAGE_DIFFERENCES = 200;
+const STAT_ROWS = 10;
+const PATCH_LINES_MAX = 2000;
 const PREVIEW_LENGTH_MAX = 120;
 const TYPE_LENGTH_MAX = 40;
 const TEXT_BYTES_MAX = 64 << 10;
@@ -20,6 +22,7 @@ const BINARY_BYTES_MAX = 4 << 10;
 const TABS = new Map([
     ["records", { title: "Records", render: recordsTab }],
     ["tags", { title: "Tags", render: tagsTab }],
+    ["log", { title: "Log", render: logTab }],
     ["diff", { title: "Diff against the source", render: diffTab }],
 ]);
 
@@ -110,8 +113,34 @@ async function tagsTab({ name }) {
     ]);
 }
 
-async function diffTab({ name, cursor, skip }) {
-    const page = await get(`diff/${collectionPath(name)}`, { cursor });
+async function logTab({ name, before }) {
+    const page = await get(`log/${collectionPath(name)}`, { before });
+    if (page.entries.length === 0) return empty("No tags, merges or imports yet. Single writes are not in the log.");
+    const what = ({ kind, tag, from, from_index, changed }) => (kind === "tag" ? ["tag ", h("span.data", tag)] : [
+        `${kind}: ${format.count(changed, "record")}`,
+        from && detail(`from ${from.namespace}/${from.name}@${from_index}`),
+    ]);
+    const undo = ({ undo_index, undo_unix_ms }) => undo_index && [
+        link("collection", { name, at: undo_index }, `@${undo_index}`), detail(`until ${format.time(undo_unix_ms)}`),
+    ];
+    const next = page.next && { before: page.next };
+    return [
+        h("div.controls", pager("collection", { name, tab: "log" }, { isFirst: !before, next })),
+        table("Log", page.entries, [
+            ["Change", (entry) => [what(entry), detail(`@${entry.index}, ${format.time(entry.unix_ms)}`)]],
+            ["By", ({ author, client }) => [format.visible(author), detail(`client ${client}`)], "text"],
+            ["Message", ({ message }) => format.visible(message), "text"],
+            ["Content before", undo],
+        ]),
+    ];
+}
+
+async function diffTab({ name, prefix, cursor, skip }) {
+    const path = collectionPath(name);
+    const [page, stat] = await Promise.all([
+        get(`diff/${path}`, { prefix, cursor }),
+        !cursor && !skip && get(`diffstat/${path}`, { prefix }),
+    ]);
     const start = Number(skip) || 0;
     const end = start + PAGE_DIFFERENCES;
     const next = end < page.differences.length ? { cursor, skip: end } : nextPage(page);
@@ -121,15 +150,59 @@ async function diffTab({ name, cursor, skip }) {
     const none = next ? "This page has no changes, but the next one may." : "A merge would change nothing.";
     return [
         h("div.controls",
-            h("span.muted", "What a merge of this clone would change in its source."),
-            pager("collection", { name, tab: "diff" }, { isFirst: !cursor && start === 0, next })),
+            h("span.muted", "What ", h("code", `ratoon merge ${name}@${page.to_index}`), ` would change in ${page.from}.`),
+            prefix && badge("notice", `below ${prefix}`),
+            pager("collection", { name, tab: "diff", prefix }, { isFirst: !cursor && start === 0, next })),
+        stat && differences.length > 0 && statTable(name, stat),
         differences.length === 0 ? empty(none) : table("Differences", differences, [
-            ["Key", (difference) => keyLink(difference, { name }), "text"],
+            ["Key", (difference) => [keyLink(difference, { name }), patchOf(difference, page)], "text"],
             ["Change", change],
             ["In the source", ({ from }) => (from ? expandable(from) : h("span.muted", "absent")), "text"],
             ["In the clone", ({ to }) => (to ? expandable(to) : h("span.muted", "absent")), "text"],
         ]),
     ];
+}
+
+/** The total, and the directories with the most differences. */
+function statTable(name, { total, directories, cursor }) {
+    const records = ({ added, changed, deleted }) => added + changed + deleted;
+    const largest = directories.toSorted((one, other) => records(other) - records(one)).slice(0, STAT_ROWS);
+    const title = ({ prefix, label }) =>
+        label ?? (prefix ? link("collection", { name, tab: "diff", prefix }, h("span.data", format.visible(prefix))) : "top");
+    const sum = { ...total, label: cursor ? "at least, in all" : "in all" };
+    return table("Summary", directories.length > 1 ? [...largest, sum] : [sum], [
+        ["Directory", title, "text"],
+        ["Added", ({ added }) => added, "number"],
+        ["Changed", ({ changed }) => changed, "number"],
+        ["Deleted", ({ deleted }) => deleted, "number"],
+        ["Conflicts", ({ conflicts }) => conflicts, "number"],
+    ]);
+}
+
+/** What has changed within a record. It is requested when the user opens it. */
+function patchOf({ key, key_base64, from, to }, page) {
+    if (!from || !to) return null;
+    const path = `patch/${collectionPath(page.to)}/${encodeKey(bytesOf(key, key_base64))}`;
+    const query = { from: page.from, from_at: page.from_index, at: page.to_index };
+    const fill = async ({ target }) => {
+        target.ontoggle = null;
+        target.append(await orFailure(get(path, query).then(patchText)));
+    };
+    return h("details.patch", { ontoggle: fill }, h("summary", "Changes"));
+}
+
+function patchText({ content, attributes, fields = [], unified = "" }) {
+    const pair = (name, from, to) => [from !== null && `-${name}: ${from}`, to !== null && `+${name}: ${to}`];
+    const lines = [
+        ...attributes.flatMap(({ name, from, to }) => pair(`(${name})`, from, to)),
+        ...fields.flatMap(({ path, from, to }) => pair(path, from, to)),
+        ...unified.split("\n"),
+        content === "binary" && "(binary or large content)",
+        content === "json" && fields.length === 0 && "(only the layout of the JSON differs)",
+    ].filter(Boolean);
+    const element = (line) => h({ "+": "ins", "-": "del" }[line[0]] ?? "span", `${format.visible(line)}\n`);
+    return h("div", h("pre", { tabindex: 0 }, lines.slice(0, PATCH_LINES_MAX).map(element)),
+        lines.length > PATCH_LINES_MAX && detail("`ratoon diff --patch` shows the rest."));
 }
 
 async function valueCard(path, at) {

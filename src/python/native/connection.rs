@@ -8,12 +8,14 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ratoon_client::{
-    Client, CloneCollection, CollectionName, CreateTag, Dependants, Failure, File, HistoryOptions,
-    Name, OnConflict, Profile, Retry, ScanOptions, ScanShow, SettingsChange, WatchOptions,
+    Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
+    Name, Profile, Retry, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
 };
 
 use crate::call::Call;
-use crate::data::{Data, MomentArgument, WriteArgument, exception};
+use crate::data::{
+    Data, MergeArgument, MomentArgument, NoteArgument, WriteArgument, differences, exception,
+};
 use crate::handles::{Items, Lock, Reader, Writer};
 use crate::process::{ProcessLocal, runtime};
 
@@ -82,6 +84,18 @@ impl Connection {
     {
         let name = collection.parse::<CollectionName>();
         self.call(move |client| async move { work(client, name?).await })
+    }
+
+    fn call_in<Done: Into<Data>, Work>(
+        &self,
+        scope: &str,
+        work: impl FnOnce(Client, Scope) -> Work + Send + 'static,
+    ) -> Call
+    where
+        Work: Future<Output = Result<Done, Failure>> + Send,
+    {
+        let scope = scope.parse();
+        self.call(move |client| async move { work(client, scope?).await })
     }
 }
 
@@ -306,59 +320,78 @@ impl Connection {
         })
     }
 
-    fn create_tag(&self, collection: &str, tag: String, at: MomentArgument) -> Call {
-        self.call_on(collection, move |client, collection| async move {
+    fn create_tag(&self, scope: &str, tag: String, at: MomentArgument, note: NoteArgument) -> Call {
+        self.call_in(scope, move |client, scope| async move {
             client
-                .create_tag(&CreateTag {
-                    collection,
-                    tag: Name::parse("tag", &tag)?,
-                    moment: at.parse()?,
-                })
+                .create_tag_with(scope, &Name::parse("tag", &tag)?, &at.parse()?, note.into())
                 .await
         })
     }
 
-    fn drop_tag(&self, collection: &str, tag: String) -> Call {
-        self.call_on(collection, move |client, name| async move {
-            client.drop_tag(&name, &Name::parse("tag", &tag)?).await
+    fn drop_tag(&self, scope: &str, tag: String) -> Call {
+        self.call_in(scope, move |client, scope| async move {
+            client.drop_tag(scope, &Name::parse("tag", &tag)?).await
         })
     }
 
-    fn tags(&self, collection: &str) -> Call {
-        self.call_on(collection, move |client, name| async move { client.list_tags(&name).await })
+    fn tags(&self, scope: &str) -> Call {
+        self.call_in(scope, move |client, scope| async move { client.list_tags(scope).await })
     }
 
-    fn diff(
-        &self,
-        collection: &str,
-        at: MomentArgument,
-        from: Option<(String, MomentArgument)>,
-    ) -> Call {
-        self.call_on(collection, move |client, name| async move {
-            let from = match from {
-                Some((name, at)) => Some((name.parse::<CollectionName>()?, at.parse()?)),
-                None => None,
-            };
-            let diff = client.diff(
-                from.as_ref().map(|(name, at)| (name, at)),
-                (&name, &at.parse()?),
-                false,
-            );
-            Ok(Items::of_pages(stream::try_unfold(diff, |mut diff| async move {
-                Ok(diff.next().await?.map(|page| (page.differences, diff)))
+    fn log(&self, scope: &str) -> Call {
+        self.call_in(scope, move |client, scope| async move {
+            Ok(Items::of_pages(stream::try_unfold(Some(0), move |before| {
+                let (client, scope) = (client.clone(), scope.clone());
+                async move {
+                    let Some(before) = before else { return Ok(None) };
+                    let page = client.log(&scope, before).await?;
+                    Ok(Some((page.entries, (page.next > 0).then_some(page.next))))
+                }
             })))
         })
     }
 
-    /// `takes_theirs`: which side wins a conflict; None: a conflict fails the merge.
-    fn merge(&self, collection: &str, takes_theirs: Option<bool>) -> Call {
-        let on_conflict = match takes_theirs {
-            None => OnConflict::Refuse,
-            Some(false) => OnConflict::Ours,
-            Some(true) => OnConflict::Theirs,
-        };
+    /// Without `from`, the diff of the merge. Otherwise only the moment of `merge` counts.
+    fn diff(
+        &self,
+        scope: &str,
+        from: Option<(String, MomentArgument)>,
+        merge: MergeArgument,
+        prefix: Vec<u8>,
+    ) -> Call {
+        self.call_in(scope, move |client, scope| async move {
+            let options = merge.parse()?;
+            let diff = match from {
+                Some((from, at)) => client.diff(
+                    (from.parse::<Scope>()?, &at.parse()?),
+                    (scope, &options.moment),
+                    false,
+                ),
+                None => client.diff_of_merge(scope, &options, false),
+            };
+            let diff = diff.within(&KeyBounds::of_prefix(prefix));
+            Ok(Items::of_pages(stream::try_unfold(diff, |mut diff| async move {
+                Ok(diff.next().await?.map(|page| (differences(page), diff)))
+            })))
+        })
+    }
+
+    fn merge(&self, scope: &str, merge: MergeArgument) -> Call {
+        self.call_in(scope, move |client, scope| async move {
+            Ok(client.merge(scope, merge.parse()?).await?.changed)
+        })
+    }
+
+    fn reset(
+        &self,
+        collection: &str,
+        at: MomentArgument,
+        prefix: Vec<u8>,
+        note: NoteArgument,
+    ) -> Call {
         self.call_on(collection, move |client, name| async move {
-            Ok(client.merge(&name, on_conflict).await?.changed)
+            let bounds = KeyBounds::of_prefix(prefix);
+            Ok(client.reset(&name, &at.parse()?, &bounds, note.into()).await?.changed)
         })
     }
 }

@@ -6,7 +6,10 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::{PyBytes, PyTuple};
-use ratoon_api::types::{Action, Code, Condition, Expiry, Failure, Moment, Name, Write};
+use ratoon_api::types::{
+    Action, Code, Condition, Expiry, Failure, MergeOptions, MergeRules, Moment, Name, Note,
+    OnConflict, Resolution, Write,
+};
 use ratoon_api::v1;
 use ratoon_client::status::http_status;
 
@@ -71,7 +74,10 @@ conversions! {
     v1::CollectionName: |name| format!("{}/{}", name.namespace, name.name).into();
     v1::Tag: |tag| tuple![tag.name, tag.index, tag.unix_ms];
     v1::Version: |version| tuple![version.version, version.unix_ms, version.record];
-    v1::Difference: |difference| tuple![difference.key, difference.from, difference.to, difference.conflict];
+    v1::LogEntry: |entry| tuple![
+        entry.kind().name(), entry.index, entry.unix_ms, entry.collection, entry.client, entry.author,
+        entry.message, entry.tag, entry.from, entry.from_index, entry.changed, entry.undo_index,
+    ];
     v1::BatchResponse: |batch| tuple![batch.version, batch.existed, batch.sums];
     v1::Record: |record| match record.file() {
         Some(file) => tuple![record.key, Bytes::new(), record.version, file.content_type, record.expires_unix_ms, file.size],
@@ -93,6 +99,15 @@ impl<T: Into<Data>> From<Vec<T>> for Data {
     fn from(items: Vec<T>) -> Data {
         Data::Tuple(items.into_iter().map(Into::into).collect())
     }
+}
+
+/// Each with the name of its collection, and the moment of the new content.
+pub fn differences(page: v1::DiffResponse) -> Vec<Data> {
+    let collection = page.from.or(page.to).unwrap_or_default().name;
+    let fields = |v1::Difference { key, from, to, conflict }| {
+        tuple![key, from, to, conflict, collection.clone(), page.to_index]
+    };
+    page.differences.into_iter().map(fields).collect()
 }
 
 /// The exception of `ratoon/_errors.py` for a failure.
@@ -125,6 +140,65 @@ impl MomentArgument {
             "ago" => Moment::Ago(*number),
             "tag" => Moment::Tag(Name::parse("tag", tag)?),
             other => return Err(unknown("kind of moment", other)),
+        })
+    }
+}
+
+/// A message and its author.
+#[derive(FromPyObject)]
+pub struct NoteArgument(String, String);
+
+impl From<NoteArgument> for Note {
+    fn from(NoteArgument(message, author): NoteArgument) -> Note {
+        Note { message, author }
+    }
+}
+
+/// `Merge` of `ratoon/_types.py`.
+#[derive(FromPyObject)]
+pub struct MergeArgument {
+    at: MomentArgument,
+    update: bool,
+    on_conflict: Option<String>,
+    /// The collection, the key and the side.
+    resolutions: Vec<(String, Vec<u8>, String)>,
+    by_field: bool,
+    into: Option<String>,
+    if_unchanged_since: Option<MomentArgument>,
+    note: NoteArgument,
+}
+
+fn side(name: &str) -> Result<i32, Failure> {
+    match name {
+        "ours" => Ok(OnConflict::Ours.into()),
+        "theirs" => Ok(OnConflict::Theirs.into()),
+        other => Err(unknown("side", other).hint("pass 'ours' or 'theirs'")),
+    }
+}
+
+impl MergeArgument {
+    pub fn parse(self) -> Result<MergeOptions, Failure> {
+        let resolution = |(collection, key, take): (String, Vec<u8>, String)| {
+            Ok(Resolution { collection, key: key.into(), take: side(&take)? })
+        };
+        let rules = MergeRules {
+            on_conflict: self
+                .on_conflict
+                .map_or(Ok(OnConflict::Refuse.into()), |name| side(&name))?,
+            resolutions: self
+                .resolutions
+                .into_iter()
+                .map(resolution)
+                .collect::<Result<_, Failure>>()?,
+            by_field: self.by_field,
+        };
+        Ok(MergeOptions {
+            moment: self.at.parse()?,
+            update: self.update,
+            rules,
+            target: self.into.map(|target| target.parse()).transpose()?,
+            if_unchanged_since: self.if_unchanged_since.map(|moment| moment.parse()).transpose()?,
+            note: self.note.into(),
         })
     }
 }

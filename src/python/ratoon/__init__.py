@@ -22,7 +22,7 @@ from ._errors import (
     RecordNotFound,
     Unavailable,
 )
-from ._types import BYTES, JSON, Codec, Difference, Event, Record, Tag, Version
+from ._types import BYTES, JSON, Codec, Difference, Event, LogEntry, Record, Tag, Version
 
 __all__ = [
     "BYTES",
@@ -40,6 +40,7 @@ __all__ = [
     "HistoryGone",
     "InvalidArgument",
     "Lock",
+    "LogEntry",
     "MergeConflict",
     "NamespaceClone",
     "NotFound",

@@ -23,8 +23,12 @@ from ._types import (
     Duration,
     Event,
     Key,
+    LogEntry,
+    Merge,
     Moment,
+    NativeMoment,
     Record,
+    Side,
     Tag,
     V,
     Version,
@@ -80,12 +84,111 @@ async def _each(opening: _native.Call[_native.Items]) -> AsyncIterator[tuple[Any
             yield fields
 
 
-class AsyncClient:
+class AsyncScope(Generic[V]):
+    """What a collection and a namespace have in common. For a namespace, each call is atomic across collections."""
+
+    _connection: Connection
+    _codec: Codec[V]
+    _moment: NativeMoment
+
+    @property
+    def _scope(self) -> str:
+        raise NotImplementedError
+
+    async def diff(
+        self, base: AsyncScope[Any] | None = None, *, prefix: Key = "", update: bool = False, by_field: bool = False
+    ) -> AsyncIterator[Difference[V]]:
+        """The records that differ from `base`, in key order.
+
+        Without `base`: what `merge` would change, or with `update`, what `update_from_source` would.
+        """
+        if base is not None and (update or by_field):
+            raise invalid("a diff against a base has no merge options", "omit the base")
+        other = None if base is None else (base._scope, base._moment)
+        options = self._merge(update, None, None, by_field)
+        async for fields in _each(self._connection.native.diff(self._scope, other, options, encode_key(prefix))):
+            yield _types.difference_of(fields, self._codec)
+
+    async def merge(
+        self,
+        on_conflict: Side | None = None,
+        *,
+        resolve: Mapping[str, Side] | None = None,
+        by_field: bool = False,
+        into: str | None = None,
+        if_unchanged_since: Moment | None = None,
+        message: str = "",
+        author: str = "",
+    ) -> int:
+        """Writes the changes of this clone to its source, all or none. Returns their number.
+
+        Args:
+            on_conflict: For the records that both have changed. Without a choice, they raise `MergeConflict`.
+            resolve: Choices for single keys; in a namespace, for ``COLLECTION/KEY``.
+            by_field: Merge JSON objects field by field. A choice then decides only fields that both have changed.
+            into: Raise `ConditionFailed` unless the source has this full name.
+            if_unchanged_since: Raise `ConditionFailed` if the source was written after this moment.
+            message: Why, for `log`.
+            author: Who, if the name of the client does not say it.
+        """
+        since = None if if_unchanged_since is None else native_moment(if_unchanged_since)
+        options = self._merge(False, on_conflict, resolve, by_field)
+        options = options._replace(into=into, if_unchanged_since=since, note=(message, author))
+        return await run(self._connection.native.merge(self._scope, options))
+
+    async def update_from_source(
+        self,
+        on_conflict: Side | None = None,
+        *,
+        resolve: Mapping[str, Side] | None = None,
+        by_field: bool = False,
+        message: str = "",
+        author: str = "",
+    ) -> int:
+        """Like `merge`, in the other direction: ``"ours"`` is this clone."""
+        options = self._merge(True, on_conflict, resolve, by_field)._replace(note=(message, author))
+        return await run(self._connection.native.merge(self._scope, options))
+
+    def _merge(self, update: bool, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
+        resolutions: list[tuple[str, bytes, str]] = []
+        for name, take in (resolve or {}).items():
+            collection, _, key = ("", "", name) if "/" in self._scope else name.partition("/")
+            resolutions.append((collection, encode_key(key), take))
+        return Merge(self._moment, update, side, resolutions, by_field)
+
+    async def log(self) -> AsyncIterator[LogEntry]:
+        """The tags, merges, resets and imports, the newest first."""
+        async for fields in _each(self._connection.native.log(self._scope)):
+            yield _types.log_entry_of(fields)
+
+    async def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
+        """Names this moment. ``at(name)`` can read it until the tag is dropped."""
+        creating = self._connection.native.create_tag(self._scope, name, self._moment, (message, author))
+        return _types.tag_of(await run(creating))
+
+    async def tags(self) -> list[Tag]:
+        """The tags, by name."""
+        return [_types.tag_of(fields) for fields in await run(self._connection.native.tags(self._scope))]
+
+    async def drop_tag(self, name: str) -> None:
+        """Removes a tag; its moment then leaves with the history."""
+        await run(self._connection.native.drop_tag(self._scope, name))
+
+
+class AsyncClient(AsyncScope[Any]):
     """A cluster, seen from one namespace. ``client["users"]`` is a collection of JSON values."""
 
-    def __init__(self, connection: Connection, namespace: str) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, namespace: str, moment: NativeMoment = NOW) -> None:
+        self._connection, self._codec, self._moment = connection, JSON, moment
         self.namespace = namespace
+
+    @property
+    def _scope(self) -> str:
+        return self.namespace
+
+    def at(self, moment: Moment) -> AsyncClient:
+        """The namespace as it was: for its collections, and for clones, tags, diffs and merges."""
+        return AsyncClient(self._connection, self.namespace, native_moment(moment))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} in {self.namespace}>"
@@ -101,7 +204,8 @@ class AsyncClient:
 
     def collection(self, name: str, codec: Codec[Any] = JSON) -> AsyncCollection[Any]:
         """The collection ``NAME`` or ``NAMESPACE/NAME``. This does not check that it exists."""
-        return AsyncCollection(self._connection, name if "/" in name else f"{self.namespace}/{name}", codec)
+        name = name if "/" in name else f"{self.namespace}/{name}"
+        return AsyncCollection(self._connection, name, codec, self._moment)
 
     async def collections(self) -> list[str]:
         """The names of the collections in the namespace, without the namespace."""
@@ -143,7 +247,7 @@ class AsyncClient:
             grants: Rights of other clients in the clone, by their names. They end with it.
         """
         name = name or _unique(self.namespace)
-        moment = NOW if at is None else native_moment(at)
+        moment = self._moment if at is None else native_moment(at)
         texts = [f"{client}={right}" for client, right in (grants or {}).items()]
         native = self._connection.native
         await run(native.clone_namespace(self.namespace, name, moment, optional_milliseconds(ttl), texts))
@@ -178,12 +282,16 @@ class AsyncNamespaceClone(AsyncClient):
             await self.drop(purge=True)
 
 
-class AsyncCollection(AsyncCollectionBase[V]):
+class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
     """Keys with their values, in key order. A read sees every write that was acknowledged before it.
 
     A write returns when a majority of the nodes has it on disk. With ``if_version``, the record must have
     that version; with ``if_exists``, it must exist or not. Otherwise the write raises `ConditionFailed`.
     """
+
+    @property
+    def _scope(self) -> str:
+        return self.name
 
     async def create(self, *, history: Duration | None = None) -> AsyncCollection[V]:
         """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour."""
@@ -199,7 +307,7 @@ class AsyncCollection(AsyncCollectionBase[V]):
         await run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
 
     def at(self, moment: Moment) -> AsyncCollection[V]:
-        """The collection as it was: for reads, clones, tags and diffs. Those may raise `HistoryGone`."""
+        """The collection as it was: for reads, clones, tags, diffs and merges. Those may raise `HistoryGone`."""
         return AsyncCollection(self._connection, self.name, self._codec, native_moment(moment))
 
     async def record(self, key: Key) -> Record[V] | None:
@@ -361,34 +469,10 @@ class AsyncCollection(AsyncCollectionBase[V]):
         """Lets this clone expire after `ttl` from now on; None: never."""
         await run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
 
-    async def diff(self, base: Location[Any] | None = None) -> AsyncIterator[Difference[V]]:
-        """The records that differ from `base`, in key order. Without it: what `merge` would change."""
-        other = None if base is None else (base.name, base._moment)
-        async for fields in _each(self._native.diff(self.name, self._moment, other)):
-            yield _types.difference_of(fields, self._codec)
-
-    async def merge(self, on_conflict: Literal["ours", "theirs"] | None = None) -> int:
-        """Writes the changes of this clone to its source, all or none. Returns their number.
-
-        If both have changed a record, ``"ours"`` keeps that of the source and ``"theirs"`` takes that of the
-        clone. Without a choice, this raises `MergeConflict`.
-        """
-        if on_conflict not in (None, "ours", "theirs"):
-            raise invalid(f"on_conflict is {on_conflict!r}", "pass 'ours', 'theirs' or None")
-        takes_theirs = None if on_conflict is None else on_conflict == "theirs"
-        return await run(self._native.merge(self._changeable_name(), takes_theirs))
-
-    async def tag(self, name: str) -> Tag:
-        """Names this moment. ``at(name)`` can read it until the tag is dropped."""
-        return _types.tag_of(await run(self._native.create_tag(self.name, name, self._moment)))
-
-    async def tags(self) -> list[Tag]:
-        """The tags, by name."""
-        return [_types.tag_of(fields) for fields in await run(self._native.tags(self.name))]
-
-    async def drop_tag(self, name: str) -> None:
-        """Removes a tag; its moment then leaves with the history."""
-        await run(self._native.drop_tag(self.name, name))
+    async def reset(self, moment: Moment, prefix: Key = "", *, message: str = "", author: str = "") -> int:
+        """Gives the keys with a prefix the records that they had at a moment, all or none. Returns their number."""
+        name, note = self._changeable_name(), (message, author)
+        return await run(self._native.reset(name, native_moment(moment), encode_key(prefix), note))
 
 
 def _put(

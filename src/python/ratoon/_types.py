@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ._errors import InvalidArgument, invalid
 
@@ -15,6 +15,9 @@ V = TypeVar("V")
 
 Key = str | bytes
 """1 byte to 4 KiB. Text is stored as UTF-8; other bytes come back as text with surrogate escapes."""
+
+Side = Literal["ours", "theirs"]
+"""In a conflict: keep the record of the target, or take that of the other side."""
 
 Moment = int | str | datetime | timedelta
 """A log index or version, the name of a tag, a time, or how long ago."""
@@ -121,12 +124,45 @@ class Event(Generic[V]):
 
 @dataclass(frozen=True)
 class Difference(Generic[V]):
-    """A key whose record differs. None: it is absent there. `conflict`: the source has changed it, too."""
+    """A key whose record differs. None: it is absent there.
+
+    Attributes:
+        conflict: For a merge: both sides have changed the record.
+        collection: Its name, without the namespace.
+        index: The moment of the new content. ``at(index).merge()`` merges no later change.
+    """
 
     key: str
     old: Record[V] | None
     new: Record[V] | None
     conflict: bool
+    collection: str
+    index: int
+
+
+@dataclass(frozen=True)
+class LogEntry:
+    """A tag, merge, update, reset or import in one collection.
+
+    Attributes:
+        index: The moment from which on readers saw the change; for a tag, the moment that it names.
+        origin: The collection whose records were merged, and `origin_index` its moment.
+        changed: The number of records that were written or deleted.
+        undo_index: ``at(undo_index)`` is the content before it. None: that is no longer kept.
+    """
+
+    kind: Literal["tag", "merge", "update", "reset", "import"]
+    index: int
+    time: datetime
+    collection: str
+    client: str
+    author: str
+    message: str
+    tag: str
+    origin: str | None
+    origin_index: int | None
+    changed: int
+    undo_index: int | None
 
 
 @dataclass(frozen=True)
@@ -151,6 +187,19 @@ class Write(NamedTuple):
     by: int = 0
     ttl_ms: int | None = None
     expires_unix_ms: int | None = None
+
+
+class Merge(NamedTuple):
+    """The options of a merge, as the native module reads them."""
+
+    at: NativeMoment
+    update: bool
+    on_conflict: str | None
+    resolutions: list[tuple[str, bytes, str]]
+    by_field: bool
+    into: str | None = None
+    if_unchanged_since: NativeMoment | None = None
+    note: tuple[str, str] = ("", "")
 
 
 def encode_key(key: Key) -> bytes:
@@ -215,8 +264,13 @@ def event_of(fields: tuple[Any, ...], codec: Codec[V]) -> Event[V]:
 
 
 def difference_of(fields: tuple[Any, ...], codec: Codec[V]) -> Difference[V]:
-    key, old, new, conflict = fields
-    return Difference(decode_key(key), old and record_of(old, codec), new and record_of(new, codec), conflict)
+    key, old, new, *rest = fields
+    return Difference(decode_key(key), old and record_of(old, codec), new and record_of(new, codec), *rest)
+
+
+def log_entry_of(fields: tuple[Any, ...]) -> LogEntry:
+    kind, index, unix_ms, *rest = fields
+    return LogEntry(kind, index, time_of(unix_ms), *rest)
 
 
 def tag_of(fields: tuple[Any, ...]) -> Tag:

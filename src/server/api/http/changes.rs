@@ -1,163 +1,172 @@
-//! Diffs and merges.
+//! Merges, resets and the log.
 
 use std::time::Duration;
 
 use ratoon_core::proto::{failure_from_proto, v1};
-use ratoon_core::types::{Code, CollectionName, Failure};
+use ratoon_core::types::{Code, Failure, KeyBounds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::input::Json;
-use super::json::{Key, Stored, cursor_text, full_name, parse_cursor};
+use super::input::{Json, Optional};
 use super::problem::Problem;
 use super::route::Handled;
 use crate::api::grpc::changes_server::Changes;
-use crate::api::grpc::collections_server::Collections;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Deserialize, JsonSchema, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct DiffQuery {
-    /// The collection to compare with, `NAMESPACE/NAME`. Without it and `from_at`: what a merge of this clone
-    /// would change in its source.
-    from: Option<String>,
-    /// The moment of `from`, or without `from` an earlier moment of this collection.
-    from_at: Option<String>,
-    /// The moment of this collection: a log index, a time, `-10m`, or a tag.
+pub(super) struct MergeQuery {
+    /// Merge the clone as it was then, for example at `to_index` of the diff that was reviewed.
     at: Option<String>,
-    /// Omit the values.
-    keys_only: bool,
-    /// From the previous page. Repeat the other parameters with it.
-    cursor: Option<String>,
+    /// The other direction: the clone is the target, and gets the newer changes of its source.
+    update: bool,
+    /// A condition: the target is this collection or namespace.
+    into: String,
+    /// A condition: no record of the target was written after this moment.
+    if_unchanged_since: Option<String>,
+    /// Without this, a conflict fails the merge, which then changes nothing.
+    on_conflict: Option<Side>,
+    /// Merge JSON objects field by field. A chosen side then decides only the fields that both have changed.
+    by_field: bool,
+    /// Why, and who, for the log.
+    message: String,
+    author: String,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct Difference {
-    #[serde(flatten)]
-    key: Key,
-    /// Null if the key is absent there.
-    from: Option<Stored>,
-    to: Option<Stored>,
-    /// The source has changed the record, too, so a merge needs `on_conflict`.
-    conflict: bool,
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Side {
+    /// Keep the record of the target.
+    Ours,
+    /// Take the record of the other side.
+    Theirs,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(super) struct DiffPage {
-    /// In key order.
-    differences: Vec<Difference>,
-    /// For the next page; null at the end.
-    cursor: Option<String>,
+/// The number of `OnConflict`.
+pub(super) fn on_conflict(side: Option<Side>) -> i32 {
+    i32::from(match side {
+        None => v1::OnConflict::Refuse,
+        Some(Side::Ours) => v1::OnConflict::Ours,
+        Some(Side::Theirs) => v1::OnConflict::Theirs,
+    })
 }
 
-pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<DiffPage>> {
-    let from = match (&query.from, &query.from_at) {
-        (Some(from), _) => Some((&from.parse::<CollectionName>()?).into()),
-        (None, Some(_)) => call.collection()?,
-        (None, None) => None,
-    };
-    let request = v1::DiffRequest {
-        start: bytes::Bytes::new(),
-        end: bytes::Bytes::new(),
-        from,
-        from_moment: call.moment(query.from_at.as_deref()).await?,
-        to: call.collection()?,
-        to_moment: call.moment(query.at.as_deref()).await?,
-        cursor: parse_cursor(query.cursor.as_deref())?,
-        keys_only: query.keys_only,
-        consistency: None,
-    };
-    let page = call.services().changes.diff(call.request(request)).await?.into_inner();
-    let stored = Stored::converter(query.keys_only);
-    let convert = |v1::Difference { key, from, to, conflict }| Difference {
-        key: Key::of(&key),
-        from: from.map(stored),
-        to: to.map(stored),
-        conflict,
-    };
-    Ok(Json(DiffPage {
-        differences: page.differences.into_iter().map(convert).collect(),
-        cursor: cursor_text(&page.cursor),
-    }))
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Resolutions {
+    /// Exceptions from `on_conflict`; at most 1,000.
+    resolutions: Vec<Resolution>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct MergeQuery {
-    /// Without this, a conflict fails the merge, which then changes nothing.
-    on_conflict: Option<OnConflict>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum OnConflict {
-    /// Keep the record of the source.
-    Ours,
-    /// Take the record of the clone.
-    Theirs,
+struct Resolution {
+    /// In the merge of a namespace: the name of a collection of the target. Without it: any.
+    #[serde(default)]
+    collection: String,
+    key: String,
+    take: Side,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Merged {
-    /// The source of the clone, which the merge has changed.
-    target: Option<String>,
+    /// The collection or namespace that has changed.
+    target: String,
     /// The number of records that were written or deleted.
     changed: u64,
     /// The log index from which on readers see them.
     index: u64,
+    /// The moment of the other side that it has taken.
+    from_index: u64,
 }
 
-pub(super) async fn merge(call: Call, query: MergeQuery, (): ()) -> Handled<Json<Merged>> {
-    let on_conflict = match query.on_conflict {
-        None => v1::OnConflict::Refuse,
-        Some(OnConflict::Ours) => v1::OnConflict::Ours,
-        Some(OnConflict::Theirs) => v1::OnConflict::Theirs,
+pub(super) async fn merge(
+    call: Call,
+    query: MergeQuery,
+    Optional(body): Optional<Resolutions>,
+) -> Handled<Json<Merged>> {
+    let resolution = |Resolution { collection, key, take }| v1::Resolution {
+        collection,
+        key: key.into(),
+        take: on_conflict(Some(take)),
     };
-    let request =
-        v1::DescribeCollectionRequest { collection: call.collection()?, consistency: None };
-    let clone =
-        call.services().collections.describe_collection(call.request(request)).await?.into_inner();
-    call.caller.budget.release_read();
-    let target = clone.collection.and_then(|clone| clone.origin?.name);
+    let rules = v1::MergeRules {
+        on_conflict: on_conflict(query.on_conflict),
+        resolutions: body.resolutions.into_iter().map(resolution).collect(),
+        by_field: query.by_field,
+    };
     let request = v1::MergeRequest {
-        clone: call.collection()?,
-        on_conflict: on_conflict.into(),
+        clone: call.scope()?.to_string(),
+        rules: Some(rules),
         step_rows: 0,
         session: call.session()?,
+        moment: call.moment(query.at.as_deref()).await?,
+        update: query.update,
+        target: query.into,
+        if_unchanged_since: call.moment(query.if_unchanged_since.as_deref()).await?,
+        note: Some(v1::Note { message: query.message, author: query.author }),
     };
-    let began = call.services().changes.merge(call.request(request)).await?.into_inner();
-    let v1::MergeResponse { changed, index, .. } = await_end(&call, &target, began).await?;
-    Ok(Json(Merged { target: target.as_ref().map(full_name), changed, index }))
+    let began = call.services().changes.merge(call.request(request)).await?;
+    await_end(&call, began.into_inner()).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResetQuery {
+    /// The earlier moment: a log index, a time, `-10m`, or a tag.
+    at: String,
+    /// Only keys that begin with this.
+    #[serde(default)]
+    prefix: String,
+    /// Why, and who, for the log.
+    #[serde(default)]
+    message: String,
+    #[serde(default)]
+    author: String,
+}
+
+pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json<Merged>> {
+    let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
+    let request = v1::ResetRangeRequest {
+        collection: call.collection()?,
+        moment: call.moment(Some(&query.at)).await?,
+        start,
+        end,
+        step_rows: 0,
+        session: call.session()?,
+        note: Some(v1::Note { message: query.message, author: query.author }),
+    };
+    let began = call.services().changes.reset_range(call.request(request)).await?;
+    await_end(&call, began.into_inner()).await
 }
 
 /// A large merge runs in the background.
-async fn await_end(
-    call: &Call,
-    target: &Option<v1::CollectionName>,
-    mut status: v1::MergeResponse,
-) -> Handled<v1::MergeResponse> {
-    let began = status.began_index;
+async fn await_end(call: &Call, mut status: v1::MergeResponse) -> Handled<Json<Merged>> {
+    let (namespace, began_index) = (call.name("namespace")?.to_string(), status.began_index);
+    let request = v1::DescribeMergeRequest { namespace, began_index, consistency: None };
     while status.index == 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let request = v1::DescribeMergeRequest { collection: target.clone(), consistency: None };
-        let described = call.services().changes.describe_merge(call.request(request)).await;
+        let described = call.services().changes.describe_merge(call.request(request.clone())).await;
         call.caller.budget.release_read();
-        let own = described
-            .ok()
-            .map(tonic::Response::into_inner)
-            .filter(|merge| merge.began_index == began);
-        status = own.ok_or_else(|| {
-            let message = format!("the merge began at index {began}, but its end is unknown");
-            Failure::new(Code::OutcomeUnknown, message).hint("a diff shows whether it was done")
+        status = described.map(tonic::Response::into_inner).map_err(|cause| {
+            let cause = cause.message();
+            let message =
+                format!("the merge began at index {began_index}, but its end is unknown: {cause}");
+            Failure::new(Code::OutcomeUnknown, message)
+                .hint("the log of the target shows whether it was done")
         })?;
     }
-    status
-        .failure
-        .take()
-        .map_or(Ok(status), |failure| Err(Problem::from(failure_from_proto(failure))))
+    match status {
+        v1::MergeResponse { failure: Some(failure), .. } => {
+            Err(Problem::from(failure_from_proto(failure)))
+        }
+        v1::MergeResponse { target, changed, index, from_index, .. } => {
+            Ok(Json(Merged { target, changed, index, from_index }))
+        }
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -50,6 +50,9 @@ pub(super) struct NoQuery {}
 /// A document, as the body of a request or of a response.
 pub(super) struct Json<T>(pub T);
 
+/// A JSON document. An empty body stands for the default.
+pub(super) struct Optional<T>(pub T);
+
 /// The body is the value of a record.
 pub(super) struct RawValue(pub Bytes);
 
@@ -88,20 +91,37 @@ impl<T: DeserializeOwned + JsonSchema + Send> Input for Json<T> {
         Some(json!({"required": true, "content": {"application/json": {"schema": schema}}}))
     }
 
-    /// Ignores the content type, which curl and `fetch` do not set to JSON by themselves.
     async fn read(body: RequestBody) -> Handled<Self> {
-        let refusal = || {
-            Failure::new(
-                Code::BatchTooLarge,
-                format!("the body has more than {HTTP_DOCUMENT_BYTES_MAX} bytes"),
-            )
-        };
-        let bytes = collect(body, HTTP_DOCUMENT_BYTES_MAX, refusal).await?;
-        let invalid = |error| {
-            Problem::invalid(format!("the body is invalid: {}", shortened(&error)), SEE_DOCUMENT)
-        };
-        serde_json::from_slice(&bytes).map(Json).map_err(invalid)
+        parse_document(&collect_document(body).await?).map(Json)
     }
+}
+
+impl<T: DeserializeOwned + JsonSchema + Default + Send> Input for Optional<T> {
+    fn describe(generator: &mut SchemaGenerator) -> Option<Value> {
+        let mut body = Json::<T>::describe(generator)?;
+        body["required"] = false.into();
+        Some(body)
+    }
+
+    async fn read(body: RequestBody) -> Handled<Self> {
+        let bytes = collect_document(body).await?;
+        if bytes.is_empty() { Ok(T::default()) } else { parse_document(&bytes) }.map(Optional)
+    }
+}
+
+/// Ignores the content type, which curl and `fetch` do not set to JSON by themselves.
+async fn collect_document(body: RequestBody) -> Handled<Bytes> {
+    let refusal = || {
+        let message = format!("the body has more than {HTTP_DOCUMENT_BYTES_MAX} bytes");
+        Failure::new(Code::BatchTooLarge, message)
+    };
+    collect(body, HTTP_DOCUMENT_BYTES_MAX, refusal).await
+}
+
+fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Handled<T> {
+    serde_json::from_slice(bytes).map_err(|error| {
+        Problem::invalid(format!("the body is invalid: {}", shortened(&error)), SEE_DOCUMENT)
+    })
 }
 
 impl Input for RawValue {

@@ -16,6 +16,7 @@ mod changes;
 mod collections;
 mod console;
 mod content;
+mod diff;
 mod events;
 mod input;
 mod json;

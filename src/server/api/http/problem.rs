@@ -55,6 +55,10 @@ impl Problem {
         Failure::new(Code::InvalidArgument, message).hint(hint).into()
     }
 
+    pub fn code(&self) -> Code {
+        self.0.failure.code
+    }
+
     pub fn method_not_allowed(allowed: &[&Method]) -> Problem {
         let mut names: Vec<&str> = allowed.iter().map(|method| method.as_str()).collect();
         if allowed.contains(&&Method::GET) {

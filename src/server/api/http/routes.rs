@@ -4,7 +4,7 @@ use super::call::Header::{
     self, IdempotencyKey, IfMatch, IfNoneMatch, IfRange, LastEventId, Range,
 };
 use super::route::Route;
-use super::{changes, collections, content, events, monitoring, records};
+use super::{changes, collections, content, diff, events, monitoring, records};
 
 const READ: &[Header] = &[IfMatch, IfNoneMatch, Range, IfRange];
 const WRITE: &[Header] = &[IfMatch, IfNoneMatch, IdempotencyKey];
@@ -86,10 +86,22 @@ fn collections() -> Vec<Route> {
 #[rustfmt::skip]
 fn changes() -> Vec<Route> {
     vec![
-        Route::new("GET /v1/diff/{namespace}/{collection}", "Changes/Diff", changes::diff)
+        Route::new("GET /v1/diff/{namespace}/{collection}", "Changes/Diff", diff::diff)
             .named("diff", "One page of the records that differ between two collections or moments."),
+        Route::new("GET /v1/diff/{namespace}", "Changes/Diff", diff::diff)
+            .named("namespaceDiff", "One page of the records that differ between two namespaces or moments."),
+        Route::new("GET /v1/diffstat/{namespace}/{collection}", "Changes/Diff", diff::stat)
+            .named("diffStat", "Count differences by directory, as `ratoon diff --stat --json` does."),
+        Route::new("GET /v1/diffstat/{namespace}", "Changes/Diff", diff::stat)
+            .named("namespaceDiffStat", "Count the differences of a namespace by collection or directory."),
+        Route::new("GET /v1/patch/{namespace}/{collection}/{key}", "Records/Get", diff::patch)
+            .named("patch", "What has changed within a record of up to 1 MiB: JSON by field, text by line."),
         Route::new("POST /v1/merge/{namespace}/{collection}", "Changes/Merge", changes::merge)
             .named("merge", "Write the changes of a clone to its source. Readers see all or none.").headers(ONCE),
+        Route::new("POST /v1/merge/{namespace}", "Changes/Merge", changes::merge)
+            .named("mergeNamespace", "Merge all collections of a cloned namespace at one moment.").headers(ONCE),
+        Route::new("POST /v1/reset/{namespace}/{collection}", "Changes/ResetRange", changes::reset)
+            .named("reset", "Write the records that a collection had at an earlier moment.").headers(ONCE),
         Route::new("GET /v1/log/{namespace}/{collection}", "Changes/Log", changes::log)
             .named("log", "One page of the tags, merges, resets and imports of a collection."),
         Route::new("GET /v1/log/{namespace}", "Changes/Log", changes::log)
