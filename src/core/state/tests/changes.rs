@@ -2,7 +2,7 @@
 
 use crate::kv::Family;
 use crate::limits::SLOT_IDLE_MS_MAX;
-use crate::proto::internal::v1::AdvanceLayer;
+use crate::proto::internal::v1::AdvanceMerge;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
 
@@ -81,47 +81,46 @@ fn a_second_merge_does_not_overwrite_what_the_source_wrote_before_the_first() {
     replica.assert_shows("c", "a=source b=1");
     replica.edit("d", "a=clone");
     assert_refused(replica.run(merge(0)), Code::MergeConflict);
-    assert_refused(replica.run(drop_tag("d", "merge-base")), Code::InvalidArgument);
 }
 
-/// A replica in which a merge has staged some of its rows.
-fn merging() -> Replica {
+/// A replica in which a merge has staged some of its rows, and the index at which it began.
+fn merging() -> (Replica, Index) {
     let mut replica = Replica::with_history(0);
     replica.run(clone_now("c", "d")).unwrap();
     replica.edit("d", "a=1 b=1 c=1");
-    assert_eq!(replica.run(merge(1)), Ok(Reply::Started));
+    let began = replica.begin_merge(merge(1));
     replica.one_step().unwrap();
     assert_eq!(replica.count(Family::Records), 4);
-    replica
+    (replica, began)
 }
 
 #[test]
-fn a_write_that_a_merge_has_refused_succeeds_when_its_session_repeats_it() {
-    let mut replica = merging();
+fn a_command_that_a_merge_has_refused_succeeds_when_its_session_repeats_it() {
+    let (mut replica, _) = merging();
     replica.run(Command::OPEN_SESSION).unwrap();
     let session = replica.state.applied();
-    assert_refused(replica.run_in(session, 1, put_to("c", "a", "2")).reply, Code::CollectionBusy);
+    assert_refused(
+        replica.run_in(session, 1, delete_range("c", "a", "b")).reply,
+        Code::CollectionBusy,
+    );
     replica.assert_shows("c", "");
     replica.run_steps();
-    replica.run_in(session, 1, put_to("c", "a", "2")).reply.unwrap();
-    replica.assert_shows("c", "a=2 b=1 c=1");
+    replica.run_in(session, 1, delete_range("c", "a", "b")).reply.unwrap();
+    replica.assert_shows("c", "b=1 c=1");
 }
 
 #[test]
 fn a_full_disk_ends_a_merge_without_a_change() {
-    let mut replica = merging();
-    let step = AdvanceLayer { layer: replica.layer_of("c"), rows: 0, is_disk_full: true };
-    replica.run(Command::AdvanceLayer(step)).unwrap();
-    replica.run_steps();
-    let failure = read::describe_merge(&replica.view(), &collection("c")).unwrap().failure;
-    assert_eq!(failure.unwrap().code, "disk_full");
+    let (mut replica, began_index) = merging();
+    replica.run(AdvanceMerge { began_index, is_disk_full: true }).unwrap();
+    assert_refused(replica.finish_merge(began_index), Code::DiskFull);
     replica.edit("c", "z=1");
     replica.assert_shows("c", "z=1");
 }
 
 #[test]
 fn a_merge_survives_the_drop_of_its_clone_and_leaves_no_garbage() {
-    let mut replica = merging();
+    let (mut replica, _) = merging();
     replica.run(Command::drop_collection(collection("d"))).unwrap();
     replica.collect(2);
     replica.run_steps_after(60_000);

@@ -4,15 +4,14 @@ use bytes::Bytes;
 
 use crate::limits::SCAN_PAGE_RECORDS_MAX;
 use crate::proto::v1;
-use crate::state::read::{self, DiffOptions};
+use crate::state::read::{self, Against, DiffOptions, Direction};
 use crate::state::testing::*;
 
 fn between(from: (&str, Moment), to: (&str, Moment)) -> DiffOptions {
     DiffOptions {
         bounds: KeyBounds::default(),
-        from: (collection(from.0), from.1),
-        to: (collection(to.0), to.1),
-        is_merge: false,
+        against: Against::Other((&collection(from.0)).into(), from.1),
+        to: ((&collection(to.0)).into(), to.1),
         cursor: Bytes::new(),
         keys_only: false,
     }
@@ -77,7 +76,14 @@ fn the_diff_of_a_merge_has_only_the_changes_of_the_clone_and_marks_conflicts() {
     replica.edit("d", "b=3 c=3");
     let options = between(("c", Moment::Now), ("d", Moment::Now));
     assert_eq!(shown(&replica, &options), "a:2>1 b:2>3 c:1>3");
-    assert_eq!(shown(&replica, &DiffOptions { is_merge: true, ..options }), "b:2>3! c:1>3");
+    for (direction, side, expected) in [
+        (Direction::Merge, OnConflict::Refuse, "b:2>3! c:1>3"),
+        (Direction::Merge, OnConflict::Ours, "c:1>3"),
+        (Direction::Update, OnConflict::Refuse, "a:1>2 b:3>2!"),
+    ] {
+        let against = Against::Source(direction, MergeOptions::from(side).rules);
+        assert_eq!(shown(&replica, &DiffOptions { against, ..options.clone() }), expected);
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Drafts: what a writer may do with them, and what it still may not.
 
 use crate::limits::{DRAFT_AGE_MS_MAX, DRAFTS_DROPPED_MAX, DRAFTS_OPEN_MAX};
-use crate::proto::internal::v1::AdvanceLayer;
 use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{draft_name, read};
@@ -37,13 +36,6 @@ fn merge(draft: &str, step_rows: u32) -> Command {
     Command::merge_clone(collection(draft), OnConflict::Theirs, step_rows)
 }
 
-fn advance(replica: &mut Replica) {
-    let layer = replica.layer_of("c");
-    for _ in 0..20 {
-        replica.run(AdvanceLayer { layer, rows: 1, is_disk_full: false }).unwrap();
-    }
-}
-
 #[test]
 fn a_writer_creates_merges_and_drops_its_draft() {
     for step_rows in [0, 1] {
@@ -53,9 +45,10 @@ fn a_writer_creates_merges_and_drops_its_draft() {
         replica.edit(&draft, "a=2 b- c=2");
         replica.assert_shows("c", "a=1 b=1");
         run_as(&mut replica, "app", merge(&draft, step_rows)).unwrap();
+        let began = replica.state.applied();
         // A merge in the background does not need the draft's name.
         run_as(&mut replica, "app", drop_with(&draft, Dependants::Refuse)).unwrap();
-        advance(&mut replica);
+        replica.advance_merge(began, 20);
         replica.assert_shows("c", "a=2 c=2");
     }
 }
@@ -102,9 +95,7 @@ fn the_merge_of_a_draft_is_rolled_back_at_the_step_that_exceeds_the_quota() {
     let draft = draft_of(&mut replica, "c").unwrap();
     replica.edit(&draft, "x=123456789 y=123456789 z=123456789");
     assert_eq!(run_as(&mut replica, "app", merge(&draft, 1)), Ok(Reply::Started));
-    advance(&mut replica);
-    let status = read::describe_merge(&replica.view(), &collection("c")).unwrap();
-    assert_eq!(status.failure.unwrap().code, "quota_exceeded");
+    assert_refused(replica.finish_merge(replica.state.applied()), Code::QuotaExceeded);
     replica.assert_shows("c", "a=1 b=1");
     let quota = read::quota_of(&replica.view(), &name("default")).unwrap().unwrap();
     assert_eq!(quota.used_bytes, 34);

@@ -1,6 +1,6 @@
 //! Feeds: the events that each kind of change causes, and the cursors that are refused.
 
-use crate::proto::internal::v1::{AdvanceLayer, FeedCursor};
+use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::{self, event::Kind};
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
@@ -128,15 +128,13 @@ fn staged_rows_enter_the_feed_only_when_they_are_published() {
     replica.run(clone_now("c", "d")).unwrap();
     replica.edit("d", "a=1 b=1 c=1");
     let mut watch = Watch::now(&replica, "default/c");
-    replica.run(Command::merge_clone(collection("d"), OnConflict::Refuse, 1)).unwrap();
-    let layer = replica.layer_of("c");
-    let step = || Command::AdvanceLayer(AdvanceLayer { layer, rows: 0, is_disk_full: false });
-    replica.run(step()).unwrap();
+    let began = replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Ours, 1));
+    replica.advance_merge(began, 2);
     assert_eq!(watch.poll(&replica).unwrap(), "");
-    for _ in 0..5 {
-        replica.run(step()).unwrap();
-    }
-    assert_eq!(watch.poll(&replica).unwrap(), "a=1, b=1, c=1");
+    replica.edit("c", "b=2 z=2");
+    assert_eq!(watch.poll(&replica).unwrap(), "b=2, z=2");
+    replica.finish_merge(began).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "a=1, c=1");
 }
 
 #[test]

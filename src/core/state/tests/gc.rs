@@ -266,6 +266,7 @@ proptest! {
             retained: retained.iter().map(commit).collect(),
             closed_at,
             copies_to: 0,
+            windows: Vec::new(),
         };
         let decide = |versions: &[Version]| {
             rules.decide(&complete(versions), &deletions, || Ok(has_below)).unwrap()

@@ -1,9 +1,7 @@
 //! Merges and resets: conflicts, steps, and the rollback of what was staged.
 
 use crate::kv::Family;
-use crate::proto::internal::v1::AdvanceLayer;
 use crate::proto::v1;
-use crate::state::read;
 use crate::state::testing::*;
 
 fn merge(on_conflict: OnConflict, step_rows: u32) -> Command {
@@ -18,15 +16,6 @@ fn conflicting() -> Replica {
     replica.edit("c", "z=ours");
     replica.edit("d", "a=2 b- z=theirs");
     replica
-}
-
-/// Steps after the end of a merge or rollback do nothing.
-fn advance(replica: &mut Replica, steps: usize) {
-    let layer = replica.layer_of("c");
-    for _ in 0..steps {
-        let step = AdvanceLayer { layer, rows: 1, is_disk_full: false };
-        replica.run(Command::AdvanceLayer(step)).unwrap();
-    }
 }
 
 #[test]
@@ -53,25 +42,21 @@ fn the_same_change_on_both_sides_is_no_conflict() {
 #[test]
 fn readers_never_see_a_part_of_a_merge_even_afterwards() {
     let mut replica = conflicting();
-    assert_eq!(replica.run(merge(OnConflict::Theirs, 1)), Ok(Reply::Started));
-    advance(&mut replica, 1);
+    let began = replica.begin_merge(merge(OnConflict::Theirs, 1));
+    replica.advance_merge(began, 1);
     let midway = Moment::Index(replica.state.applied());
     replica.assert_shows("c", "a=1 b=1 z=ours");
-    advance(&mut replica, 10);
+    assert_eq!(replica.finish_merge(began), Ok(3));
     replica.assert_shows("c", "a=2 z=theirs");
     assert_eq!(replica.shown_at("c", midway).unwrap(), "a=1 b=1 z=ours");
-    assert_eq!(read::describe_merge(&replica.view(), &collection("c")).unwrap().changed, 3);
 }
 
 #[test]
 fn a_conflict_in_a_late_step_deletes_the_staged_rows_and_keeps_the_base() {
     let mut replica = conflicting();
     let records = replica.rows(Family::Records);
-    assert_eq!(replica.run(merge(OnConflict::Refuse, 1)), Ok(Reply::Started));
-    advance(&mut replica, 10);
-    let status = read::describe_merge(&replica.view(), &collection("c")).unwrap();
-    assert_eq!(status.changed, 0);
-    assert_eq!(status.failure.unwrap().code, "merge_conflict");
+    let began = replica.begin_merge(merge(OnConflict::Refuse, 1));
+    assert_refused(replica.finish_merge(began), Code::MergeConflict);
     assert_eq!(replica.rows(Family::Records), records);
     replica.run(merge(OnConflict::Theirs, 0)).unwrap();
     replica.assert_shows("c", "a=2 z=theirs");
@@ -100,7 +85,7 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
         let moment = Moment::Index(replica.state.applied());
         replica.edit("c", "a=2 b- c=1");
         replica.run(Command::reset(collection("c"), moment, step_rows)).unwrap();
-        advance(&mut replica, 10);
+        replica.advance_merge(replica.state.applied(), 10);
         replica.assert_shows("c", "a=1 b=1");
     }
 }
@@ -108,7 +93,7 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
 fn reset_range(moment: &Moment, bounds: KeyBounds, step_rows: u32) -> v1::ResetRangeRequest {
     let (collection, moment) = (Some((&collection("c")).into()), moment.into());
     let KeyBounds { start, end } = bounds;
-    v1::ResetRangeRequest { collection, moment, start, end, step_rows, session: None }
+    v1::ResetRangeRequest { collection, moment, start, end, step_rows, ..Default::default() }
 }
 
 #[test]
@@ -129,7 +114,7 @@ fn a_reset_of_a_range_leaves_all_other_keys_as_they_are() {
         for step_rows in [0, 1] {
             let mut replica = replica.fork();
             replica.run(reset_range(&moment, bounds.clone(), step_rows)).unwrap();
-            advance(&mut replica, 20);
+            replica.advance_merge(replica.state.applied(), 20);
             replica.assert_shows("c", expected);
         }
     }

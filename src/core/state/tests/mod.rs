@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access_tokens;
+mod branches;
 mod changes;
 mod chunks;
 mod clients;
@@ -33,4 +34,5 @@ mod records;
 mod scans;
 mod sessions;
 mod space;
+mod staging;
 mod tokens;

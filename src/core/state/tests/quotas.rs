@@ -80,7 +80,7 @@ fn no_command_carries_data_past_a_quota() {
         ["x", "y"].map(|key| Write { collection: "lab/c".parse().unwrap(), ..put(key, "1") });
     replica.write(writes.to_vec()).unwrap();
     for step_rows in [0, 1] {
-        let merge = v1::MergeRequest { clone: lab(), step_rows, ..Default::default() };
+        let merge = v1::MergeRequest { clone: "lab/c".into(), step_rows, ..Default::default() };
         assert_refused(replica.run(merge), Code::QuotaExceeded);
     }
     assert_eq!((used(&replica, "default"), used(&replica, "lab")), (20, 4));
