@@ -77,6 +77,8 @@ figures! {
     Usual rebuilds_refused "repairs refused by full disks",
     Usual overruled "nodes overruled",
     Usual quota_refusals "refusals by a quota",
+    Usual namespace_merges "merges of namespaces",
+    Usual expired_clones "expired clones",
     /// The next ones are counted only for links.
     Usual publications "publications",
     Usual resyncs "resyncs",

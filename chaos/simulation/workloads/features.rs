@@ -15,6 +15,7 @@ use crate::world::World;
 pub struct Features {
     /// A second cluster, with watches, merges, fetches, pushes, mirrors and promotions.
     pub links: bool,
+    /// With a quota, and with merges of namespaces.
     pub files: bool,
     /// With restores and drills.
     pub backups: bool,

@@ -2,11 +2,13 @@
 //! combination of workloads.
 
 mod backups;
+mod branches;
 mod features;
 mod files;
 mod links;
 mod quotas;
 mod take_over;
+mod three_way;
 
 use anyhow::{Context, Result, bail};
 use ratoon_core::state::read;
@@ -70,6 +72,7 @@ impl Workloads {
         if features.files {
             all.push(Box::new(files::Files::new(features, contents.clone())));
             all.push(Box::new(quotas::Quotas));
+            all.push(Box::new(branches::Branches::default()));
         }
         if features.backups {
             all.push(Box::new(backups::Backups::new(world, contents)));

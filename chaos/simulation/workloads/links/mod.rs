@@ -4,6 +4,7 @@
 //! The actors send commands without waiting for answers. `oracle.rs` checks every committed entry.
 
 mod actors;
+mod merges;
 mod oracle;
 mod watcher;
 

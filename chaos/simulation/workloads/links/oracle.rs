@@ -11,13 +11,14 @@ use bytes::Bytes;
 use ratoon_core::kv::View;
 use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::links;
-use ratoon_core::state::read::{self, DiffOptions};
+use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::types::{
-    Code, CollectionName, Command, Failure, Index, LinkAction, Moment, OnConflict, Record, Reply,
-    ScanOptions, Scope,
+    Code, CollectionName, Command, Failure, Index, LinkAction, Moment, Record, Reply, ScanOptions,
+    Scope,
 };
 
 use super::actors::{collection, name};
+use super::merges::{Kind, Merge};
 use super::{NAMESPACE, Plan};
 use crate::cluster::Entry;
 use crate::figures::Figures;
@@ -59,16 +60,6 @@ fn scan(
 ) -> Result<(Records, Index), Failure> {
     let page = read::scan(view, name, &ScanOptions { moment, ..ScanOptions::default() })?;
     Ok((page.records.into_iter().map(entry_of).collect(), page.index))
-}
-
-/// What a running merge must end with.
-struct Merge {
-    /// By key; a key whose records expire has no expectation.
-    expected: BTreeMap<Bytes, Option<(Bytes, bool)>>,
-    has_conflict: bool,
-    may_conflict: bool,
-    /// The clone and its next base.
-    base: Option<(u64, Records)>,
 }
 
 #[derive(Default)]
@@ -227,7 +218,15 @@ impl Oracle {
                 _ if has_published && self.is_linked(name) => true,
                 _ if is_read_only => old == new,
                 _ if is_trusted && !self.clusters[at].merges.contains_key(name) => true,
-                Some((old, new)) => merged.contains(name) || is_similar(old, new),
+                Some(_) if merged.contains(name) => true,
+                Some((old, new)) => {
+                    let [mut old, mut new] = [old, new].map(Records::clone);
+                    for key in written_keys(done, name) {
+                        old.remove(&key);
+                        new.remove(&key);
+                    }
+                    is_similar(&old, &new)
+                }
                 None => name.contains("lost"),
             };
             ensure!(
@@ -350,52 +349,41 @@ impl Oracle {
         Ok(())
     }
 
-    /// The target of a merge or reset, and its expected result.
+    /// The merge or reset that an entry requests, with the name of its target.
     fn plan_merge(
-        &self,
+        &mut self,
         at: usize,
-        command: &Command,
+        entry: &Entry,
         before: &Content,
         view: &dyn View,
     ) -> Option<(String, Merge)> {
-        let (target, theirs, base, on_conflict) = match command {
+        let (target, theirs, kind) = match own_command(entry)? {
             Command::Merge(merge) => {
-                let clone = &collection_in(&merge.clone);
-                let target = read::merge_target(view, clone).ok()?;
-                let clone = &before[clone.name.as_str()];
-                (target, clone.records.clone(), Some(clone.id), merge.on_conflict())
+                let scope: Scope = merge.clone.parse().ok()?;
+                let target = read::source_of(view, &scope).ok()?.collection()?;
+                let clone = &before[scope.name?.as_str()];
+                let bases = &mut self.clusters[at].bases;
+                if target.namespace.as_str() != NAMESPACE {
+                    // The oracle does not see whether this merge moves the base.
+                    bases.remove(&clone.id);
+                    return None;
+                }
+                let on_conflict = merge.rules.as_ref()?.on_conflict();
+                let kind = Kind::Merge {
+                    clone: clone.id,
+                    base: bases.get(&clone.id).cloned(),
+                    on_conflict,
+                };
+                (target, clone.records.clone(), kind)
             }
             Command::Reset(reset) => {
                 let target = collection_in(&reset.collection);
                 let theirs = scan(view, &target, moment_in(&reset.moment)).ok()?.0;
-                (target, theirs, None, OnConflict::Theirs)
+                (target, theirs, Kind::Reset)
             }
             _ => return None,
         };
-        let (target, unknown) = (target.name.to_string(), Records::new());
-        let ours = before.get(&target).map(|it| &it.records);
-        let known = ours.zip(base.map_or(ours, |id| self.clusters[at].bases.get(&id)));
-        let (ours, common) = known.unwrap_or((&unknown, &unknown));
-        let base = base.filter(|_| known.is_some()).map(|id| (id, theirs.clone()));
-        let mut merge = Merge {
-            expected: BTreeMap::new(),
-            has_conflict: false,
-            may_conflict: known.is_none(),
-            base,
-        };
-        for key in ours.keys().chain(theirs.keys()).chain(common.keys()).filter(|_| known.is_some())
-        {
-            let sides @ [ours, theirs, base] = [ours, &theirs, common].map(|side| side.get(key));
-            if sides.into_iter().flatten().any(|(_, expires)| *expires) {
-                merge.may_conflict = true;
-                continue;
-            }
-            let is_conflict = ours != base && theirs != base && ours != theirs;
-            merge.has_conflict |= is_conflict && on_conflict == OnConflict::Refuse;
-            let keeps = theirs == base || (is_conflict && on_conflict == OnConflict::Ours);
-            merge.expected.insert(key.clone(), if keeps { ours } else { theirs }.cloned());
-        }
-        Some((target, merge))
+        Some((target.name.to_string(), Merge::new(entry.index, theirs, kind)))
     }
 
     /// Returns the collections in which this entry has published a merge.
@@ -407,62 +395,36 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
-        let mut ended = Vec::new();
-        if let Some(command) = own_command(entry)
-            && let Some((target, merge)) = self.plan_merge(at, command, before, view)
+        let (done, mut published) =
+            (own_command(entry).filter(|_| entry.reply.is_ok()), BTreeSet::new());
+        let running = std::mem::take(&mut self.clusters[at].merges);
+        for (target, mut merge) in
+            running.into_iter().chain(self.plan_merge(at, entry, before, view))
         {
-            if let (Command::Merge(request), None) = (command, &merge.base) {
-                let clone = collection_in(&request.clone);
-                // The source is in another namespace, so the next base is unknown.
-                self.clusters[at].bases.remove(&before[clone.name.as_str()].id);
-            }
-            match &entry.reply {
-                _ if !before.contains_key(&target) => {}
-                Ok(Reply::Started) => drop(self.clusters[at].merges.insert(target, merge)),
-                reply => ended.push((target, merge, reply.as_ref().err().map(|it| it.code))),
-            }
-        }
-        for (target, merge) in std::mem::take(&mut self.clusters[at].merges) {
-            match read::describe_merge(view, &collection(&target))? {
-                status if status.index == 0 => drop(self.clusters[at].merges.insert(target, merge)),
-                status => {
-                    *(if status.failure.is_some() {
-                        &mut figures.rollbacks
-                    } else {
-                        &mut figures.staged_merges
-                    }) += 1;
-                    ended.push((
-                        target,
-                        merge,
-                        status.failure.and_then(|it| Code::parse(&it.code)),
-                    ));
+            let Some(Shown { records: ours, .. }) = before.get(&target) else { continue };
+            merge.observe(ours, &written_keys(done, &target));
+            let failure = if merge.began_index == entry.index && entry.reply != Ok(Reply::Started) {
+                entry.reply.as_ref().err().map(|failure| failure.code)
+            } else {
+                let status = read::describe_merge(view, &name(NAMESPACE), merge.began_index)?;
+                match status {
+                    v1::MergeResponse { index: 0, .. } => {
+                        self.clusters[at].merges.insert(target, merge);
+                        continue;
+                    }
+                    v1::MergeResponse { failure: Some(_), .. } => figures.rollbacks += 1,
+                    _ => figures.staged_merges += 1,
                 }
+                status.failure.and_then(|failure| Code::parse(&failure.code))
+            };
+            if let Some(code) = failure {
+                merge.check_failure(code)?;
+                continue;
             }
-        }
-        let mut published = BTreeSet::new();
-        for (target, merge, failure) in ended {
-            match failure {
-                Some(Code::MergeConflict) => ensure!(
-                    merge.has_conflict || merge.may_conflict,
-                    "a merge reports a false conflict"
-                ),
-                Some(_) => {}
-                None => {
-                    ensure!(!merge.has_conflict, "a merge misses a conflict");
-                    let records = &self.now(at)[&target].records;
-                    let wrong = merge
-                        .expected
-                        .iter()
-                        .find(|(key, value)| records.get(*key) != value.as_ref());
-                    ensure!(
-                        wrong.is_none(),
-                        "a merge into {target} must end with {wrong:?}, not {records:?}"
-                    );
-                    self.clusters[at].bases.extend(merge.base);
-                    published.insert(target);
-                    figures.merges += 1;
-                }
-            }
+            let next_base = merge.check_result(ours, &self.now(at)[&target].records)?;
+            self.clusters[at].bases.extend(next_base);
+            published.insert(target);
+            figures.merges += 1;
         }
         Ok(published)
     }
@@ -502,12 +464,9 @@ impl Oracle {
             }
         }
         let [(from, from_index, old), (to, to_index, new)] = &sides[..] else { return Ok(()) };
-        let (from, to) =
-            ((from.clone(), Moment::Index(*from_index)), (to.clone(), Moment::Index(*to_index)));
         let options = DiffOptions {
-            from,
-            to,
-            is_merge: false,
+            against: Against::Other(from.into(), Moment::Index(*from_index)),
+            to: (to.into(), Moment::Index(*to_index)),
             bounds: Default::default(),
             cursor: Bytes::new(),
             keys_only: false,
@@ -530,12 +489,20 @@ fn own_command(entry: &Entry) -> Option<&Command> {
     entry.command.as_ref().filter(|command| {
         let subject = match command {
             Command::CloneCollection(clone) => &clone.target,
-            Command::Merge(merge) => &merge.clone,
+            Command::Merge(merge) => return merge.clone.split('/').next() == Some(NAMESPACE),
             Command::Reset(reset) => &reset.collection,
             _ => return true,
         };
         collection_in(subject).namespace.as_str() == NAMESPACE
     })
+}
+
+/// The keys that a command has written in a collection of the namespace.
+fn written_keys(done: Option<&Command>, target: &str) -> BTreeSet<Bytes> {
+    let Some(Command::Write(batch)) = done else { return BTreeSet::new() };
+    let writes =
+        batch.writes.iter().filter(|write| collection_in(&write.collection) == collection(target));
+    writes.map(|write| write.key.clone()).collect()
 }
 
 fn is_about_link(command: &Command) -> bool {

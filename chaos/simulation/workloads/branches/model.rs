@@ -1,0 +1,270 @@
+//! Computes from whole maps what both namespaces must contain after each entry, and what their logs keep.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use ratoon_core::kv::View;
+use ratoon_core::proto::{collection_from, v1};
+use ratoon_core::state::read;
+use ratoon_core::types::{Code, CollectionName, Command, Index, Moment, Reply, ScanOptions};
+
+use super::{CLONE, SOURCE, collection, exists, name};
+use crate::cluster::Entry;
+use crate::figures::Figures;
+use crate::model::fields::{collection_in, moment_in};
+use crate::workloads::three_way::three_way;
+
+type Records = BTreeMap<Bytes, Bytes>;
+/// By the name of the collection.
+type Namespace = BTreeMap<String, Records>;
+type Content = BTreeMap<String, Namespace>;
+
+#[derive(Default)]
+pub struct Model {
+    now: Content,
+    /// The content from each index on.
+    past: BTreeMap<Index, Rc<Content>>,
+    /// The last common content of the two namespaces.
+    base: Namespace,
+    /// The clone that exists now.
+    cloned_at: Index,
+    may_expire: bool,
+    running: Vec<Merge>,
+}
+
+struct Merge {
+    began_index: Index,
+    request: v1::MergeRequest,
+    base: Namespace,
+    theirs: Namespace,
+    /// A conflict that a later write removes may still fail the merge.
+    has_seen_conflict: bool,
+}
+
+impl Merge {
+    fn target(&self) -> &'static str {
+        if self.request.update { CLONE } else { SOURCE }
+    }
+
+    /// None: there is a conflict.
+    fn result(&self, ours: &Namespace) -> Option<Namespace> {
+        let (rules, mut merged) = (self.request.rules.clone().unwrap_or_default(), ours.clone());
+        for (name, theirs) in &self.theirs {
+            let [base, ours] =
+                [&self.base, ours].map(|side| side.get(name).cloned().unwrap_or_default());
+            let records = merged.entry(name.clone()).or_default();
+            for key in base.keys().chain(theirs.keys()) {
+                let mut resolutions = rules.resolutions.iter();
+                let chosen = resolutions.find(|rule| (&rule.collection, &rule.key) == (name, key));
+                let side = chosen.map_or(rules.on_conflict(), v1::Resolution::take);
+                match three_way([&base, &ours, theirs].map(|records| records.get(key)), side)? {
+                    Some(value) => records.insert(key.clone(), value.clone()),
+                    None => records.remove(key),
+                };
+            }
+        }
+        Some(merged)
+    }
+}
+
+fn scan(view: &dyn View, name: &CollectionName, moment: Moment) -> Result<Records> {
+    let page = read::scan(view, name, &ScanOptions { moment, ..ScanOptions::default() })?;
+    Ok(page.records.into_iter().map(|record| (record.key, record.value)).collect())
+}
+
+fn content(view: &dyn View) -> Result<Content> {
+    let mut content = Content::new();
+    for namespace in [SOURCE, CLONE].into_iter().filter(|namespace| exists(view, namespace)) {
+        let collections = content.entry(namespace.to_owned()).or_default();
+        for listed in read::list_collections(view, Some(&name(namespace)), &Bytes::new(), |_| true)?
+            .collections
+        {
+            let name = collection_from(listed.name)?;
+            let records = scan(view, &name, Moment::Now)?;
+            ensure!(
+                listed.inexact || listed.records == records.len() as u64,
+                "{name} miscounts its records"
+            );
+            collections.insert(name.name.to_string(), records);
+        }
+    }
+    Ok(content)
+}
+
+impl Model {
+    pub fn collections(&self) -> Vec<CollectionName> {
+        let all = self.now.iter();
+        all.flat_map(|(namespace, names)| names.keys().map(|name| collection(namespace, name)))
+            .collect()
+    }
+
+    pub fn is_merging(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    fn at(&self, index: Index, namespace: &str) -> Namespace {
+        let content = self.past.range(..=index).next_back();
+        content.and_then(|(_, content)| content.get(namespace).cloned()).unwrap_or_default()
+    }
+
+    pub fn check(&mut self, entry: &Entry, figures: &mut Figures) -> Result<()> {
+        let view = &*entry.state.view();
+        match &entry.command {
+            Some(Command::Merge(request)) if request.clone == CLONE => {
+                self.begin(entry, request, figures)?
+            }
+            Some(command) if entry.reply.is_ok() => self.apply(entry.index, command),
+            _ => {}
+        }
+        for mut merge in std::mem::take(&mut self.running) {
+            merge.has_seen_conflict |= merge.result(&self.now[merge.target()]).is_none();
+            let status = read::describe_merge(view, &name(CLONE), merge.began_index)?;
+            match status.index {
+                0 => self.running.push(merge),
+                _ => self.end(
+                    merge,
+                    status.failure.and_then(|failure| Code::parse(&failure.code)),
+                    figures,
+                )?,
+            }
+        }
+        if self.may_expire && !exists(view, CLONE) && self.now.remove(CLONE).is_some() {
+            figures.expired_clones += 1;
+        }
+        let shown = content(view)?;
+        ensure!(
+            shown == self.now,
+            "readers of the branches see {shown:?} instead of {:?}",
+            self.now
+        );
+        if self.past.last_key_value().is_none_or(|(_, last)| **last != shown) {
+            self.past.insert(entry.index, Rc::new(shown));
+            self.check_log(view)?;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, index: Index, command: &Command) {
+        match command {
+            Command::CreateNamespace(create) if create.name == SOURCE => {
+                self.now.insert(SOURCE.to_owned(), Namespace::new());
+            }
+            Command::CloneNamespace(clone) if clone.target == CLONE => {
+                self.base = self.now[SOURCE].clone();
+                self.now.insert(CLONE.to_owned(), self.base.clone());
+                (self.cloned_at, self.may_expire) = (index, clone.ttl_ms > 0);
+            }
+            Command::DropNamespace(dropped) => drop(self.now.remove(&dropped.name)),
+            Command::CreateCollection(create) => {
+                let CollectionName { namespace, name } = collection_in(&create.collection);
+                if let Some(collections) = self.now.get_mut(namespace.as_str()) {
+                    collections.insert(name.to_string(), Records::new());
+                }
+            }
+            Command::Write(batch) => batch.writes.iter().for_each(|write| self.write(write)),
+            _ => {}
+        }
+    }
+
+    fn write(&mut self, write: &v1::Write) {
+        let CollectionName { namespace, name } = collection_in(&write.collection);
+        let collections = self.now.get_mut(namespace.as_str());
+        let Some(records) = collections.and_then(|all| all.get_mut(name.as_str())) else { return };
+        match &write.action {
+            Some(v1::write::Action::Put(put)) => {
+                records.insert(write.key.clone(), put.value.clone())
+            }
+            _ => records.remove(&write.key),
+        };
+    }
+
+    fn begin(
+        &mut self,
+        entry: &Entry,
+        request: &v1::MergeRequest,
+        figures: &mut Figures,
+    ) -> Result<()> {
+        let index = match moment_in(&request.moment) {
+            Moment::Index(index) => index,
+            _ => entry.index,
+        };
+        let theirs = self.at(index, if request.update { SOURCE } else { CLONE });
+        let (request, base) = (request.clone(), self.base.clone());
+        let mut merge =
+            Merge { began_index: entry.index, request, base, theirs, has_seen_conflict: false };
+        merge.has_seen_conflict = merge.result(&self.at(entry.index, merge.target())).is_none();
+        match &entry.reply {
+            Ok(Reply::Started) => {
+                self.running.push(merge);
+                Ok(())
+            }
+            reply => self.end(merge, reply.as_ref().err().map(|failure| failure.code), figures),
+        }
+    }
+
+    fn end(&mut self, merge: Merge, failure: Option<Code>, figures: &mut Figures) -> Result<()> {
+        if let Some(code) = failure {
+            ensure!(
+                code != Code::MergeConflict || merge.has_seen_conflict,
+                "a merge reports a false conflict"
+            );
+            return Ok(());
+        }
+        let ours = &self.now[merge.target()];
+        if let Moment::Index(index) = moment_in(&merge.request.if_unchanged_since) {
+            let then = self.at(index, merge.target());
+            let is_unchanged = merge.theirs.keys().all(|name| {
+                ours.get(name).filter(|records| !records.is_empty())
+                    == then.get(name).filter(|records| !records.is_empty())
+            });
+            ensure!(is_unchanged, "a merge ignores its condition");
+        }
+        let merged = merge.result(ours).context("a merge misses a conflict")?;
+        self.now.insert(merge.target().to_owned(), merged);
+        // The clone may have been purged meanwhile.
+        if self.cloned_at < merge.began_index {
+            self.base.extend(merge.theirs);
+        }
+        figures.namespace_merges += 1;
+        Ok(())
+    }
+
+    /// The content before and after a merge is readable for as long as the log says.
+    fn check_log(&self, view: &dyn View) -> Result<()> {
+        for namespace in self.now.keys() {
+            for entry in read::log(view, &(&name(namespace)).into(), 0)?.entries.into_iter().take(4)
+            {
+                let name = collection_from(entry.collection)?;
+                for index in entry.undo_index.into_iter().flat_map(|before| [before, entry.index]) {
+                    let shown = scan(view, &name, Moment::Index(index))
+                        .context("a merge cannot be undone")?;
+                    let expected = self.at(index, namespace).remove(name.name.as_str());
+                    ensure!(
+                        Some(&shown) == expected.as_ref(),
+                        "{name}@{index} has {shown:?}, not {expected:?}"
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn namespace(collection: &str, value: &'static str) -> Namespace {
+        [(collection.to_owned(), [("k".into(), value.into())].into())].into()
+    }
+
+    #[test]
+    fn a_new_collection_is_added_and_two_new_ones_with_one_name_have_an_empty_base() {
+        let (request, base, theirs) = (Default::default(), Namespace::new(), namespace("b", "1"));
+        let merge = Merge { began_index: 1, request, base, theirs, has_seen_conflict: false };
+        assert_eq!(merge.result(&namespace("a", "2")).map(|merged| merged.len()), Some(2));
+        assert_eq!(merge.result(&namespace("b", "2")), None);
+    }
+}
