@@ -125,6 +125,11 @@ bench-resources: wheel ## Compare `ratoon du` with 5 GB on disk, and the memory 
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/usage.py
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/memory.py
 
+.PHONY: bench-branches
+bench-branches: wheel ## Merge 500,000 records beside writers; clone, write and purge a namespace 100,000 times.
+	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/branches.py merge
+	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/branches.py cycles
+
 .PHONY: bench-minio
 bench-minio: wheel ## Compare the S3 endpoint with MinIO. Arguments: ARGS=PATH/TO/minio.
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/s3.py $(or $(ARGS),minio)

@@ -1,0 +1,84 @@
+"""Reviews, merges, updates and the log, in Python and by HTTP."""
+
+import pytest
+from support import command, unique
+
+import ratoon
+
+
+@pytest.fixture
+def branch(db, items):
+    items["eu/1"] = {"name": "Ada", "price": 1}
+    db["orders"].create()
+    with db.clone() as branch:
+        yield branch
+
+
+def test_a_namespace_is_merged_as_it_was_reviewed_and_the_log_leads_back(db, items, branch):
+    db.tag("before", message="Friday", author="Ada")
+    branch["items"].patch("eu/1", {"price": 2})
+    branch["orders"]["1"] = {}
+    review = list(branch.diff())
+    assert [(found.collection, found.key) for found in review] == [("items", "eu/1"), ("orders", "1")]
+    branch["orders"]["unreviewed"] = {}
+    assert branch.at(review[0].index).merge(into=db.namespace, message="Raise the price") == 2
+    assert list(db["orders"].keys()) == ["1"]
+    assert [found.key for found in db.diff(db.at("before"))] == ["eu/1", "1"]
+    merged, tagged = items.log()
+    assert (merged.kind, merged.message, merged.origin) == ("merge", "Raise the price", branch["items"].name)
+    assert (tagged.tag, tagged.author, db.at("before")["items"]["eu/1"]["price"]) == ("before", "Ada", 1)
+    assert items.reset(merged.undo_index, message="Monday") == 1
+    assert items["eu/1"]["price"] == 1
+
+
+def test_a_clone_takes_over_the_changes_of_its_source_by_field_or_by_choice(db, items, branch):
+    items.patch("eu/1", {"name": "Grace"})
+    branch["items"].patch("eu/1", {"price": 2})
+    items["k"], branch["items"]["k"] = 1, 2
+    assert [found.key for found in branch.diff(update=True, by_field=True) if found.conflict] == ["k"]
+    with pytest.raises(ratoon.MergeConflict):
+        branch.update_from_source(by_field=True)
+    assert branch.update_from_source(by_field=True, resolve={"items/k": "ours"}) == 1
+    reviewed = items.put("late", 1)
+    items["later"] = 1
+    with pytest.raises(ratoon.ConditionFailed):
+        branch.merge(if_unchanged_since=reviewed)
+    branch.merge()
+    assert (items["eu/1"], items["k"]) == ({"name": "Grace", "price": 2}, 2)
+
+
+def test_http_counts_a_diff_shows_a_patch_merges_and_resets(admin, db, items, branch):
+    name = branch.namespace
+    branch["items"].patch("eu/1", {"price": 2})
+    items["k"], branch["items"]["k"] = 1, 2
+    stat = admin.ok(f"GET /v1/diffstat/{name}")
+    assert (stat["total"]["changed"], stat["total"]["conflicts"], stat["cursor"]) == (2, 1, None)
+    page = admin.ok(f"GET /v1/diff/{name}?prefix=eu/")
+    assert (page["from"], [found["key"] for found in page["differences"]]) == (items.name, ["eu/1"])
+    patch = admin.ok(f"GET /v1/patch/{name}/items/eu/1?from={items.name}")
+    assert patch["fields"] == [{"path": "/price", "from": "1", "to": "2"}]
+    assert admin(f"POST /v1/merge/{name}").problem == (409, "merge_conflict")
+    resolutions = {"resolutions": [{"collection": "items", "key": "k", "take": "ours"}]}
+    merged = admin.ok(f"POST /v1/merge/{name}?at={stat['to_index']}&message=why", resolutions)
+    assert (merged["target"], merged["changed"], items["k"]) == (db.namespace, 1, 1)
+    [entry] = admin.ok(f"GET /v1/log/{items.name}")["entries"]
+    assert admin.ok(f"POST /v1/reset/{items.name}?at={entry['undo_index']}")["changed"] == 1
+
+
+def test_the_patch_of_a_file_compares_its_lines(admin, items):
+    for name, lines in [("old", "a\nb\n"), ("new", "a\nc\n")]:
+        with items.open("f", "wb") as file:
+            file.write(("same\n" * 20_000 + lines).encode())
+        items.tag(name)
+    assert admin.ok(f"GET /v1/patch/{items.name}/f?from_at=old&at=new")["unified"].endswith(" a\n-b\n+c\n")
+
+
+def test_an_import_is_in_the_log_and_can_be_undone_beyond_the_history(ratoon_cluster, db, tmp_path):
+    name, path = f"{db.namespace}/{unique('c')}", tmp_path / "input"
+    db[name].create(history=0)
+    for count, message in [(3, "first"), (2, "one batch"), (12_000, "a draft")]:
+        path.write_text("".join(f'{{"id": {number}, "of": {count}}}\n' for number in range(count)))
+        command(ratoon_cluster, "import", str(path), name, "--key=id", "--replace", "-m", message)
+    entries = list(db[name].log())
+    assert [(entry.kind, entry.message) for entry in entries] == [("import", text) for text in ("a draft", "one batch", "first")]
+    assert [db[name].at(entry.undo_index).count() for entry in entries[:2]] == [2, 3]
