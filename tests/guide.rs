@@ -85,6 +85,8 @@ fn normalize_word(word: &str) -> String {
         && digits(&bare[..4]);
     if digits(bare) && bare.len() >= 2 {
         word.replace(bare, "NUMBER")
+    } else if let Some((name, _)) = bare.split_once('@').filter(|(_, index)| digits(index)) {
+        word.replace(bare, &format!("{name}@NUMBER"))
     } else if time {
         word.replace(bare, "TIME")
     } else {

@@ -7,7 +7,7 @@ import ratoon
 @pytest.fixture(scope="session")
 def ratoon_template(ratoon_client):
     template = ratoon_client.create_namespace("template")
-    template["users"].create(history=0)["alice"] = {"age": 33}
+    template["users"].create()["alice"] = {"age": 33}
     return template
 
 
