@@ -169,6 +169,8 @@ pub struct Namespace {
     pub source: Option<SourceNamespace>,
     /// The clients that got a right in it from its creator.
     pub guests: Vec<String>,
+    /// When one of its collections was last dropped, restored or renamed; 0: never.
+    pub rearranged_index: u64,
 }
 
 /// The namespace that another one was cloned from.

@@ -132,9 +132,14 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
 #[test]
 fn the_encoding_of_collection_rows_is_stable() {
     let source = Some(SourceNamespace { name: "n".into(), created_index: 3, cloned_to: 4 });
-    let namespace =
-        Namespace { created_index: 1, created_unix_ms: 2, source, guests: vec!["a".into()] };
-    golden(&namespace, "02010201016e0304010161", &mut Vec::new());
+    let namespace = Namespace {
+        created_index: 1,
+        created_unix_ms: 2,
+        source,
+        guests: vec!["a".into()],
+        rearranged_index: 5,
+    };
+    golden(&namespace, "02010201016e030401016105", &mut Vec::new());
     golden(&Deadline(RunningTime { ms: 6, assumed_ahead_ms: 0 }), "010600", &mut Vec::new());
     golden(
         &CollectionEntry {

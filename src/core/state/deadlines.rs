@@ -55,6 +55,10 @@ impl Execution<'_> {
     pub fn expire(&mut self) -> Result<Reply, RequestError> {
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {
+            // The purge of a namespace also ends the deadlines of its collections.
+            if deadline_of(&self.transaction, &owner)?.is_none() {
+                continue;
+            }
             match self.attempt(|execution| execution.end(&owner))? {
                 Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
                 Err(_refusal) => self.set_deadline(owner, Some(RETRY_MS))?,

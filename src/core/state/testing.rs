@@ -367,9 +367,9 @@ impl Replica {
     }
 }
 
-/// `default/NAME`.
+/// `NAMESPACE/NAME`, or a name in `default`.
 pub fn collection(name: &str) -> CollectionName {
-    CollectionName::parse("default", name).unwrap()
+    name.parse().unwrap()
 }
 
 /// The collections in a state that needs only one page for them.

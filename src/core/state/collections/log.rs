@@ -66,24 +66,45 @@ impl Execution<'_> {
             }
             self.set_deadline(Expiring::Undo(collection_id, index), Some(undo_ms))?;
         }
-        let sequence = self.make_room_in_log(collection_id)?;
+        let sequence = self.make_room_in_log(collection_id, entry.kind())?;
         let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
         self.transaction
             .put_message(&Key::Log { collection_id, index }, &LogRow { entry, sequence, retained });
         Ok(())
     }
 
-    /// Returns the sequence number of the next entry.
-    fn make_room_in_log(&mut self, collection_id: CollectionId) -> Result<u64, StateError> {
+    /// Returns the sequence number of the next entry. Any writer can log imports, so an import displaces only
+    /// another import, if there is one.
+    fn make_room_in_log(
+        &mut self,
+        collection_id: CollectionId,
+        kind: Kind,
+    ) -> Result<u64, StateError> {
         let log = rows::log(collection_id);
         let Some((_, newest)) = log.first(&self.transaction)? else { return Ok(0) };
         let next = rows::decode_message::<LogRow>(newest)?.sequence + 1;
-        if next >= LOG_ENTRIES_MAX
-            && let Some((oldest, _)) = log.last(&self.transaction)?
-        {
-            self.remove_from_log(collection_id, oldest)?;
+        if next < LOG_ENTRIES_MAX {
+            return Ok(next);
         }
+        let oldest = log.last(&self.transaction)?.map(|(index, _)| index);
+        let import = if kind == Kind::Import { self.oldest_import(collection_id)? } else { None };
+        import.or(oldest).map_or(Ok(()), |index| self.remove_from_log(collection_id, index))?;
         Ok(next)
+    }
+
+    fn oldest_import(&self, collection_id: CollectionId) -> Result<Option<Index>, StateError> {
+        let mut log = rows::log(collection_id);
+        while let Some((index, row)) = log.last(&self.transaction)? {
+            self.work_bytes.update(|bytes| bytes + row.0.len());
+            if rows::decode_message::<LogRow>(row)?
+                .entry
+                .is_some_and(|entry| entry.kind() == Kind::Import)
+            {
+                return Ok(Some(index));
+            }
+            log = log.up_to(&Key::Log { collection_id, index: index + 1 });
+        }
+        Ok(None)
     }
 
     fn remove_from_log(

@@ -59,7 +59,7 @@ impl Execution<'_> {
             return Err(limit_reached("namespaces", NAMESPACES_MAX as u64).into());
         }
         let (created_index, created_unix_ms) = (self.index(), self.time().unix_ms);
-        let row = Namespace { created_index, created_unix_ms, source, guests: Vec::new() };
+        let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
         self.transaction.put(&key, &row);
         self.state.counters.namespaces += 1;
         Ok(Reply::Done)
@@ -136,6 +136,7 @@ impl Execution<'_> {
         require_idle(from, &self.layer(entry.layer)?)?;
         self.move_link(from, Some(to))?;
         self.transaction.delete(&Key::Collection(from.clone()));
+        self.mark_rearranged(from)?;
         self.put_name(to, &entry)?;
         // A clone that takes the place of its source must not vanish later.
         self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
@@ -154,7 +155,17 @@ impl Execution<'_> {
             ..self.descriptor(entry.collection_id)?
         };
         self.transaction.put(&Key::Collection(to.clone()), entry);
+        self.mark_rearranged(to)?;
         self.put_descriptor(entry.collection_id, &descriptor)
+    }
+
+    /// From now on, the names in its namespace no longer tell what an earlier moment consisted of.
+    fn mark_rearranged(&mut self, name: &CollectionName) -> Result<(), StateError> {
+        let key = Key::Namespace(name.namespace.clone());
+        if let Some(row) = self.find::<Namespace>(&key)?.filter(|_| !name.name.is_temporary()) {
+            self.transaction.put(&key, &Namespace { rearranged_index: self.index(), ..row });
+        }
+        Ok(())
     }
 
     /// Drops one collection, even if it has clones. Garbage collection removes its records later.
@@ -167,6 +178,7 @@ impl Execution<'_> {
         let descriptor = self.descriptor(collection_id)?;
         let index = self.index();
         self.transaction.delete(&Key::Collection(name.clone()));
+        self.mark_rearranged(name)?;
         self.put_descriptor(collection_id, &Descriptor { dropped: true, ..descriptor })?;
         let dropped = Key::Dropped { name: name.clone(), collection_id };
         self.transaction.put(&dropped, &AtIndex { index });
@@ -199,6 +211,7 @@ impl Execution<'_> {
             return Err(gone().into());
         }
         row.closed_at = None;
+        self.mark_rearranged(name)?;
         self.transaction.put(&Key::Layer(descriptor.layer), &row);
         self.transaction.delete(&Key::Dropped { name: name.clone(), collection_id: id });
         self.put_entry(name, descriptor.layer, &row);

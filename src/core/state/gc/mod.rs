@@ -293,12 +293,9 @@ impl Execution<'_> {
         let collection_id = layer.collection_id;
         // Only references that end with the collection are left.
         for ((index, owner), _) in rows::retentions(id).all(&self.transaction)? {
-            match owner.clone() {
-                RetainedBy::Tag { collection_id, name } => {
-                    self.transaction.delete(&Key::Tag { collection_id, name })
-                }
-                RetainedBy::MergeBase(clone) => self.transaction.delete(&Key::MergeBase(clone)),
-                _ => {}
+            // The base of a clone stays, and tells later merges that its source was dropped.
+            if let RetainedBy::Tag { collection_id, name } = owner.clone() {
+                self.transaction.delete(&Key::Tag { collection_id, name });
             }
             self.transaction.delete(&Key::Retention { layer: id, index, owner });
         }

@@ -155,10 +155,18 @@ impl Execution<'_> {
         let source = source_of(&self.transaction, clone)?;
         self.require_rights_for(clone, &source, direction)?;
         let [target, from] = direction.sides(clone, &source);
-        self.check_conditions(target, &options)?;
+        let unchanged_since = self.check_conditions(target, &options)?;
         let from_index = self.moment_index(from, &options.moment)?;
         // An owner's merge may overdraw the quota once it has begun. A writer could abuse that.
         let is_draft = clone.collection().is_some_and(|name| right_to_finish(&name) < Right::Own);
+        if is_draft && !options.rules.resolutions.is_empty() {
+            // Every step stores them again.
+            return Err(Failure::new(
+                Code::InvalidArgument,
+                "the merge of a draft takes no resolutions",
+            )
+            .into());
+        }
         let kind = match direction {
             Direction::Update => Kind::Update,
             Direction::Merge if is_draft => Kind::Import,
@@ -167,7 +175,7 @@ impl Execution<'_> {
         let mut merge = Merge {
             rules: Some(options.rules),
             is_bound_by_quota: is_draft,
-            needs_unchanged_target: options.if_unchanged_since.is_some(),
+            unchanged_since,
             step_rows,
             ..self.new_merge(
                 &clone.namespace,
@@ -181,13 +189,19 @@ impl Execution<'_> {
         for pair in &pairs {
             merge.parts.push(self.new_part(pair, direction, from_index)?);
         }
+        let mut added_bytes = 0;
         for member in &additions {
             let theirs = self.content_at(member, from_index)?;
             self.retain_side(&theirs)?;
+            added_bytes += self.layer(theirs.top().layer)?.published_counts().bytes;
             merge.additions.push(MergeAddition {
                 from: Some((&member.name).into()),
                 theirs: Some(theirs.top()),
             });
+        }
+        // The additions of an update are clones, which store nothing.
+        if direction == Direction::Merge && added_bytes > 0 {
+            self.require_quota(&target.namespace, added_bytes)?;
         }
         self.begin_merge(merge)
     }
@@ -248,16 +262,25 @@ impl Execution<'_> {
         }
     }
 
-    fn check_conditions(&self, target: &Scope, options: &MergeOptions) -> Result<(), RequestError> {
+    /// Returns the index of `if_unchanged_since`.
+    fn check_conditions(
+        &self,
+        target: &Scope,
+        options: &MergeOptions,
+    ) -> Result<Option<Index>, RequestError> {
         if let Some(expected) = options.target.as_ref().filter(|expected| *expected != target) {
             let message = format!("the target is {target}, not {expected}");
             let hint = "a clone is merged into what it was cloned from";
             return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
         }
-        let Some(moment) = &options.if_unchanged_since else { return Ok(()) };
+        let Some(moment) = &options.if_unchanged_since else { return Ok(None) };
         let index = self.past_index(self.moment_index(target, moment)?)?;
+        self.require_unchanged(target, index).map(|()| Some(index))
+    }
+
+    fn require_unchanged(&self, target: &Scope, since: Index) -> Result<(), RequestError> {
         for (member, _) in members(&self.transaction, target, Index::MAX)? {
-            if is_changed_since(&self.transaction, member.id, index)? {
+            if is_changed_since(&self.transaction, member.id, since)? {
                 return Err(target_has_changed(member.name).into());
             }
         }

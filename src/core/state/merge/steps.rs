@@ -40,7 +40,7 @@ const CATCH_UP_STEPS_MAX: u32 = 500;
 const DEFERRED_KEY_WEIGHT: usize = 8;
 const OUTCOME_KEPT_MS: u64 = 24 * 3_600_000;
 
-/// A key that a client has written. If the merge must still write it, the size of that value.
+/// A key that a client has written. If the merge must still write it, the bytes that its comparison reads.
 type Written = (Bytes, Option<usize>);
 
 #[derive(PartialEq, Eq)]
@@ -141,6 +141,10 @@ impl Execution<'_> {
         if merge.defers_too_much() {
             merge.begin_discarding(Phase::Restarting);
         } else if has_caught_up {
+            if let Some(since) = merge.unchanged_since {
+                // The catch-up sees only the collections that the merge writes.
+                self.require_unchanged(&merge.status_mut().target.parse()?, since)?;
+            }
             let deferred = merge.parts.iter().map(|part| self.deferred_values(merge, part));
             let deferred = deferred.collect::<Result<_, _>>()?;
             self.publish_merge(merge, deferred)?;
@@ -209,15 +213,20 @@ impl Execution<'_> {
         budget: &mut ScanBudget,
     ) -> Result<bool, RequestError> {
         let (written, is_complete) = self.compare_written(merge, part, layer, budget)?;
-        for (key, value_bytes) in written {
+        for (key, read_bytes) in written {
             if self.unstage(part.target_layer, layer, &key)? {
                 part.changed -= 1;
             }
-            if let (Some(value_bytes), Err(position)) =
-                (value_bytes, part.deferred.binary_search(&key))
-            {
-                merge.deferred_bytes += (DEFERRED_KEY_WEIGHT * key.len() + value_bytes) as u64;
-                part.deferred.insert(position, key);
+            // A key that is written again counts again, because its value may have grown.
+            match (read_bytes, part.deferred.binary_search(&key)) {
+                (None, Err(_)) => {}
+                (None, Ok(position)) => drop(part.deferred.remove(position)),
+                (Some(bytes), found) => {
+                    merge.deferred_bytes += (DEFERRED_KEY_WEIGHT * key.len() + bytes) as u64;
+                    if let Err(position) = found {
+                        part.deferred.insert(position, key);
+                    }
+                }
             }
         }
         Ok(is_complete)
@@ -237,7 +246,7 @@ impl Execution<'_> {
             rows::changes_from(part.target_layer, part.unseen_index, part.unseen_key.clone());
         for row in unseen.rows(&self.transaction) {
             let ((index, key), _) = row?;
-            if merge.needs_unchanged_target {
+            if merge.unchanged_since.is_some() {
                 return Err(target_has_changed(part.shown(&key)).into());
             }
             if budget.is_spent() {
@@ -251,7 +260,7 @@ impl Execution<'_> {
             };
             let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
             *budget = budget.minus(ScanBudget { rows: 1, bytes: work_bytes.get() as u64 });
-            written.push((key, value.map(|(_, value)| value.map_or(0, |value| value.size()))));
+            written.push((key, value.map(|_| work_bytes.get())));
         }
         (part.unseen_index, part.unseen_key) = (self.index(), Bytes::new());
         Ok((written, true))

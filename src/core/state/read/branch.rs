@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{Descriptor, Layer, MergeBase, RunningTime};
+use crate::codec::stored::{Descriptor, Layer, MergeBase, Namespace, RunningTime};
 use crate::kv::View;
 use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Moment, Scope};
 
@@ -90,6 +90,22 @@ fn source_is_dropped(clone: &Scope) -> Failure {
     Failure::new(Code::CollectionNotFound, format!("the source of {clone} was dropped"))
 }
 
+/// Otherwise, a collection that no review has seen could get a name in the namespace, and be merged.
+fn require_same_collections(clone: &Scope, row: &Namespace, index: Index) -> Result<(), Failure> {
+    if index < row.created_index {
+        return Err(Failure::new(
+            Code::InvalidArgument,
+            format!("{clone} did not exist at index {index}"),
+        ));
+    }
+    if index < row.rearranged_index {
+        let message =
+            format!("a collection of {clone} was dropped, restored or renamed after index {index}");
+        return Err(Failure::new(Code::ConditionFailed, message).hint("review a later moment"));
+    }
+    Ok(())
+}
+
 fn stored_base(view: &dyn View, clone: CollectionId) -> Result<Option<MergeBase>, StateError> {
     rows::find(view, &Key::MergeBase(clone))
 }
@@ -101,7 +117,8 @@ fn source_id(view: &dyn View, clone: CollectionId) -> Result<Option<CollectionId
     })
 }
 
-/// The collections of a scope that existed at an index, and still do. Unfinished uploads are no content.
+/// The collections of a scope that existed at an index, and still do. Drafts and unfinished uploads are no
+/// content.
 pub fn members(
     view: &dyn View,
     scope: &Scope,
@@ -110,8 +127,8 @@ pub fn members(
     let mut members = Vec::new();
     for (name, entry) in catalog::collections_in(view, scope)? {
         let descriptor = catalog::newest_descriptor(view, entry.collection_id)?;
-        let is_content =
-            descriptor.created.index <= index && name.name.as_str() != UPLOADS_COLLECTION;
+        let is_internal = name.name.is_temporary() || name.name.as_str() == UPLOADS_COLLECTION;
+        let is_content = descriptor.created.index <= index && !is_internal;
         if is_content || scope.name.is_some() {
             members.push((Member { name, id: entry.collection_id }, descriptor));
         }
@@ -142,38 +159,30 @@ impl Branch {
             Direction::Update => (index, Index::MAX),
         };
         let namespace = catalog::require_namespace(view, &clone.namespace)?;
-        if clone_index < namespace.created_index {
-            let message = format!("{clone} did not exist at index {clone_index}");
-            return Err(Failure::new(Code::InvalidArgument, message).into());
-        }
+        require_same_collections(clone, &namespace, clone_index)?;
         let sources = members(view, &source, source_index)?;
         let by_id: BTreeMap<_, _> = sources.iter().map(|(member, _)| (member.id, member)).collect();
         let by_name: BTreeMap<_, _> =
             by_id.values().map(|member| (&member.name.name, *member)).collect();
         let mut branch = Branch::default();
         for (member, Descriptor { created, .. }) in members(view, clone, clone_index)? {
-            let source_id = source_id(view, member.id)?;
-            let related = source_id.and_then(|id| by_id.get(&id));
-            if let Some(source) = related.or(by_name.get(&member.name.name)) {
-                branch.pairs.push(Pair {
-                    clone: member,
-                    source: (*source).clone(),
-                    is_related: related.is_some(),
-                });
-            } else if direction == Direction::Merge {
-                let base = stored_base(view, member.id)?;
-                if created.index > namespace.created_index && base.is_none() {
-                    branch.additions.push(member);
-                } else if is_changed_since(
-                    view,
-                    member.id,
-                    base.map_or(created.index, |base| base.since),
-                )? {
-                    let failure = source_is_dropped(&(&member.name).into());
-                    return Err(failure
-                        .hint("its changes would be lost: drop it, or restore its source")
-                        .into());
-                }
+            let base = stored_base(view, member.id)?;
+            let is_new = created.index > namespace.created_index && base.is_none();
+            let related = source_id(view, member.id)?.and_then(|id| by_id.get(&id));
+            if let Some(source) = related.or(by_name.get(&member.name.name).filter(|_| is_new)) {
+                let (source, is_related) = ((*source).clone(), related.is_some());
+                branch.pairs.push(Pair { clone: member, source, is_related });
+            } else if direction == Direction::Update {
+                continue;
+            } else if is_new {
+                branch.additions.push(member);
+            } else if is_changed_since(
+                view,
+                member.id,
+                base.map_or(created.index, |base| base.since),
+            )? {
+                let hint = "its changes would be lost: drop it, or restore its source";
+                return Err(source_is_dropped(&(&member.name).into()).hint(hint).into());
             }
         }
         let paired = branch.paired_sources()?;

@@ -124,7 +124,8 @@ pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, State
         let table = rows::audit(part).starting_at(&Key::Audit(part, after.saturating_add(1)));
         for row in table.rows(view).take(AUDIT_PAGE_MAX) {
             let (index, stored::AuditEntry { unix_ms, client, action, object }) = row?;
-            entries.push(v1::AuditEntry { index, unix_ms, client, action, object });
+            let of_clone = part == AuditPart::Clones;
+            entries.push(v1::AuditEntry { index, unix_ms, client, action, object, of_clone });
         }
     }
     entries.sort_by_key(|entry| entry.index);

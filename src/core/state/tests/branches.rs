@@ -146,3 +146,68 @@ fn the_merge_of_a_namespace_drops_no_collection_and_loses_no_change() {
     replica.run(drop_with("e", Dependants::Detach)).unwrap();
     assert_refused(replica.run(merge("lab", MergeOptions::default())), Code::CollectionNotFound);
 }
+
+#[test]
+fn a_collection_that_gets_its_name_after_the_review_is_not_merged() {
+    let mut replica = cloned_namespace();
+    replica.run(Command::create_namespace(name("other"))).unwrap();
+    replica.run(create_with_history("other/x", 60_000)).unwrap();
+    replica.run(Command::drop_collection(collection("lab/e"))).unwrap();
+    let reviewed = replica.state.applied();
+    for command in [
+        rename("other/x", "lab/x"),
+        Command::drop_collection(collection("lab/c")),
+        undrop("lab/e", None),
+    ] {
+        let mut replica = replica.fork();
+        replica.run(command).unwrap();
+        assert_refused(replica.run(merge("lab", at(reviewed))), Code::ConditionFailed);
+    }
+}
+
+#[test]
+fn a_merge_does_not_bring_back_what_the_source_has_dropped() {
+    let mut replica = cloned_namespace();
+    replica.edit("c", "old=1");
+    replica.run(create_with_history("lab/f", 0)).unwrap();
+    for options in [MergeOptions::default(), update(OnConflict::Refuse)] {
+        replica.run(merge("lab", options)).unwrap();
+    }
+    for dropped in ["c", "f"] {
+        replica.run(drop_with(dropped, Dependants::Detach)).unwrap();
+    }
+    replica.run(create_with_history("c", 0)).unwrap();
+    replica.run_steps_after(40 * 86_400_000);
+    replica.run(merge("lab", MergeOptions::default())).unwrap();
+    replica.assert_shows("c", "");
+    assert_refused(replica.shown_at("f", Moment::Now), Code::CollectionNotFound);
+}
+
+#[test]
+fn an_added_collection_counts_for_the_quota() {
+    let mut replica = cloned_namespace();
+    let quota = crate::proto::v1::SetQuotaRequest {
+        namespace: "default".into(),
+        bytes_max: 5,
+        session: None,
+    };
+    replica.run(quota).unwrap();
+    replica.run(create_with_history("lab/f", 0)).unwrap();
+    replica.edit("lab/f", "a=123456");
+    assert_refused(replica.run(merge("lab", MergeOptions::default())), Code::QuotaExceeded);
+}
+
+#[test]
+fn the_condition_of_a_large_merge_covers_the_collections_that_it_does_not_write() {
+    let mut replica = cloned_namespace();
+    replica.run(create_with_history("g", 0)).unwrap();
+    replica.edit("lab/c", "a=1 b=1 c=1");
+    let options = MergeOptions { if_unchanged_since: Some(Moment::Now), ..MergeOptions::default() };
+    let began = replica.begin_merge(Command::merge_with(&"lab".parse().unwrap(), &options, 1));
+    let mut undisturbed = replica.fork();
+    undisturbed.advance_merge(began, 20);
+    undisturbed.assert_shows("c", "a=1 b=1 c=1");
+    replica.edit("g", "a=1");
+    replica.advance_merge(began, 20);
+    replica.assert_shows("c", "");
+}

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::codec::stored::{self, Layer};
 use crate::kv::Family;
 use crate::state::testing::*;
 use crate::state::{RequestError, StateError, read};
@@ -48,11 +49,10 @@ fn impossible_counts_halt_a_write() {
     let mut replica = Replica::with_all_rows();
     for (key, value) in replica.rows(Family::Meta) {
         if key[0] == 0x13 {
-            let mut value = value.to_vec();
-            let counts = &mut value[16..19];
-            assert_eq!(counts, [1, 2, 0], "one record of two bytes, counted exactly");
-            counts.copy_from_slice(&[0, 0, 0]);
-            replica.put_row(Family::Meta, key, value);
+            let layer: Layer = stored::decode(&value).unwrap();
+            assert_eq!((layer.counts.records, layer.counts.bytes), (1, 2));
+            let layer = Layer { counts: Default::default(), ..layer };
+            replica.put_row(Family::Meta, key, stored::encode(&layer));
         }
     }
     let request = Request::from(Command::write(WriteBatch { writes: vec![delete("a")] }));

@@ -166,5 +166,15 @@ fn disposable_clones_have_their_own_part_of_the_audit() {
     run(&mut replica, Command::purge_namespace(name("old")));
     let data = rows::audit(AuditPart::Data).all(&replica.view()).unwrap();
     assert_eq!(data.iter().map(|(_, entry)| &*entry.object).collect::<Vec<_>>(), ["old"]);
-    assert_eq!(read::audit(&replica.view(), 0).unwrap().len(), 5);
+    let all = read::audit(&replica.view(), 0).unwrap();
+    assert_eq!((all.len(), all.iter().filter(|entry| !entry.of_clone).count()), (5, data.len()));
+}
+
+#[test]
+fn a_collection_may_expire_together_with_its_namespace() {
+    let mut replica = Replica::with_records();
+    replica.run(clone_default("pr", 10_000, &[])).unwrap();
+    replica.run(Command::set_ttl("pr/c", 11_000)).unwrap();
+    replica.run_steps_after(20_000);
+    assert_eq!(namespaces(&replica), ["default"]);
 }

@@ -110,3 +110,17 @@ fn a_tag_of_a_namespace_is_created_in_all_collections_or_in_none() {
     assert!(read::list_tags(&replica.view(), &collection("c")).unwrap().is_empty());
     assert!(read::list_tags(&replica.view(), &name("default")).unwrap().is_empty());
 }
+
+#[test]
+fn imports_do_not_displace_the_entries_of_owners() {
+    let mut replica = Replica::with_history(60_000);
+    let before = replica.put("k", "old");
+    replica.put("k", "new");
+    replica.run(Command::reset(collection("c"), Moment::Index(before), 0)).unwrap();
+    let first_import = replica.state.applied() + 1;
+    for _ in 0..crate::limits::LOG_ENTRIES_MAX {
+        replica.run(import(0, "")).unwrap();
+    }
+    let oldest = log(&replica, "default/c", first_import + 1).entries;
+    assert_eq!(oldest.iter().map(v1::LogEntry::kind).collect::<Vec<_>>(), [Kind::Reset]);
+}
