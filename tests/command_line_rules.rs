@@ -69,6 +69,7 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("delete a/b --range j l", "would delete 2 records in a/b (5 B)\n  j\n  k\n"),
     ("expire a/c 1h", "would drop clone a/c: in 1h"),
     ("merge a/c", "would delete 1 record in a/b\n  j\n"),
+    ("update a/u", "would overwrite 1 record in a/u\n  k\n"),
     ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
     ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),
     ("fetch far:a/b a/copy", "would overwrite collection a/copy with 4 records"),
@@ -122,7 +123,7 @@ const DRY_RUN_SETUP: &str = r#"
     ratoon namespace create a; ratoon namespace create empty; ratoon collection create a/b
     ratoon put a/b k 1; ratoon tag create a/b t; ratoon put a/b k 2; ratoon put a/b j {}
     ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
-    ratoon clone a/b a/c; ratoon delete a/c j; ratoon slot set a s
+    ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u; ratoon slot set a s
     ratoon lease open a/b | cut -d ' ' -f 2 >lease
     ratoon remote add far profiles/profiles/test.toml
     ratoon fetch far:a/b a/copy; ratoon mirror create far:a/b a/mirror

@@ -41,7 +41,10 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
          ratoon import tree default/c --create; ratoon tag create default/c first; cp -r tree first
          ratoon clone default/c default/d; echo more >>tree/d/20M; rm tree/d/1M
          ratoon import tree default/d --replace");
-    assert_eq!(run(&cluster, "ratoon diff default/d | cut -f 2 || true"), "d/1M\nd/20M\n");
+    assert_eq!(
+        run(&cluster, "ratoon diff default/d 2>/dev/null | cut -f 2 || true"),
+        "d/1M\nd/20M\n"
+    );
     run(&cluster, "ratoon merge default/d; ratoon export default/c new; diff -r tree new
          ratoon export default/c@first old; diff -r first old
          dd if=tree/d/20M of=part bs=1000003 skip=7 count=3; same default/c d/20M part --offset 7000021 --length 3000009

@@ -10,13 +10,14 @@ use super::failure::CliError;
 use super::{parse, text};
 
 const NOTES: &str = "\
-The audit has the last 100,000 changes of namespaces, collections, tags and ranges of keys, and as
-many of clients, join tokens, nodes, the certificate authority and the clock. It is the same on every
-node. It has no reads, and no writes of single records. Refused requests, snapshots and transfers of
-the leadership are in the log of the node that received them, with the address of the client.
+The audit has the last 100,000 changes of namespaces, collections, tags and ranges of keys, as many of
+disposable clones, and as many of clients, join tokens, nodes, the certificate authority and the clock.
+It is the same on every node. It has no reads, and no writes of single records. Refused requests,
+snapshots and transfers of the leadership are in the log of the node that received them, with the
+address of the client.
 
 Examples:
-  ratoon audit --since 1d
+  ratoon audit --since 1d --no-clones
   ratoon audit --json";
 
 #[derive(Debug, Args)]
@@ -28,6 +29,9 @@ pub struct Arguments {
     /// Only changes by this client.
     #[arg(long, value_name = "NAME", value_parser = parse::client)]
     client: Option<ratoon_api::types::Name>,
+    /// Leave out the creation of clones, and the changes of disposable ones.
+    #[arg(long)]
+    no_clones: bool,
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
@@ -37,7 +41,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let page = client.audit(after).await?;
         let Some(last) = page.last() else { break };
         after = last.index;
-        found.extend(page);
+        found.extend(page.into_iter().filter(|entry| !(arguments.no_clones && entry.of_clone)));
     }
     if let Some(since) = arguments.since {
         let now_unix_ms = std::time::SystemTime::now()

@@ -74,7 +74,9 @@ class History:
         name = self.random.choice(list(self.collections))
         self.git("checkout", name)
         for _ in range(self.random.randint(1, 3)):
-            key, value = f"k{self.random.randrange(KEYS)}", self.random.choice([None, b"1", b"2", b"3"])
+            key, value = f"k{self.random.randrange(KEYS)}", self.random.choice([None, 1, 2, 3])
+            # Some versions of git find renames in spite of the setting, so no two keys have equal values.
+            value = value and f"{key}={value}".encode()
             self.git.set(key, value)
             version = None
             if value is None:

@@ -167,6 +167,9 @@ fn by_line<'a>(old: &'a str, new: &'a str) -> TextDiff<'a, 'a, 'a, str> {
 
 fn hunks(old: &str, new: &str) -> Vec<Line> {
     let (diff, mut lines) = (by_line(old, new), Vec::new());
+    // Most values have no newline at their end. That is worth a line only if it has changed.
+    let has_new_end =
+        !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     for hunk in diff.unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
         lines.push(line(Style::Position, &hunk.header().to_string()));
         for change in hunk.iter_changes() {
@@ -177,7 +180,7 @@ fn hunks(old: &str, new: &str) -> Vec<Line> {
             };
             let text = change.value().strip_suffix('\n').unwrap_or(change.value());
             lines.push(line(style, &format!("{}{text}", change.tag())));
-            if change.missing_newline() {
+            if change.missing_newline() && has_new_end {
                 lines.push(line(Style::Plain, "(no newline at the end)"));
             }
         }
@@ -237,6 +240,12 @@ mod tests {
             ["-(content type): text/csv", "(the bytes are equal)"]
         );
         assert_eq!(between("[1,2]", "[1, 2]"), ["(only the layout of the JSON differs)"]);
+    }
+
+    #[test]
+    fn a_missing_newline_is_named_only_if_the_other_side_has_it() {
+        assert_eq!(between("a", "b"), ["@@ -1 +1 @@", "-a", "+b"]);
+        assert_eq!(between("a\n", "a"), ["@@ -1 +1 @@", "-a", "+a", "(no newline at the end)"]);
     }
 
     #[test]
