@@ -23,10 +23,10 @@ def fill(db, collection, count, value):
                 batch.put(collection, f"r/{key:09}", {"value": value, "padding": "x" * 50})
 
 
-def stored_bytes(cluster):
-    """The keys and values of all rows of the state, without what RocksDB has not compacted yet."""
-    line = [os.environ["RATOON_PROGRAM"], "--json", f"--config-dir={cluster.config_dir}", "digest"]
-    return subprocess.check_output(line, text=True).strip()
+def show_space(cluster, title):
+    print(title, flush=True)
+    for verb in ("du", "digest"):
+        subprocess.run([os.environ["RATOON_PROGRAM"], f"--config-dir={cluster.config_dir}", verb], check=True)
 
 
 def cycles(cluster, count=100_000):
@@ -34,7 +34,7 @@ def cycles(cluster, count=100_000):
     names = [f"c{number}" for number in range(5)]
     for name in names:
         fill(db, db[name].create(), 1000, "template")
-    print("before:", stored_bytes(cluster))
+    show_space(cluster, "before:")
     seconds = []
     for number in range(count):
         began = time.monotonic()
@@ -47,7 +47,7 @@ def cycles(cluster, count=100_000):
     first, last = statistics.mean(seconds[:SAMPLE]), statistics.mean(seconds[-SAMPLE:])
     print(f"first {SAMPLE}: {first * 1000:.2f} ms, last: {last * 1000:.2f} ms, ratio {last / first:.2f}")
     time.sleep(20)
-    print("after:", stored_bytes(cluster))
+    show_space(cluster, "after:")
 
 
 def write(main, number, records, stop, results):

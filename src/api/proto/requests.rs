@@ -1,7 +1,9 @@
 //! Builds the requests that change the replicated state.
 
 use super::v1;
-use crate::types::{CloneCollection, CreateTag, Digest, Grants, MergeOptions, OpenLease, Scope};
+use crate::types::{
+    CloneCollection, CreateTag, Digest, Grants, MergeOptions, Moment, OpenLease, Scope,
+};
 
 /// A request that changes the replicated state. It can be retried safely if it has a session and a
 /// sequence number.
@@ -83,7 +85,11 @@ impl MergeOptions {
             moment: (&self.moment).into(),
             update: self.update,
             target: self.target.as_ref().map(Scope::to_string).unwrap_or_default(),
-            if_unchanged_since: self.if_unchanged_since.as_ref().and_then(Into::into),
+            if_unchanged_since: self.if_unchanged_since.as_ref().and_then(|moment| match moment {
+                // `Now` is sent as no moment, which would mean no condition.
+                Moment::Now => (&Moment::Ago(0)).into(),
+                moment => moment.into(),
+            }),
             note: Some(self.note.clone()),
             step_rows: 0,
             session: None,

@@ -219,3 +219,35 @@ impl Execution<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::state::catalog;
+    use crate::state::testing::*;
+
+    #[test]
+    fn staged_rows_count_as_a_change_at_the_end_of_their_window() {
+        let mut replica = Replica::with_history(60_000);
+        replica.run(clone_now("c", "d")).unwrap();
+        replica.edit("d", "a=1 b=1 c=1");
+        let began =
+            replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Refuse, 1));
+        replica.advance_merge(began, 1);
+        let written = replica.put("x", "1");
+        replica.finish_merge(began).unwrap();
+        let (view, id) = (replica.view(), replica.layer_of("c"));
+        let layer = catalog::layer(&view, id).unwrap();
+        let window = window_at(&view, id, &layer, written).unwrap().unwrap();
+        assert_eq!(
+            (window.start, window_at(&view, id, &layer, window.end).unwrap()),
+            (began, None)
+        );
+        let next = |from| next_change(&view, id, &layer, from).unwrap();
+        assert_eq!(
+            [began, written + 1, window.end + 1].map(next),
+            [Some(written), Some(window.end), None]
+        );
+    }
+}

@@ -151,3 +151,18 @@ impl Execution<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_names_the_other_side_unless_it_is_a_draft() {
+        let from_index = |kind: Kind| {
+            let entry = Some(LogEntry { kind: kind.into(), ..LogEntry::default() });
+            let merge = Merge { entry, ..Merge::default() };
+            merge.entry_for(&None, LayerAt { layer: 1, index: 7 }, 1).from_index
+        };
+        assert_eq!([Kind::Merge, Kind::Import].map(from_index), [Some(7), None]);
+    }
+}

@@ -319,3 +319,17 @@ impl Execution<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_entry_writes_no_more_keys_or_bytes_than_any_other_step() {
+        let part = MergePart { deferred: vec!["k".into()], ..MergePart::default() };
+        let one = Merge { step_rows: 1, parts: vec![part.clone()], ..Merge::default() };
+        assert!(!one.defers_too_much());
+        assert!(Merge { parts: vec![part.clone(), part], ..one.clone() }.defers_too_much());
+        assert!(Merge { deferred_bytes: one.budget().bytes + 1, ..one }.defers_too_much());
+    }
+}

@@ -281,3 +281,38 @@ pub fn is_changed_since(
         || layer.changes.trimmed_to > index
         || staging::next_change(view, layer_id, &layer, index + 1)?.is_some())
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::state::testing::*;
+
+    #[test]
+    fn collections_are_paired_by_their_origin_and_new_ones_are_additions() {
+        let mut replica = Replica::with_collection();
+        replica.run(Command::clone_namespace(name("default"), name("lab"), Moment::Now)).unwrap();
+        replica.run(rename("lab/c", "lab/renamed")).unwrap();
+        replica.run(create_with_history("lab/c2", 0)).unwrap();
+        let of = |direction| {
+            Branch::of(&replica.view(), &"lab".parse().unwrap(), direction, replica.state.applied())
+                .unwrap()
+        };
+        let Branch { pairs, additions } = of(Direction::Merge);
+        assert_eq!(
+            [&pairs[0].clone.name, &pairs[0].source.name],
+            [&collection("lab/renamed"), &collection("c")]
+        );
+        assert_eq!(additions[0].name, collection("lab/c2"));
+        assert!(of(Direction::Update).additions.is_empty());
+    }
+
+    #[test]
+    fn a_change_is_known_after_it_has_left_the_history() {
+        let mut replica = Replica::with_history(0);
+        let (version, id) = (replica.put("k", "v"), replica.layer_of("c"));
+        replica.run_steps_after(60_000);
+        let is_changed = |since| is_changed_since(&replica.view(), id, since).unwrap();
+        assert_eq!([version - 1, version].map(is_changed), [true, false]);
+    }
+}

@@ -229,3 +229,17 @@ fn message(difference: Difference, times: [CommitTime; 2], keys_only: bool) -> v
     let (from, to) = (record(ours, times[0]), record(theirs, times[1]));
     v1::Difference { key, from, to, conflict: is_conflict }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_keeps_both_sides_and_is_refused_without_the_second() {
+        let cursor = Position { ids: [0, 2], indexes: [3, 4], key: "k".into() }.encode();
+        let Position { ids, indexes, key } = Position::decode(&cursor).unwrap();
+        assert_eq!((ids, indexes, key), ([0, 2], [3, 4], "k".into()));
+        assert!(Position::decode(&cursor.slice(..PageCursor::HEADER_BYTES)).is_err());
+    }
+}

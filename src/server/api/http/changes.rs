@@ -31,8 +31,9 @@ pub(super) struct MergeQuery {
     on_conflict: Option<Side>,
     /// Merge JSON objects field by field. A chosen side then decides only the fields that both have changed.
     by_field: bool,
-    /// Why, and who, for the log.
+    /// Why, for the log.
     message: String,
+    /// Who, if the name of the client does not say it.
     author: String,
 }
 
@@ -121,9 +122,10 @@ pub(super) struct ResetQuery {
     /// Only keys that begin with this.
     #[serde(default)]
     prefix: String,
-    /// Why, and who, for the log.
+    /// Why, for the log.
     #[serde(default)]
     message: String,
+    /// Who, if the name of the client does not say it.
     #[serde(default)]
     author: String,
 }

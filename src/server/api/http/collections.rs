@@ -300,9 +300,10 @@ pub(super) async fn list_tags(call: Call, _: NoQuery, (): ()) -> Handled<Json<Ta
 pub(super) struct TagQuery {
     /// Tag an earlier moment: a log index, a time, `-10m`, or another tag.
     at: Option<String>,
-    /// Why, and who, for the log.
+    /// Why, for the log.
     #[serde(default)]
     message: String,
+    /// Who, if the name of the client does not say it.
     #[serde(default)]
     author: String,
 }
