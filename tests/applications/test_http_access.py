@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from support import Http, command, events, new_client, wait_for
+from support import Http, command, events, new_client, unique, wait_for
 
 import ratoon.dev
 
@@ -56,7 +56,7 @@ ROUTES = {
     "namespaceDiffStat": ("read", "GET /v1/diffstat/N?from=N"),
     "patch": ("read", "GET /v1/patch/N/trial/k?from=N/items"),
     "merge": ("own", "POST /v1/merge/N/trial"),
-    "mergeNamespace": ("own", "POST /v1/merge/N?into=default"),
+    "mergeNamespace": ("admin", "POST /v1/merge/N?into=default"),
     "reset": ("own", "POST /v1/reset/N/items?at=none"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
@@ -87,7 +87,9 @@ def test_the_matrix_has_every_route(admin):
 
 
 @pytest.mark.parametrize("grant", PERMITS)
-def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, items, grant):
+def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, grant):
+    db = db.clone(unique("clone"))  # Only clones can expire.
+    items = db["items"]
     items["k"] = {}
     items.clone("trial")
     _, caller = new_client(ratoon_cluster, grant.replace("N", db.namespace))
