@@ -15,7 +15,14 @@ from support import DEADLINE_SECONDS, PROGRAM, Http, command, new_client, unique
 import ratoon.dev
 
 MIB = 1 << 20
-REPORT_VIOLATIONS = "addEventListener('securitypolicyviolation', (event) => reportViolation(event.violatedDirective))"
+# Reports what the security policy has blocked, and any text that JavaScript has made of a missing value.
+REPORT_VIOLATIONS = """
+addEventListener("securitypolicyviolation", (event) => reportViolation(event.violatedDirective));
+new MutationObserver(() => {
+    const found = document.body?.textContent.match(/.{0,40}(undefined|NaN|\\[object Object]).{0,40}/);
+    if (found) reportViolation(found[0]);
+}).observe(document, { childList: true, characterData: true, subtree: true });
+"""
 
 expect.set_options(timeout=DEADLINE_SECONDS * 1000)
 
@@ -303,3 +310,19 @@ def test_a_page_names_the_right_that_a_token_lacks(page, ratoon_cluster, collect
     expect(rows(page, "Nodes").first).to_be_visible()
     open_collection(page, collection, listed_in="Space")
     expect(page.locator("main")).to_contain_text(f"lacks the grant {grant}")
+
+
+def test_a_review_shows_a_summary_and_the_changes_within_a_record_and_the_log_shows_the_merge(page, admin, items):
+    items["eu/1"] = {"name": "Ada", "price": 1}
+    clone = items.clone("review")
+    clone.patch("eu/1", {"price": 2})
+    clone["us/1"] = {"name": "<b>Grace</b>"}
+    sign_in(page, admin)
+    page.goto(f"{admin.url}/console/#/collection?name={clone.name}&tab=diff")
+    expect(rows(page, "Summary")).to_have_count(3)
+    page.get_by_text("Changes", exact=True).click()
+    expect(page.locator("pre ins")).to_have_text("+/price: 2")
+    clone.merge(message="<i>Raise the price</i>", author="Ada")
+    page.goto(f"{admin.url}/console/#/collection?name={items.name}&tab=log")
+    expect(rows(page, "Log")).to_contain_text(["<i>Raise the price</i>"])
+    expect(rows(page, "Log")).to_contain_text([f"from {clone.name}@"])

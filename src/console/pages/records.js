@@ -118,7 +118,7 @@ async function logTab({ name, before }) {
     if (page.entries.length === 0) return empty("No tags, merges or imports yet. Single writes are not in the log.");
     const what = ({ kind, tag, from, from_index, changed }) => (kind === "tag" ? ["tag ", h("span.data", tag)] : [
         `${kind}: ${format.count(changed, "record")}`,
-        from && detail(`from ${from.namespace}/${from.name}@${from_index}`),
+        from && detail(`from ${from}@${from_index}`),
     ]);
     const undo = ({ undo_index, undo_unix_ms }) => undo_index && [
         link("collection", { name, at: undo_index }, `@${undo_index}`), detail(`until ${format.time(undo_unix_ms)}`),
