@@ -4,6 +4,9 @@
 //! too many nodes have moved. Nodes therefore also tell each other their addresses, and pass on those
 //! of others. Each node numbers its own addresses, and the highest version is the newest. An address
 //! is only a hint where to connect: the certificate proves which node answers there.
+//!
+//! A node forgets the versions that have not reached the list when it restarts, and may use them again.
+//! So a move that the list records replaces whatever was only heard.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +26,17 @@ struct Known {
     /// The newest node that the replicated list has contained. Ids are assigned in order, so a node
     /// that has a lower id and is not in the list was removed.
     last_enrolled: NodeId,
+    /// The replicated list as it was last taken.
+    listed: BTreeMap<NodeId, Addresses>,
+}
+
+impl Known {
+    /// Whether an entry of the replicated list replaces what is known, even without a higher version.
+    fn yields_to(&self, node: &Node) -> bool {
+        let Some(known) = self.newest.get(&node.id) else { return false };
+        let has_moved = self.listed.get(&node.id).is_some_and(|before| *before != node.addresses);
+        has_moved || known.version == node.addresses.version
+    }
 }
 
 impl AddressBook {
@@ -30,8 +44,8 @@ impl AddressBook {
     /// node learned of when it enrolled.
     pub fn new(node: NodeId, own: Addresses, nodes: &[Node]) -> Self {
         let newest = BTreeMap::from([(node, own)]);
-        let book =
-            AddressBook { node, known: Mutex::new(Known { newest, last_enrolled: NodeId(0) }) };
+        let known = Known { newest, last_enrolled: NodeId(0), listed: BTreeMap::new() };
+        let book = AddressBook { node, known: Mutex::new(known) };
         book.merge(nodes.iter().map(|node| (node.id, node.addresses.clone())));
         book
     }
@@ -62,6 +76,12 @@ impl AddressBook {
         let Some(last) = nodes.iter().map(|node| node.id).max() else { return Vec::new() };
         self.merge(nodes.iter().map(|node| (node.id, node.addresses.clone())));
         let mut known = self.lock();
+        for other in nodes.iter().filter(|node| node.id != self.node) {
+            if known.yields_to(other) {
+                known.newest.insert(other.id, other.addresses.clone());
+            }
+        }
+        known.listed = nodes.iter().map(|node| (node.id, node.addresses.clone())).collect();
         known.last_enrolled = known.last_enrolled.max(last);
         let last_enrolled = known.last_enrolled;
         let is_removed = |node: &NodeId| {
@@ -164,6 +184,23 @@ mod tests {
             book.set_nodes(&[node(ONE, "one", 0), node(TWO, "old", 0)]);
             assert_eq!(raft_of(&book, TWO).as_deref(), Some("new:1"), "{order:?}");
         }
+    }
+
+    #[test]
+    fn a_move_in_the_list_replaces_an_address_whose_version_its_node_has_forgotten() {
+        let list = |host, version| [node(ONE, "one", 0), node(TWO, host, version)];
+        for heard_version in [6, 7] {
+            let book = AddressBook::new(ONE, at("one", 0), &[]);
+            book.set_nodes(&list("first", 5));
+            book.merge([(TWO, at("second", heard_version))]);
+            book.set_nodes(&list("first", 5));
+            assert_eq!(raft_of(&book, TWO).as_deref(), Some("second:1"));
+            book.set_nodes(&list("third", 6));
+            assert_eq!(raft_of(&book, TWO).as_deref(), Some("third:1"));
+        }
+        let joining = AddressBook::new(ONE, at("one", 0), &list("second", 6));
+        joining.set_nodes(&list("third", 6));
+        assert_eq!(raft_of(&joining, TWO).as_deref(), Some("third:1"));
     }
 
     #[test]
