@@ -235,7 +235,8 @@ fn delete_incomplete_files(world: &mut World, site: Site) -> Result<()> {
     Ok(())
 }
 
-/// The new indexes are above all old ones, and a version that both clusters show has the same value in both.
+/// The new indexes are above all old ones, no record keeps a version that was not known to be committed, and a
+/// version that both clusters show has the same value in both.
 fn versions_mean_one_thing(old: &Cluster, new: &Cluster) -> Result<()> {
     let (old, epoch) = (old.reference(), new.reference().first_index());
     ensure!(
@@ -244,6 +245,15 @@ fn versions_mean_one_thing(old: &Cluster, new: &Cluster) -> Result<()> {
         old.index()
     );
     let first = new.reference().first();
+    // The old cluster rarely writes the same key at the same index, but it could have at any of these.
+    let uncommitted = epochs::last_common_index(&*first)? + 1..epoch;
+    for (collection, record) in mirror::records(&*first, SOURCE)? {
+        let version = record.version;
+        ensure!(
+            !uncommitted.contains(&version),
+            "{collection} keeps the version {version}, which the old cluster may issue, too"
+        );
+    }
     for namespace in [SOURCE, "default"] {
         for (collection, record) in mirror::records(&*first, namespace)? {
             let Some(entry) = old.entry(record.version) else { continue };
