@@ -32,6 +32,7 @@ SECONDS ?= 60
 
 # Use nextest if it is installed.
 TEST := $(shell $(CARGO) nextest --version >/dev/null 2>&1 && echo 'nextest run' || echo test)
+FOR_TESTS := OUTER_RUSTC_WRAPPER="$(RUSTC_WRAPPER)" RUSTC_WRAPPER="$(CURDIR)/.ci/rustc-for-tests"
 
 .PHONY: help
 help: ## List the targets.
@@ -62,9 +63,13 @@ demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='
 	$(BUILD) --bin ratoon --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" --scenario demo --picture "$(PICTURE)" $(ARGS)
 
+.PHONY: test-programs
+test-programs: prepare
+	$(FOR_TESTS) $(CARGO) test $(FLAGS) --tests --no-run
+
 .PHONY: test
 test: prepare ## Run all tests, or some: ARGS='transfer::receiver'.
-	PROPTEST_DISABLE_FAILURE_PERSISTENCE=true $(CARGO) $(TEST) $(FLAGS) --no-fail-fast $(ARGS)
+	PROPTEST_DISABLE_FAILURE_PERSISTENCE=true $(FOR_TESTS) $(CARGO) $(TEST) $(FLAGS) --no-fail-fast $(ARGS)
 	$(CARGO) test $(FLAGS) --doc $(ARGS)
 
 # `verify` never writes to the tree; `fix` does.

@@ -281,8 +281,11 @@ fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator
         std::fs::write(state_directory(&cluster, number).join("CURRENT"), "rot").unwrap();
         cluster.launch(number);
     }
-    cluster.wait_for("the alarm", |it| {
-        it.script("ratoon status").stdout.contains("CRITICAL repair_failing").then_some(())
+    // An attempt may first fail for lack of a leader. That failure ends with the next attempt.
+    cluster.wait_for("the alarm", |cluster| {
+        let status = cluster.script("ratoon status").stdout;
+        let mut alarms = status.lines().filter(|line| line.contains("CRITICAL repair_failing"));
+        alarms.any(|line| line.contains("no majority agrees")).then_some(())
     });
     assert_eq!(cluster.ok(&["status"])["nodes"].as_array().unwrap().len(), 3);
     assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());

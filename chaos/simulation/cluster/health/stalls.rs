@@ -175,14 +175,22 @@ impl Run {
         progress
     }
 
-    /// What has not progressed since `before`. Without writes nothing does, and they are the cause to name.
-    fn stalled(&self, site: Site, before: &BTreeMap<Activity, u64>) -> Vec<Activity> {
-        let mut progress = self.progress(site);
-        progress.retain(|activity, now| before.get(activity) == Some(now));
-        if progress.contains_key(&Activity::Writes) {
-            return vec![Activity::Writes];
+    /// Lets a second pass, and keeps the activities that still have their numbers. Comparing only the first
+    /// and the last would not do: a node that is down at both moments may have run in between.
+    fn watch_a_second(&mut self, unchanged: &mut [BTreeMap<Activity, u64>; 2]) {
+        self.pass(1);
+        for (site, unchanged) in unchanged.iter_mut().enumerate() {
+            let progress = self.progress(site);
+            unchanged.retain(|activity, before| progress.get(activity) == Some(before));
         }
-        progress.into_keys().collect()
+    }
+}
+
+/// Without writes nothing progresses, and they are the cause to name.
+fn stalled(unchanged: &BTreeMap<Activity, u64>) -> Vec<Activity> {
+    match unchanged.contains_key(&Activity::Writes) {
+        true => vec![Activity::Writes],
+        false => unchanged.keys().cloned().collect(),
     }
 }
 
@@ -192,11 +200,11 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
     for seed in 1..=SEEDS {
         let mut run = Run::with_frozen_faults(seed);
         run.pass(SETTLE_SECONDS);
-        let before = [0, 1].map(|site| run.progress(site));
-        run.pass(STALL_SECONDS - WATCH_SECONDS);
+        let mut unchanged = [0, 1].map(|site| run.progress(site));
+        (0..STALL_SECONDS - WATCH_SECONDS).for_each(|_| run.watch_a_second(&mut unchanged));
         let mut reported = [Vec::new(), Vec::new()];
         for _ in 0..WATCH_SECONDS {
-            run.pass(1);
+            run.watch_a_second(&mut unchanged);
             for (cluster, conditions) in run.world.clusters.iter().zip(&mut reported) {
                 let nodes = cluster.responsive_nodes().into_iter();
                 conditions.extend(nodes.flat_map(|node| cluster.conditions(node)));
@@ -208,12 +216,14 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
                 continue;
             }
             let conditions = &reported[site];
-            for activity in run.stalled(site, &before[site]) {
+            for activity in stalled(&unchanged[site]) {
                 seen.insert(activity.kind());
                 if !conditions.iter().any(|condition| activity.is_named_by(condition)) {
                     let messages: BTreeSet<_> =
                         conditions.iter().map(|found| &found.message).collect();
                     unnamed.push(format!("seed {seed}, site {site}: {activity:?}; {messages:?}"));
+                    let nodes = cluster.responsive_nodes().into_iter();
+                    unnamed.extend(nodes.map(|node| format!("  {:?}", cluster.node_status(node))));
                 }
             }
         }

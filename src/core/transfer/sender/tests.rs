@@ -196,15 +196,12 @@ fn script_suspect() {
 #[test]
 fn network_faults_leak_no_slot() {
     // tikv #11157, #11341: admission counters leak on network faults.
+    let mut script = Script::new();
+    let Content { id: snapshot, manifest, encoded, .. } = script.contents[0].1.clone();
+    let opened = Arc::new(OpenSnapshot { manifest, encoded });
     for seed in 0..200 {
-        let mut script = Script::new();
+        (script.sender, script.now_ms) = (Sender::new(SenderOptions::default()), 0);
         let mut random = Random::new(seed);
-        let open = || {
-            let content = &Script::new().contents[0].1;
-            (content.id, content.manifest.clone(), content.encoded.clone())
-        };
-        let (snapshot, manifest, encoded) = open();
-        let opened = Arc::new(OpenSnapshot { manifest, encoded });
         for step in 1..200_u64 {
             let [connection, stream] = [random.below(8), random.below(40)];
             let part = 0;
