@@ -199,6 +199,8 @@ figures! {
     Rare changes_denied "changes by dropped clients",
     /// Attempts to connect to a node at an address that it has left.
     Rare redials "dialled an old address",
+    /// Calls in which a node has forwarded several commands.
+    Rare forwarded_groups "forwarded groups",
     /// Messages dropped by a full link.
     Rare congestion_drops "dropped by full links",
     /// Clusters that reached seven members.

@@ -309,6 +309,10 @@ pub const UNCOMMITTED_BYTES_MAX: u64 = 128 * MIB as u64;
 pub const COMMITTED_BYTES_PER_READY_MAX: u64 = 16 * MIB as u64;
 /// Total size of the client requests on one node that wait for a leader or for its answer.
 pub const REQUESTS_WAITING_BYTES_MAX: usize = 128 * MIB;
+/// Commands that a node forwards to the leader in one call, and their total size. A larger command has a
+/// call of its own.
+pub const FORWARDED_COMMANDS_MAX: usize = 128;
+pub const FORWARDED_BYTES_MAX: usize = 256 * KIB;
 /// Inputs waiting for the raft thread.
 pub const RAFT_QUEUE_MAX: usize = 4096;
 /// Client proposals waiting for their result on one node.

@@ -314,7 +314,11 @@ impl Cluster {
                         self.respond(caller, attempt, Response::Lost);
                     }
                 }
-                Origin::Peer { .. } | Origin::Membership | Origin::Operator | Origin::Job(_) => {}
+                Origin::Peer { .. }
+                | Origin::Group(..)
+                | Origin::Membership
+                | Origin::Operator
+                | Origin::Job(_) => {}
             }
         }
         Ok(())

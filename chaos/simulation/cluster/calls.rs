@@ -1,10 +1,13 @@
 //! Calls between nodes, and the handling of received messages.
 
+use std::sync::Arc;
+
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ratoon_core::codec::peer::{decode_envelope, encode_call};
 use ratoon_core::proto::internal::v1::{PeerRequest, peer_request, peer_response};
-use ratoon_core::raft::{Answer, Input};
+use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::calls::{self, Call, Known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
 use ratoon_core::replica::{Question, frames};
@@ -24,6 +27,8 @@ pub enum Origin {
     Caller(Caller, u64),
     /// A peer's call.
     Peer { from: NodeId, call: u64 },
+    /// The command at this position in a peer's call.
+    Group(Arc<Group>, usize),
     /// The node's maintenance of its own membership.
     Membership,
     /// The operator's maintenance. The operator ignores the answer.
@@ -32,7 +37,53 @@ pub enum Origin {
     Job(Reply<Answer>),
 }
 
+/// A peer's call with several commands.
+#[derive(Debug)]
+pub struct Group {
+    from: NodeId,
+    call: u64,
+    /// None: the command has no result yet.
+    results: Mutex<Vec<Option<Result<Answer, Failure>>>>,
+}
+
 impl Cluster {
+    fn take_commands(
+        &mut self,
+        node: NodeId,
+        (from, call): (NodeId, u64),
+        commands: Vec<Result<ClientRequest, Failure>>,
+    ) {
+        self.figures.forwarded_groups += 1;
+        let group = Arc::new(Group { from, call, results: Mutex::new(vec![None; commands.len()]) });
+        for (position, command) in commands.into_iter().enumerate() {
+            match command {
+                Ok(request) => {
+                    let origin = Origin::Group(group.clone(), position);
+                    let process = self.machine_mut(node).alive();
+                    let request_id = process.add_request(origin, Ask::Request(request.clone()));
+                    self.report(node, Input::Client { request_id, request, forwarded: true });
+                }
+                Err(failure) => self.answer_in_group(node, &group, position, Err(failure)),
+            }
+        }
+    }
+
+    /// Answers the call once all its commands have a result.
+    pub(super) fn answer_in_group(
+        &mut self,
+        node: NodeId,
+        group: &Group,
+        position: usize,
+        result: Result<Answer, Failure>,
+    ) {
+        let mut results = group.results.lock();
+        results[position] = Some(result);
+        if let Some(results) = results.iter().cloned().collect() {
+            let response = calls::encode_results(results);
+            self.send_on_stream(node, group.from, Packet::Reply { call: group.call, response });
+        }
+    }
+
     /// A node receives a caller's request.
     pub(super) fn arrive(
         &mut self,
@@ -174,9 +225,8 @@ impl Cluster {
         let Some((to, on_behalf)) = process.calls.remove(&call) else { return };
         let response = response.and_then(|bytes| calls::decode_response(to, bytes));
         match on_behalf {
-            CallFor::Client(request_id, request) => {
-                let result = calls::forwarded(to, &request, response);
-                self.report(node, Input::Forwarded { request_id, result });
+            CallFor::Clients(forwarding) => {
+                forwarding.finish(response).into_iter().for_each(|input| self.report(node, input));
             }
             CallFor::Scrub(reply) => drop(reply.send(response.and_then(calls::scrub_answer))),
             CallFor::Membership => {
@@ -221,6 +271,10 @@ impl Cluster {
                         let process = self.machine_mut(to).alive();
                         let request_id = process.add_request(Origin::Peer { from, call }, ask);
                         self.report(to, Input::Client { request_id, request, forwarded });
+                        return Ok(());
+                    }
+                    Ok(Call::Commands(commands)) => {
+                        self.take_commands(to, (from, call), commands);
                         return Ok(());
                     }
                     Ok(Call::Addresses(known)) => self.answer_exchange(to, from, known).map(Some),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ratoon_core::admin::{CertificateCache, Issued};
 use ratoon_core::integrity::ScrubAnswer;
 use ratoon_core::manifest::Manifest;
-use ratoon_core::raft::{ClientRequest, Condition, Core, Input, Offer, RequestId};
-use ratoon_core::replica::calls::Known;
+use ratoon_core::raft::{Condition, Core, Input, Offer, RequestId};
+use ratoon_core::replica::calls::{Forwarding, Known};
 use ratoon_core::replica::{
     AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, SeedKeeper, Snapshots,
     Task,
@@ -149,8 +149,8 @@ pub struct Waiting {
 
 /// What the response to a call is for.
 pub enum CallFor {
-    /// A client request that this node has forwarded.
-    Client(RequestId, ClientRequest),
+    /// Requests that this node has forwarded.
+    Clients(Forwarding),
     /// This node's maintenance of its own membership.
     Membership,
     Scrub(Reply<ScrubAnswer>),

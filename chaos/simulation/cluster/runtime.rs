@@ -3,9 +3,7 @@
 use anyhow::{Result, bail};
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::raft::{
-    Answer, ClientRequest, Core, Input, LogWrite, Output, RaftStatus, RequestId,
-};
+use ratoon_core::raft::{Answer, Core, Input, LogWrite, Output, RaftStatus, RequestId};
 use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task, calls};
 use ratoon_core::state::read;
@@ -282,6 +280,7 @@ impl Cluster {
                     Packet::Reply { call, response: calls::encode_result(result) },
                 );
             }
+            Origin::Group(group, position) => self.answer_in_group(node, &group, position, result),
             Origin::Membership => self.membership_answered(node, Some(result.map(|_| ()))),
             Origin::Job(reply) => self.answer_job(reply, result),
             Origin::Operator => {}
@@ -383,10 +382,10 @@ impl Runtime for SimulatedRuntime<'_> {
         Ok(())
     }
 
-    fn forward(&mut self, to: NodeId, request_id: RequestId, request: ClientRequest) -> Result<()> {
-        let bytes = calls::encode_request(&request);
+    fn forward(&mut self, forwarding: calls::Forwarding) -> Result<()> {
+        let (leader, bytes) = (forwarding.leader, forwarding.encode());
         let limit_ms = self.cluster.settings.request_timeout_ms;
-        self.cluster.call(self.node, to, bytes, limit_ms, CallFor::Client(request_id, request));
+        self.cluster.call(self.node, leader, bytes, limit_ms, CallFor::Clients(forwarding));
         Ok(())
     }
 

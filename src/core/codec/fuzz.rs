@@ -217,6 +217,10 @@ fn calls() {
     let membership = wire::MembershipCall { kind: 2, node: 3, client: "a".into() };
     let bodies = [
         ("propose", Body::Propose(propose)),
+        (
+            "propose-group",
+            Body::ProposeGroup(wire::ProposeGroupCall { requests: vec!["a".into(), "b".into()] }),
+        ),
         ("membership", Body::Membership(membership)),
         ("status", Body::Status(wire::StatusCall {})),
         ("digest", Body::Digest(wire::DigestCall { index: 9 })),

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::DecodeError;
-use crate::limits::{EMBEDDED_BYTES_MAX, KNOWN_NODES_MAX, MANIFEST_PARTS_MAX, MIB, NODES_MAX};
+use crate::limits::{
+    EMBEDDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KNOWN_NODES_MAX, MANIFEST_PARTS_MAX, MIB, NODES_MAX,
+};
 use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1::{Envelope, PeerRequest, PeerResponse};
 
@@ -24,6 +26,10 @@ const SCRUB_RANGES_PATH: [u32; 2] = [8, 4];
 const SCRUB_ANSWER_FIELD: u32 = 6;
 const SCRUB_LIST_FIELDS: [u32; 3] = [2, 3, 4];
 const SCRUB_ITEMS_MAX: usize = 1 << 16;
+/// A `ProposeGroupCall`, a `ProposeGroupAnswer`, and the list in each.
+const GROUP_CALL_FIELD: u32 = 9;
+const GROUP_ANSWER_FIELD: u32 = 7;
+const GROUP_LIST_FIELD: u32 = 1;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     Bytes::from(envelope.encode_to_vec())
@@ -51,6 +57,7 @@ pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
     const WHAT: &str = "call";
     bound(WHAT, &bytes, &ADDRESSES_FIELDS[..1], NODES_FIELD, KNOWN_NODES_MAX)?;
     bound(WHAT, &bytes, &SCRUB_RANGES_PATH, 1, SCRUB_ITEMS_MAX)?;
+    bound(WHAT, &bytes, &[GROUP_CALL_FIELD], GROUP_LIST_FIELD, FORWARDED_COMMANDS_MAX)?;
     PeerRequest::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 
@@ -67,6 +74,7 @@ pub fn decode_answer(bytes: Bytes) -> Result<PeerResponse, DecodeError> {
     for list in SCRUB_LIST_FIELDS {
         bound(WHAT, &bytes, &[SCRUB_ANSWER_FIELD], list, SCRUB_ITEMS_MAX)?;
     }
+    bound(WHAT, &bytes, &[GROUP_ANSWER_FIELD], GROUP_LIST_FIELD, FORWARDED_COMMANDS_MAX)?;
     PeerResponse::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 

@@ -1,8 +1,9 @@
 //! State that all parts of the core share: raft-rs, configuration, time, and the list of outputs.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
-use raft::eraftpb::Message;
+use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use slog::Logger;
 
@@ -124,14 +125,28 @@ impl Context {
 
     /// Appends an encoded request to the log and returns its index.
     pub fn propose(&mut self, request: &[u8]) -> Result<Index, Failure> {
-        if request.len() > REQUEST_BYTES_MAX {
-            let message = format!("the command has {} bytes", request.len());
-            return Err(Failure::new(Code::BatchTooLarge, message)
-                .hint(format!("the limit is {REQUEST_BYTES_MAX}")));
-        }
-        let entry = codec::encode_entry(self.clock.stamp(self.now), request);
-        let proposed = self.raw.propose(Vec::new(), entry.to_vec());
-        self.proposed_index(proposed)
+        check_size(request)?;
+        self.propose_all(&[request]).map(|indexes| *indexes.end())
+    }
+
+    /// Appends all of these encoded requests to the log, or none, and returns their indexes. There must
+    /// be at least one, and each must have passed `check_size`.
+    pub fn propose_all(
+        &mut self,
+        requests: &[impl AsRef<[u8]>],
+    ) -> Result<RangeInclusive<Index>, Failure> {
+        let time_ms = self.clock.stamp(self.now);
+        let entries = requests.iter().map(|request| Entry {
+            data: codec::encode_entry(time_ms, request.as_ref()),
+            ..Entry::default()
+        });
+        let mut proposal = Message::default();
+        proposal.set_msg_type(MessageType::MsgPropose);
+        proposal.from = self.raw.raft.id;
+        proposal.set_entries(entries.collect());
+        let first = self.raw.raft.raft_log.last_index() + 1;
+        let proposed = self.raw.raft.step(proposal);
+        Ok(first..=self.proposed_index(proposed)?)
     }
 
     /// An entry with this index and term is committed. A leader tells that with its messages, but a
@@ -179,6 +194,16 @@ impl Context {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, 0);
     }
+}
+
+/// Refuses an encoded request that does not fit into an entry.
+pub(super) fn check_size(request: &[u8]) -> Result<(), Failure> {
+    if request.len() > REQUEST_BYTES_MAX {
+        let message = format!("the command has {} bytes", request.len());
+        return Err(Failure::new(Code::BatchTooLarge, message)
+            .hint(format!("the limit is {REQUEST_BYTES_MAX}")));
+    }
+    Ok(())
 }
 
 /// The request was not executed.

@@ -23,7 +23,7 @@ use super::log_view::{LogView, unless_the_log_fails};
 use super::log_writes::LogWrites;
 use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
-use super::proposals::Proposals;
+use super::proposals::{Parked, Proposals};
 use super::reads::Reads;
 use super::snapshot_build::SnapshotBuild;
 use super::snapshot_progress::SnapshotProgress;
@@ -251,8 +251,10 @@ impl Core {
         }
         self.draw_election_timeout();
         self.keep_time();
+        // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
+        // leader cannot date an entry before it knows the clock of the state.
         if self.cx.has_time() && !self.writes.is_busy() {
-            self.retry_parked();
+            self.propose_parked();
         }
         loop {
             self.reads.issue(&mut self.cx);
@@ -326,36 +328,41 @@ impl Core {
         request: ClientRequest,
         forwarded: bool,
     ) {
+        if let Some(request) = self.refuse_or_forward(request_id, request, forwarded) {
+            self.execute(request_id, request, forwarded);
+        }
+    }
+
+    /// Returns the request if this node is to execute it.
+    fn refuse_or_forward(
+        &mut self,
+        request_id: RequestId,
+        request: ClientRequest,
+        forwarded: bool,
+    ) -> Option<ClientRequest> {
         let cx = &mut self.cx;
-        if let Err(failure) = cx.condition.admit_client()
-            && !helps_repair(&request)
-        {
-            return cx.answer(request_id, Err(failure));
-        }
         let is_local = matches!(request, ClientRequest::CompactLog | ClientRequest::BuildSnapshot);
-        if !is_local && !self.install.is_idle() {
-            return cx.answer(request_id, Err(installing()));
-        }
-        if !is_local && !cx.leads() {
-            return match forwarded {
-                true => cx.answer(request_id, Err(unavailable("the node is no longer the leader"))),
-                false => self.proposals.forward(cx, request_id, request),
-            };
-        }
-        match request {
-            // Requests that arrive during a log write go into the next write: larger groups are
-            // cheaper. A new leader cannot date an entry before it knows the clock of the state.
-            ClientRequest::Propose(_) | ClientRequest::ProposeData(_)
-                if self.writes.is_busy() || !cx.has_time() =>
-            {
-                self.proposals.park(cx, request_id, request, forwarded)
+        let failure = match cx.condition.admit_client() {
+            Err(failure) if !helps_repair(&request) => failure,
+            _ if is_local => return Some(request),
+            _ if !self.install.is_idle() => installing(),
+            _ if cx.leads() => return Some(request),
+            _ if forwarded => unavailable("the node is no longer the leader"),
+            _ => {
+                self.proposals.forward(cx, request_id, request);
+                return None;
             }
-            ClientRequest::Propose(command) => self.proposals.propose(cx, request_id, &command),
-            ClientRequest::ProposeData(command) => {
-                match self.disk.accept(cx, &self.membership, command.len()) {
-                    Ok(()) => self.proposals.propose(cx, request_id, &command),
-                    Err(failure) => cx.answer(request_id, Err(failure)),
-                }
+        };
+        cx.answer(request_id, Err(failure));
+        None
+    }
+
+    fn execute(&mut self, request_id: RequestId, request: ClientRequest, forwarded: bool) {
+        let cx = &mut self.cx;
+        match request {
+            // See `propose_parked`.
+            ClientRequest::Propose(_) | ClientRequest::ProposeData(_) => {
+                self.proposals.park(cx, request_id, request, forwarded)
             }
             ClientRequest::Membership(change, client) => {
                 match self.membership.propose(cx, change, client) {
@@ -373,6 +380,25 @@ impl Core {
             ClientRequest::CompactLog => self.compaction.request(cx, request_id),
             ClientRequest::BuildSnapshot => self.build.request(cx, request_id),
         }
+    }
+
+    /// Proposes all commands that have arrived since the last write to the log began.
+    fn propose_parked(&mut self) {
+        let mut commands = Vec::new();
+        for Parked { request_id, request, forwarded, .. } in self.proposals.take_parked() {
+            match self.refuse_or_forward(request_id, request, forwarded) {
+                None => {}
+                Some(ClientRequest::Propose(command)) => commands.push((request_id, command)),
+                Some(ClientRequest::ProposeData(command)) => {
+                    match self.disk.accept(&self.cx, &self.membership, command.len()) {
+                        Ok(()) => commands.push((request_id, command)),
+                        Err(failure) => self.cx.answer(request_id, Err(failure)),
+                    }
+                }
+                Some(other) => self.execute(request_id, other, forwarded),
+            }
+        }
+        self.proposals.propose(&mut self.cx, commands);
     }
 
     pub(super) fn retry_parked(&mut self) {

@@ -227,6 +227,16 @@ pub enum ClientRequest {
     BuildSnapshot,
 }
 
+impl ClientRequest {
+    /// The encoded request, if this one proposes a command.
+    pub fn command(&self) -> Option<&Bytes> {
+        match self {
+            ClientRequest::Propose(command) | ClientRequest::ProposeData(command) => Some(command),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum Answer {
     /// The command was applied at this index, with this reply.
@@ -291,8 +301,9 @@ pub enum Output {
         /// Return fewer entries if they exceed this, but at least one.
         max_bytes: u64,
     },
-    /// Forward a client's request to the leader; then `Input::Forwarded`.
-    Forward { to: NodeId, request_id: RequestId, request: ClientRequest },
+    /// Forward requests of clients to the leader in one call; then `Input::Forwarded` for each. If there
+    /// are several, all are commands.
+    Forward { to: NodeId, requests: Vec<(RequestId, ClientRequest)> },
     /// The result of a client's request.
     Answer { request_id: RequestId, result: Result<Answer, Failure> },
     /// A read may be served from the state applied up to `index`: it includes everything that was

@@ -2,24 +2,34 @@
 //! parked until a leader can take them.
 //!
 //! Each gets exactly one answer: its result, a refusal, or "outcome unknown".
+//!
+//! Commands that wait together travel together: to the leader in one call, and to each follower in one
+//! append. Each is still an entry of its own, and succeeds or fails alone. No command waits for others.
 
 use std::collections::BTreeMap;
 
-use super::context::{Context, outcome_unknown, unavailable};
+use bytes::Bytes;
+
+use super::context::{Context, check_size, outcome_unknown, unavailable};
 use super::{Answer, AppliedReply, ClientRequest, Output, RequestId};
-use crate::limits::{PROPOSALS_WAITING_MAX, REQUESTS_WAITING_BYTES_MAX};
+use crate::limits::{
+    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, PROPOSALS_WAITING_MAX,
+    REQUESTS_WAITING_BYTES_MAX,
+};
 use crate::types::{Code, Failure, Index, NodeId, Term};
 
 /// How long a replaced leader may still answer. If it has handed over its leadership, its answers are
 /// already under way, and they tell the client more than "outcome unknown".
 const REPLACED_LEADER_MS: u64 = 100;
+/// What an entry adds to its command in an append: index, term, time and framing.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Proposals {
     /// Appended to the log by this node as leader, by index.
     proposed: BTreeMap<Index, Proposed>,
     forwarded: BTreeMap<RequestId, Forwarded>,
-    /// Received while no leader was known, or while this leader was writing its log; oldest first.
+    /// Waiting for a leader, or for the next write to the log of this leader; oldest first.
     parked: Vec<Parked>,
     /// Bytes of forwarded and parked requests. They are kept even if their clients disconnect.
     waiting_bytes: usize,
@@ -48,11 +58,26 @@ pub(super) struct Parked {
     deadline_ms: u64,
 }
 
+/// Commands that become one proposal to raft-rs.
+#[derive(Default)]
+struct Group {
+    request_ids: Vec<RequestId>,
+    commands: Vec<Bytes>,
+    bytes: usize,
+}
+
 fn bytes_of(request: &ClientRequest) -> usize {
-    match request {
-        ClientRequest::Propose(bytes) | ClientRequest::ProposeData(bytes) => bytes.len(),
-        _ => 0,
-    }
+    request.command().map_or(0, Bytes::len)
+}
+
+/// Whether a request may go to the leader in the same call as these. The call ends with its slowest
+/// request, so only commands share one.
+fn may_join(requests: &[(RequestId, ClientRequest)], request: &ClientRequest) -> bool {
+    let bytes: usize = requests.iter().map(|(_, earlier)| bytes_of(earlier)).sum();
+    request.command().is_some()
+        && requests.first().is_some_and(|(_, first)| first.command().is_some())
+        && requests.len() < FORWARDED_COMMANDS_MAX
+        && bytes + bytes_of(request) <= FORWARDED_BYTES_MAX
 }
 
 fn overloaded() -> Failure {
@@ -60,15 +85,50 @@ fn overloaded() -> Failure {
 }
 
 impl Proposals {
-    /// Proposes a command as leader.
-    pub fn propose(&mut self, cx: &mut Context, request_id: RequestId, command: &[u8]) {
-        if self.proposed.len() >= PROPOSALS_WAITING_MAX {
-            let failure = Failure::new(Code::Overloaded, "too many commands are in progress");
-            return cx.answer(request_id, Err(failure));
+    /// Proposes commands as leader, in order.
+    ///
+    /// raft-rs sends each follower one append for each proposal, and the rest only after an answer. So
+    /// a proposal has as many commands as fit into one append.
+    pub fn propose(&mut self, cx: &mut Context, commands: Vec<(RequestId, Bytes)>) {
+        let mut group = Group::default();
+        for (request_id, command) in commands {
+            if let Err(failure) = self.admit(&group, &command) {
+                cx.answer(request_id, Err(failure));
+                continue;
+            }
+            let bytes = command.len() + ENTRY_OVERHEAD_BYTES;
+            if group.bytes + bytes > APPEND_BYTES_MAX as usize {
+                self.propose_group(cx, std::mem::take(&mut group));
+            }
+            group.request_ids.push(request_id);
+            group.commands.push(command);
+            group.bytes += bytes;
         }
-        match cx.propose(command) {
-            Ok(index) => self.await_applied(cx, request_id, index),
-            Err(failure) => cx.answer(request_id, Err(failure)),
+        self.propose_group(cx, group);
+    }
+
+    fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
+        if self.proposed.len() + group.commands.len() >= PROPOSALS_WAITING_MAX {
+            return Err(Failure::new(Code::Overloaded, "too many commands are in progress"));
+        }
+        check_size(command)
+    }
+
+    fn propose_group(&mut self, cx: &mut Context, group: Group) {
+        if group.commands.is_empty() {
+            return;
+        }
+        match cx.propose_all(&group.commands) {
+            Ok(indexes) => {
+                for (request_id, index) in group.request_ids.into_iter().zip(indexes) {
+                    self.await_applied(cx, request_id, index);
+                }
+            }
+            Err(failure) => {
+                for request_id in group.request_ids {
+                    cx.answer(request_id, Err(failure.clone()));
+                }
+            }
         }
     }
 
@@ -100,7 +160,16 @@ impl Proposals {
         };
         self.forwarded.insert(request_id, Forwarded { to, successor, bytes, deadline_ms });
         self.waiting_bytes += bytes;
-        cx.outputs.push_back(Output::Forward { to, request_id, request });
+        match cx.outputs.back_mut() {
+            Some(Output::Forward { to: leader, requests })
+                if *leader == to && may_join(requests, &request) =>
+            {
+                requests.push((request_id, request));
+            }
+            _ => {
+                cx.outputs.push_back(Output::Forward { to, requests: vec![(request_id, request)] })
+            }
+        }
     }
 
     /// Keeps a request until a leader can propose it.

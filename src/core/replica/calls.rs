@@ -7,11 +7,11 @@ use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call}
 use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
     KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse, ProposeAnswer,
-    ProposeCall, ScrubAnswer, ScrubCall, TransferLeaderCall, membership_call, peer_request,
-    peer_response,
+    ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall, TransferLeaderCall,
+    membership_call, peer_request, peer_response,
 };
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
-use crate::raft::{Answer, ClientRequest};
+use crate::raft::{Answer, ClientRequest, Input, RequestId};
 use crate::state::{plan_request, stores_data};
 use crate::types::{
     Addresses, Code, Failure, Index, MembershipChange, Name, NodeId, Request, Term,
@@ -26,6 +26,8 @@ pub enum Call {
         /// Another node has already forwarded the request, so it must not be forwarded again.
         forwarded: bool,
     },
+    /// Forwarded commands for the raft core, or why this node refuses each. See `encode_results`.
+    Commands(Vec<Result<ClientRequest, Failure>>),
     Status,
     /// The content digest at an index.
     Digest(Index),
@@ -86,10 +88,10 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
         .ok_or_else(|| invalid("this release does not know a call of this kind".to_owned()))?;
     Ok(match body {
         Body::Propose(call) => {
-            // Refuse a request that this node cannot decode. If the request were committed, and
-            // only a newer release could decode it, this node would halt.
-            let stores_data = plan_request(call.request.clone())?.plan.stores_data();
-            Call::Client { request: proposal_of(call.request, stores_data), forwarded: true }
+            Call::Client { request: decode_command(call.request)?, forwarded: true }
+        }
+        Body::ProposeGroup(call) => {
+            Call::Commands(call.requests.into_iter().map(decode_command).collect())
         }
         Body::Membership(call) => {
             let node = NodeId(call.node);
@@ -115,6 +117,13 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
         Body::CancelTransfer(_) => Call::CancelTransfer,
         Body::Addresses(known) => Call::Addresses(decode_known(known)?),
     })
+}
+
+/// Refuses a request that this node cannot decode. If the request were committed, and only a newer
+/// release could decode it, this node would halt.
+fn decode_command(request: Bytes) -> Result<ClientRequest, Failure> {
+    let stores_data = plan_request(request.clone())?.plan.stores_data();
+    Ok(proposal_of(request, stores_data))
 }
 
 /// What nodes without a leader report to each other.
@@ -164,6 +173,12 @@ pub fn encode_result(result: Result<Answer, Failure>) -> Bytes {
     }))
 }
 
+/// Encodes the core's answers to `Call::Commands`, in the order of the commands.
+pub fn encode_results(results: Vec<Result<Answer, Failure>>) -> Bytes {
+    let responses = results.into_iter().map(encode_result).collect();
+    encode_response(Ok(Some(peer_response::Body::ProposeGroup(ProposeGroupAnswer { responses }))))
+}
+
 pub fn encode_response(result: Result<Option<peer_response::Body>, Failure>) -> Bytes {
     encode_answer(&match result {
         Ok(body) => PeerResponse { failure: None, body },
@@ -181,8 +196,49 @@ pub fn decode_response(to: NodeId, bytes: Bytes) -> Result<Option<peer_response:
     }
 }
 
+/// The call for `Output::Forward`.
+#[derive(Debug)]
+pub struct Forwarding {
+    pub leader: NodeId,
+    pub requests: Vec<(RequestId, ClientRequest)>,
+}
+
+impl Forwarding {
+    pub fn encode(&self) -> Bytes {
+        if let [(_, request)] = &self.requests[..] {
+            return encode_request(request);
+        }
+        let commands = self.requests.iter().map(|(_, request)| {
+            request.command().expect("the core forwards only commands together").clone()
+        });
+        let call = ProposeGroupCall { requests: commands.collect() };
+        encode_call(&PeerRequest { body: Some(peer_request::Body::ProposeGroup(call)) })
+    }
+
+    /// Takes the end of the call. Returns `Input::Forwarded` for each request.
+    pub fn finish(self, response: Result<Option<peer_response::Body>, Failure>) -> Vec<Input> {
+        let (leader, count) = (self.leader, self.requests.len());
+        let responses = match response {
+            response if count == 1 => vec![response],
+            Ok(Some(peer_response::Body::ProposeGroup(group)))
+                if group.responses.len() == count =>
+            {
+                group.responses.into_iter().map(|bytes| decode_response(leader, bytes)).collect()
+            }
+            // The outcome of each is unknown.
+            Ok(_) => vec![Ok(None); count],
+            Err(failure) => vec![Err(failure); count],
+        };
+        let inputs =
+            self.requests.into_iter().zip(responses).map(|((request_id, request), response)| {
+                Input::Forwarded { request_id, result: forwarded(leader, &request, response) }
+            });
+        inputs.collect()
+    }
+}
+
 /// The result of a client's request that was forwarded to `leader`.
-pub fn forwarded(
+fn forwarded(
     leader: NodeId,
     request: &ClientRequest,
     response: Result<Option<peer_response::Body>, Failure>,
@@ -214,5 +270,56 @@ pub fn scrub_answer(body: Option<peer_response::Body>) -> Result<ScrubAnswer, Fa
     match body {
         Some(peer_response::Body::Scrub(answer)) => Ok(answer),
         _ => Err(Failure::new(Code::Internal, "the node has answered without a result")),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::types::{Command, Reply};
+
+    const LEADER: NodeId = NodeId(1);
+
+    /// A valid command, a malformed one, and a valid one.
+    fn forwarding() -> Forwarding {
+        let valid = || proposal(&Request::from(Command::OPEN_SESSION));
+        let malformed = ClientRequest::Propose(Bytes::from_static(b"\xff"));
+        Forwarding { leader: LEADER, requests: vec![(7, valid()), (8, malformed), (9, valid())] }
+    }
+
+    /// For each request, its index or the code of its failure.
+    fn outcomes(response: Result<Bytes, Failure>) -> Vec<(RequestId, Result<Index, Code>)> {
+        let inputs = forwarding().finish(response.and_then(|bytes| decode_response(LEADER, bytes)));
+        let outcome = |input| match input {
+            Input::Forwarded { request_id, result: Ok(Answer::Applied(index, _)) } => {
+                (request_id, Ok(index))
+            }
+            Input::Forwarded { request_id, result: Err(failure) } => {
+                (request_id, Err(failure.code))
+            }
+            _ => panic!("not the result of a command"),
+        };
+        inputs.into_iter().map(outcome).collect()
+    }
+
+    #[test]
+    fn commands_in_one_call_succeed_or_fail_alone() {
+        let Ok(Call::Commands(commands)) = decode(forwarding().encode()) else { panic!() };
+        let results = commands.into_iter().zip(20..);
+        let results =
+            results.map(|(command, index)| command.map(|_| Answer::Applied(index, Reply::Done)));
+        assert_eq!(
+            outcomes(Ok(encode_results(results.collect()))),
+            [(7, Ok(20)), (8, Err(Code::InvalidArgument)), (9, Ok(22))]
+        );
+    }
+
+    #[test]
+    fn the_failure_of_a_call_is_that_of_all_its_commands() {
+        let all = |code| [7, 8, 9].map(|request_id| (request_id, Err(code)));
+        assert_eq!(outcomes(Err(Failure::new(Code::Overloaded, ""))), all(Code::Overloaded));
+        let too_few = encode_results(vec![Ok(Answer::Applied(20, Reply::Done))]);
+        assert_eq!(outcomes(Ok(too_few)), all(Code::OutcomeUnknown));
     }
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use super::calls::Forwarding;
 use super::{AddressBook, ApplyJob, LogJob, Snapshots, Task, frames};
 use crate::proto::internal::v1::{Envelope, envelope};
-use crate::raft::{Answer, ClientRequest, Output, RaftStatus, RequestId};
+use crate::raft::{Answer, Output, RaftStatus, RequestId};
 use crate::snapshots::SnapshotStore;
 use crate::storage::Storage;
 use crate::transfer::receiver;
@@ -33,14 +34,8 @@ pub trait Runtime {
     /// Calls `Snapshots::prepare`, and repeats it after a pause while it fails for local reasons.
     /// Reports `SnapshotPrepared` or `PrepareFailed`.
     fn prepare_snapshot(&mut self, id: SnapshotId) -> Result<(), Self::Error>;
-    /// Forwards a request to the leader; `calls::forwarded` converts the answer for
-    /// `Input::Forwarded`.
-    fn forward(
-        &mut self,
-        to: NodeId,
-        request_id: RequestId,
-        request: ClientRequest,
-    ) -> Result<(), Self::Error>;
+    /// Calls the leader, and reports the inputs of `Forwarding::finish`.
+    fn forward(&mut self, forwarding: Forwarding) -> Result<(), Self::Error>;
     fn answer(
         &mut self,
         request_id: RequestId,
@@ -112,7 +107,9 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             Output::FetchEntries { ticket, from, to, max_bytes: bytes_max } => {
                 runtime.start(Task::ReadEntries { ticket, from, to, bytes_max })
             }
-            Output::Forward { to, request_id, request } => runtime.forward(to, request_id, request),
+            Output::Forward { to, requests } => {
+                runtime.forward(Forwarding { leader: to, requests })
+            }
             Output::Answer { request_id, result } => runtime.answer(request_id, result),
             Output::ReadReady { request_id, index } => runtime.serve_read(request_id, index),
             Output::BuildSnapshot => runtime.build_snapshot(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::peers::CallError;
 use super::pending::Outcome;
@@ -18,7 +19,7 @@ use ratoon_core::proto::internal::v1::{
 };
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
-use ratoon_core::replica::calls::{self, Call};
+use ratoon_core::replica::calls::{self, Call, Forwarding};
 use ratoon_core::replica::shutting_down;
 use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 
@@ -55,13 +56,11 @@ pub(super) async fn send(shared: &Shared, to: NodeId, request: &ClientRequest) -
     call(shared, to, calls::encode_request(request), limit).await
 }
 
-/// Forwards a client's request to the leader.
-pub(super) async fn forward(
-    shared: &Shared,
-    to: NodeId,
-    request: &ClientRequest,
-) -> Result<Answer, Failure> {
-    calls::forwarded(to, request, send(shared, to, request).await)
+/// Forwards requests of clients to the leader, and reports their results to the core.
+pub(super) async fn forward(shared: Arc<Shared>, forwarding: Forwarding) {
+    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    let response = call(&shared, forwarding.leader, forwarding.encode(), limit).await;
+    forwarding.finish(response).into_iter().for_each(|input| shared.inbox.report(input));
 }
 
 pub(super) async fn status_of(shared: &Shared, peer: NodeId) -> Result<v1::NodeStatus, Failure> {
@@ -137,6 +136,12 @@ pub(super) async fn answer(
     let body = match call {
         Ok(Call::Client { request, forwarded }) => {
             return calls::encode_result(ask_core(shared, request, forwarded).await);
+        }
+        Ok(Call::Commands(commands)) => {
+            let results = commands
+                .into_iter()
+                .map(|command| async { ask_core(shared, command?, true).await });
+            return calls::encode_results(join_all(results).await);
         }
         Ok(Call::Status) => Ok(Some(peer_response::Body::Status(status::local(shared)))),
         Ok(Call::Digest(index)) => {

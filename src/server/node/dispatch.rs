@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::raft::{Answer, ClientRequest, Core, Input, RaftStatus, RequestId};
+use ratoon_core::raft::{Answer, Core, RaftStatus, RequestId};
+use ratoon_core::replica::calls::Forwarding;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task};
 use ratoon_core::transfer::receiver;
 use ratoon_core::types::{Failure, Index, Node, NodeId, SnapshotId, SnapshotOffer};
@@ -110,17 +111,8 @@ impl Runtime for ServerRuntime {
         Ok(())
     }
 
-    fn forward(
-        &mut self,
-        to: NodeId,
-        request_id: RequestId,
-        request: ClientRequest,
-    ) -> Result<(), Infallible> {
-        let shared = self.shared.clone();
-        self.shared.runtime.spawn(async move {
-            let result = calls::forward(&shared, to, &request).await;
-            shared.inbox.report(Input::Forwarded { request_id, result });
-        });
+    fn forward(&mut self, forwarding: Forwarding) -> Result<(), Infallible> {
+        self.shared.runtime.spawn(calls::forward(self.shared.clone(), forwarding));
         Ok(())
     }
 

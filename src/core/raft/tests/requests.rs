@@ -3,7 +3,9 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::{ELECTION_TICKS, Tester, boot, entry, message};
-use crate::limits::REQUESTS_WAITING_BYTES_MAX;
+use crate::limits::{
+    FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX, REQUESTS_WAITING_BYTES_MAX,
+};
 use crate::raft::{Answer, ClientRequest, Core, HardState, Input, LogWrite, Output, RequestId};
 use crate::storage::LogStorage as _;
 use crate::types::{Code, MembershipChange, NodeId, Reply};
@@ -15,6 +17,26 @@ impl Tester {
         let probe = node.take_sent(MessageType::MsgReadIndex).pop().unwrap();
         node.confirm(&probe);
         node
+    }
+
+    /// Requests that arrive in one cycle of the core.
+    fn together(&mut self, requests: impl IntoIterator<Item = ClientRequest>) -> Vec<RequestId> {
+        let (first, mut requests) = (self.last_request + 1, Vec::from_iter(requests));
+        let last = requests.pop().unwrap();
+        for request in requests {
+            self.last_request += 1;
+            let input = Input::Client { request_id: self.last_request, request, forwarded: false };
+            self.core.handle(self.now, input).unwrap();
+        }
+        self.request(last);
+        (first..=self.last_request).collect()
+    }
+
+    /// The number of entries in each append to node 2 that has any.
+    fn take_appends(&mut self) -> Vec<usize> {
+        let appends =
+            self.take_sent(MessageType::MsgAppend).into_iter().filter(|append| append.to == 2);
+        appends.map(|append| append.entries.len()).filter(|entries| *entries > 0).collect()
     }
 
     fn read(&mut self) -> RequestId {
@@ -185,4 +207,55 @@ fn entries_replayed_at_boot_are_applied_in_batches() {
     node.ticks(1);
     node.release();
     assert_eq!(node.core.applied_index(), 205);
+}
+
+fn command(bytes: usize) -> ClientRequest {
+    ClientRequest::Propose(vec![7; bytes].into())
+}
+
+#[test]
+fn commands_that_wait_together_share_an_append_but_not_their_fate() {
+    let mut node = Tester::leader();
+    node.outputs.clear();
+    let last = node.core.commit_index();
+    let requests =
+        node.together([command(10), command(REQUEST_BYTES_MAX + 1), command(10), command(10)]);
+    assert_eq!(node.take_appends(), [3]);
+    let applied = |index| Some(Ok(Answer::Applied(index, Reply::Done)));
+    assert_eq!(node.answer(requests[0]), applied(last + 1));
+    assert_eq!(node.refusal(requests[1]), Some(Code::BatchTooLarge));
+    assert_eq!(node.answer(requests[2]), applied(last + 2));
+    assert_eq!(node.answer(requests[3]), applied(last + 3));
+}
+
+#[test]
+fn commands_that_fill_several_appends_are_sent_without_waiting_for_answers() {
+    let mut node = Tester::leader();
+    node.outputs.clear();
+    node.peers.clear();
+    node.together([400, 400, 400, 400, 2_000, 1].map(|kib| command(kib * KIB)));
+    assert_eq!(node.take_appends(), [2, 2, 1, 1]);
+}
+
+#[test]
+fn every_command_of_a_group_that_raft_drops_is_refused() {
+    let mut node = Tester::leader();
+    node.peers.clear();
+    node.request(ClientRequest::TransferLeader(NodeId(2)));
+    for request in node.together([command(10), command(10)]) {
+        assert_eq!(node.refusal(request), Some(Code::Unavailable));
+    }
+}
+
+#[test]
+fn only_small_commands_share_a_call_to_the_leader() {
+    let mut node = Tester::up_to_date();
+    let transfer = ClientRequest::TransferLeader(NodeId(3));
+    let few = [command(10), command(10), transfer, command(10), command(FORWARDED_BYTES_MAX)];
+    node.together(few.into_iter().chain(vec![command(10); FORWARDED_COMMANDS_MAX + 1]));
+    let calls = node.outputs.iter().filter_map(|output| match output {
+        Output::Forward { requests, .. } => Some(requests.len()),
+        _ => None,
+    });
+    assert_eq!(calls.collect::<Vec<_>>(), [2, 1, 1, 1, FORWARDED_COMMANDS_MAX, 1]);
 }
