@@ -117,6 +117,13 @@ impl Handle {
         StateView::new(self.state()?, self.now(), consistency)
     }
 
+    /// Like `current_view`, but its reads fail if they would have to wait for the disk.
+    pub fn cached_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        self.shared.live.health.condition().admit_client()?;
+        let (_, state) = self.shared.live.current().ok_or_else(not_ready)?;
+        StateView::new(state.cached_view(), self.now(), consistency)
+    }
+
     async fn await_read_index(&self) -> Result<(), Failure> {
         let ((request_id, outcome), began) = (self.shared.pending.add(), Instant::now());
         if !self.shared.inbox.put(Input::Read { request_id }).await {

@@ -262,6 +262,11 @@ impl StateDb {
         })
     }
 
+    /// A view whose reads never wait for the disk: what is not in memory is an error.
+    pub fn cached_view(&self) -> Arc<dyn View> {
+        Arc::new(SnapshotView::new(self.inner.clone(), Purpose::Cached))
+    }
+
     /// Creates a checkpoint of the state in the new directory `directory`, with hard links. It
     /// reflects a point in time during the call and is durable on return. Flushes first; concurrent
     /// writes are allowed.

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier};
 
 use super::owned_snapshot::OwnedSnapshot;
 use super::state_db::Inner;
-use ratoon_core::kv::{Cursor, Family, KvError, View};
+use ratoon_core::kv::{Cursor, Family, KvError, StoreFault, View};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     /// Point reads and short scans, through the block cache.
     Serving,
+    /// Point reads that must not wait for the disk: they fail with `StoreFault::Closed` instead.
+    Cached,
     /// Full scans, which do not fill the block cache.
     Sweeping,
 }
@@ -37,7 +39,7 @@ impl View for SnapshotView {
             .snapshot()
             .get_pinned_cf_opt(inner.family(family), key, read_options(self.purpose))
             .map(|value| value.map(|slice| Bytes::copy_from_slice(&slice)))
-            .map_err(|error| inner.fail("reading a key of the state", error))
+            .map_err(|error| read_failure(inner, self.purpose, "reading a key of the state", error))
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
@@ -64,7 +66,7 @@ impl SnapshotView {
     fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
         let inner = self.snapshot.owner();
         let iterator = self.snapshot.snapshot().raw_iterator_cf_opt(inner.family(family), options);
-        Box::new(RocksCursor { iterator, inner, is_latest: false })
+        Box::new(RocksCursor { iterator, inner, purpose: self.purpose, is_latest: false })
     }
 }
 
@@ -108,7 +110,12 @@ impl LatestView {
     fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
         let iterator =
             self.inner.database().raw_iterator_cf_opt(self.inner.family(family), options);
-        Box::new(RocksCursor { iterator, inner: &self.inner, is_latest: true })
+        Box::new(RocksCursor {
+            iterator,
+            inner: &self.inner,
+            purpose: Purpose::Serving,
+            is_latest: true,
+        })
     }
 }
 
@@ -131,15 +138,35 @@ fn read_options(purpose: Purpose) -> ReadOptions {
     // `Records` has a prefix extractor; without this option an iterator could stop at the end of a
     // prefix.
     options.set_total_order_seek(true);
-    if purpose == Purpose::Sweeping {
-        options.fill_cache(false);
+    match purpose {
+        Purpose::Serving => {}
+        Purpose::Cached => options.set_read_tier(ReadTier::BlockCache),
+        Purpose::Sweeping => options.fill_cache(false),
     }
     options
+}
+
+/// A read that would need the disk is no fault of the database.
+fn read_failure(
+    inner: &Inner,
+    purpose: Purpose,
+    attempted: &str,
+    error: rocksdb::Error,
+) -> KvError {
+    if purpose == Purpose::Cached && error.kind() == ErrorKind::Incomplete {
+        return KvError {
+            attempted: attempted.to_owned(),
+            cause: error.into_string(),
+            fault: StoreFault::Closed,
+        };
+    }
+    inner.fail(attempted, error)
 }
 
 struct RocksCursor<'a> {
     iterator: DBRawIterator<'a>,
     inner: &'a Inner,
+    purpose: Purpose,
     is_latest: bool,
 }
 
@@ -171,11 +198,9 @@ impl Cursor for RocksCursor<'_> {
 
     fn status(&self) -> Result<(), KvError> {
         self.inner.check()?;
-        match self
-            .iterator
-            .status()
-            .map_err(|error| self.inner.fail("iterating over the state", error))
-        {
+        match self.iterator.status().map_err(|error| {
+            read_failure(self.inner, self.purpose, "iterating over the state", error)
+        }) {
             Err(error) if self.is_latest => Err(self.inner.misread.get_or_init(|| error).clone()),
             status => status,
         }

@@ -1,8 +1,10 @@
-//! Reads of the state, on the blocking pool, limited by the memory for their results.
+//! Reads of the state, limited by the memory for their results. Those that may wait for the disk run on the
+//! blocking pool.
 
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use prost::Message;
 use slog::{Logger, error};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -13,7 +15,7 @@ use crate::api::middleware::Caller;
 use crate::node::{Handle, StateView};
 use ratoon_core::backoff::Backoff;
 use ratoon_core::proto::{consistency_from, v1};
-use ratoon_core::types::{Code, Consistency, Failure, Index, RegisteredClient};
+use ratoon_core::types::{Code, Consistency, Failure, Index, Record, RegisteredClient};
 
 const POLL_PAUSES: Backoff = Backoff::new(2, 100);
 
@@ -99,11 +101,45 @@ impl Reads {
         consistency: Consistency,
         reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(T, Index), Failure> {
+        self.wait_for(consistency).await?;
+        self.read_blocking(client, consistency, reading).await
+    }
+
+    /// Like `read`, for the record of one key. If it is in memory, this thread reads it, which costs less
+    /// than passing the work to another one.
+    pub(super) async fn read_record(
+        &self,
+        client: Caller,
+        consistency: Consistency,
+        reading: impl Fn(&StateView) -> Result<Option<Record>, Failure> + Send + 'static,
+    ) -> Result<(Option<Record>, Index), Failure> {
+        self.wait_for(consistency).await?;
+        // After any failure, the read on the blocking pool finds the record or the real reason.
+        let cached =
+            self.handle.cached_view(consistency).and_then(|view| Ok((reading(&view)?, view.index)));
+        if let Ok((record, index)) = cached
+            && client.budget.try_reserve_read(record.as_ref().map_or(0, Record::encoded_len))
+        {
+            self.handle.confirm_client(&client)?;
+            return Ok((record, index));
+        }
+        self.read_blocking(client, consistency, move |view, _| reading(view)).await
+    }
+
+    /// A view keeps old files of the database, so a read waits without one.
+    async fn wait_for(&self, consistency: Consistency) -> Result<(), Failure> {
         if consistency != Consistency::Linearizable {
             self.handle.admit_stale_read()?;
         }
-        // A view keeps old files of the database, so a read waits without one.
-        self.handle.wait_for(consistency).await?;
+        self.handle.wait_for(consistency).await
+    }
+
+    async fn read_blocking<T: Send + 'static>(
+        &self,
+        client: Caller,
+        consistency: Consistency,
+        reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<(T, Index), Failure> {
         client.budget.reserve_read().await;
         let view = self.handle.current_view(consistency)?;
         self.handle.confirm_client(&client)?;

@@ -130,14 +130,15 @@ impl Records for RecordsService {
         let name = collection_from(request.collection).map_err(refuse)?;
         client.require(&name.namespace, Right::Read).map_err(refuse)?;
         let moment = moment_from(request.moment).map_err(refuse)?;
-        let reading = move |state: &StateView, _: &RegisteredClient| {
-            let moment = state.resolve(moment);
-            read::get(state.view.as_ref(), &name, &request.key, &moment)?.ok_or_else(|| {
-                Failure::new(Code::RecordNotFound, format!("{name} has no such key"))
-            })
+        let (collection, key) = (name.clone(), request.key);
+        let reading = move |state: &StateView| {
+            Ok(read::get(state.view.as_ref(), &collection, &key, &state.resolve(moment.clone()))?)
         };
         let (record, index) =
-            self.reads.read(client, consistency, reading).await.map_err(refuse)?;
+            self.reads.read_record(client, consistency, reading).await.map_err(refuse)?;
+        let not_found =
+            || refuse(Failure::new(Code::RecordNotFound, format!("{name} has no such key")));
+        let record = record.ok_or_else(not_found)?;
         Ok(Response::new(GetResponse { record: Some(record), index }))
     }
 

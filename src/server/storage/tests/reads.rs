@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::state::{CrashingState, Disk};
 use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::kv::{Batch, View};
-use ratoon_core::state::{Genesis, State, genesis, read};
+use ratoon_core::kv::{Batch, Family, StoreFault, View};
+use ratoon_core::state::{Genesis, State, applied_key, genesis, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::types::{
@@ -135,4 +135,22 @@ fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
     });
     assert_eq!(on_disk, in_memory);
     assert_eq!((on_disk.0.lineage.len(), on_disk.1.dropped.len()), (2, 1));
+}
+
+#[test]
+fn a_cached_view_fails_instead_of_missing_what_is_only_on_disk() {
+    let mut disk = Disk::new();
+    apply_commands(disk.state());
+    disk.state().flush().unwrap();
+    disk.crash();
+    let get = |view: &dyn View| read::get(view, &collection("c"), b"k1", &Moment::Now);
+    let row = |view: &dyn View| view.get(Family::Meta, &applied_key()).map_err(|error| error.fault);
+    let cached = disk.state().cached_view();
+    assert_eq!(row(&*cached), Err(StoreFault::Closed));
+    // With the metadata in memory, only the lookup of the record needs the disk.
+    read::details(&*disk.state().view(), &collection("c")).unwrap();
+    row(&*disk.state().view()).unwrap();
+    assert!(matches!(row(&*cached), Ok(Some(_))) && get(&*cached).is_err());
+    let record = get(&*disk.state().view()).expect("the database has not failed").unwrap();
+    assert_eq!(get(&*cached).unwrap(), Some(record));
 }
