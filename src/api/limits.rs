@@ -160,8 +160,8 @@ pub const PAGE_FIELDS_MAX: usize = 2 * BATCH_WRITES_MAX;
 
 pub const NAMESPACES_MAX: usize = 10_000;
 pub const COLLECTIONS_MAX: usize = 100_000;
-/// Client sessions; another one evicts the least recently used.
-pub const SESSIONS_MAX: usize = 10_000;
+/// Client sessions; another one evicts the least recently used. Each concurrent write needs one.
+pub const SESSIONS_MAX: usize = 100_000;
 /// Idempotency keys of one client; another one removes the oldest.
 pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
 pub const CLIENTS_MAX: usize = 10_000;

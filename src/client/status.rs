@@ -41,12 +41,17 @@ struct RichDetail {
     value: Bytes,
 }
 
-/// The status for `failure`. A failure without a hint gets the default hint of its code.
-pub fn failure_to_status(failure: &Failure) -> Status {
-    let mut failure = failure.clone();
+/// A failure without a hint gets the usual hint of its code.
+pub fn with_usual_hint(mut failure: Failure) -> Failure {
     if failure.hint.is_empty() {
         failure.hint = failure.code.usual_hint().to_owned();
     }
+    failure
+}
+
+/// The status for `failure`, [`with_usual_hint`].
+pub fn failure_to_status(failure: &Failure) -> Status {
+    let failure = with_usual_hint(failure.clone());
     let code = grpc_code(failure.code);
     let details = RichStatus {
         code: code as i32,

@@ -12,6 +12,7 @@ use ratoon_client::grpc::collections_client::CollectionsClient;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::files_client::FilesClient;
 use ratoon_client::grpc::links_client::LinksClient;
+use ratoon_client::grpc::multiplexer_client::MultiplexerClient;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::grpc::snapshots_client::SnapshotsClient;
 use ratoon_client::status::failure_in_status;
@@ -79,6 +80,10 @@ impl Api {
 
     pub fn records(&self) -> RecordsClient<Channel> {
         RecordsClient::new(self.channel.clone())
+    }
+
+    pub fn multiplexer(&self) -> MultiplexerClient<Channel> {
+        MultiplexerClient::new(self.channel.clone())
     }
 
     pub fn files(&self) -> FilesClient<Channel> {

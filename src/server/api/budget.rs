@@ -73,6 +73,16 @@ impl Budget {
         *lock(&self.answer_bytes) = Some(reserved);
     }
 
+    /// Like `reserve_read`, for a result of this size that was already read. False: there is no memory now.
+    pub fn try_reserve_read(&self, bytes: usize) -> bool {
+        if bytes <= limits::API_SMALL_ANSWER_BYTES_MAX {
+            return true;
+        }
+        let mut reserved = lock(&self.answer_bytes);
+        *reserved = self.request.share().try_take(Resource::AnswerBytes, limits::API_READ_BYTES);
+        reserved.is_some()
+    }
+
     /// The same memory, for as long as the caller holds it.
     pub async fn take_answer_bytes(&self) -> Units {
         self.request.share().take(Resource::AnswerBytes, limits::API_READ_BYTES as u32).await
@@ -100,7 +110,7 @@ impl Budget {
             .ok_or_else(|| Failure::new(Code::Overloaded, "the client has too many open streams"))
     }
 
-    /// Reserves memory that a service needs while it streams an answer.
+    /// Reserves memory that a service needs while it serves a stream.
     pub fn hold(&self, bytes: usize) -> Result<Units, Failure> {
         let held = self.request.share().try_take(Resource::RequestBytes, bytes);
         held.ok_or_else(|| Failure::new(Code::Overloaded, "the client has too many open streams"))

@@ -3,6 +3,7 @@
 //! It refuses a message with too many fields before decoding it: an empty list item needs only two
 //! bytes in a message, but more memory once it is decoded, and a request may have 16 MiB.
 
+use std::any::TypeId;
 use std::marker::PhantomData;
 
 use prost::Message;
@@ -13,8 +14,13 @@ use tonic_prost::ProstCodec;
 
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::MESSAGE_FIELDS_MAX;
-use ratoon_core::proto::fields::Fields;
+use ratoon_core::proto::fields::{Fields, count_nested};
+use ratoon_core::proto::v1::MultiplexRequest;
 use ratoon_core::types::{Code, Failure};
+
+/// The batch in a `MultiplexRequest`, and its writes.
+const BATCH_FIELD: u32 = 3;
+const WRITES_FIELD: u32 = 1;
 
 /// Encodes `Sent` and decodes `Received`. Rejects messages with too many fields before decoding.
 #[derive(Debug, Clone)]
@@ -53,7 +59,7 @@ pub struct BoundedDecoder<Inner> {
     inner: Inner,
 }
 
-impl<Inner: Decoder<Error = Status>> Decoder for BoundedDecoder<Inner> {
+impl<Inner: Decoder<Item: 'static, Error = Status>> Decoder for BoundedDecoder<Inner> {
     type Item = Inner::Item;
     type Error = Status;
 
@@ -61,6 +67,9 @@ impl<Inner: Decoder<Error = Status>> Decoder for BoundedDecoder<Inner> {
         // The transport passes a message in one piece.
         assert_eq!(buffer.chunk().len(), buffer.remaining());
         check_fields(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
+        if TypeId::of::<Inner::Item>() == TypeId::of::<MultiplexRequest>() {
+            check_nested_writes(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
+        }
         self.inner.decode(buffer)
     }
 
@@ -74,19 +83,32 @@ impl<Inner: Decoder<Error = Status>> Decoder for BoundedDecoder<Inner> {
 pub fn check_fields(bytes: &[u8]) -> Result<(), Failure> {
     let mut fields = 0;
     for field in Fields::of(bytes) {
-        field.map_err(|problem| {
-            Failure::new(Code::InvalidArgument, format!("the message is malformed: {problem}"))
-                .hint("the request is not a message of this method; check the client")
-        })?;
+        field.map_err(malformed)?;
         fields += 1;
         if fields > MESSAGE_FIELDS_MAX {
-            let message = format!("the message has more than {MESSAGE_FIELDS_MAX} fields");
-            return Err(
-                Failure::new(Code::BatchTooLarge, message).hint("send several smaller requests")
-            );
+            return Err(too_many_fields());
         }
     }
     Ok(())
+}
+
+/// The same for the batch in a `MultiplexRequest`.
+fn check_nested_writes(bytes: &[u8]) -> Result<(), Failure> {
+    let writes = count_nested(bytes, &[BATCH_FIELD], WRITES_FIELD, MESSAGE_FIELDS_MAX);
+    match writes.map_err(malformed)? {
+        ..=MESSAGE_FIELDS_MAX => Ok(()),
+        _ => Err(too_many_fields()),
+    }
+}
+
+fn malformed(problem: String) -> Failure {
+    Failure::new(Code::InvalidArgument, format!("the message is malformed: {problem}"))
+        .hint("the request is not a message of this method; check the client")
+}
+
+fn too_many_fields() -> Failure {
+    let message = format!("the message has more than {MESSAGE_FIELDS_MAX} fields");
+    Failure::new(Code::BatchTooLarge, message).hint("send several smaller requests")
 }
 
 #[cfg(test)]
@@ -100,6 +122,18 @@ mod tests {
         let items = [0x0a, 0x00].repeat(GRPC_MESSAGE_BYTES_MAX / 2);
         assert_eq!(check_fields(&items).unwrap_err().code, Code::BatchTooLarge);
         assert!(check_fields(&items[..2 * MESSAGE_FIELDS_MAX]).is_ok());
+    }
+
+    #[test]
+    fn so_is_a_batch_on_a_multiplexed_stream() {
+        use ratoon_core::proto::v1::{BatchRequest, Write, multiplex_request::Request};
+        let check = |writes| {
+            let batch = BatchRequest { writes: vec![Write::default(); writes], session: None };
+            let request = MultiplexRequest { id: 1, request: Some(Request::Batch(batch)) };
+            check_nested_writes(&request.encode_to_vec()).map_err(|failure| failure.code)
+        };
+        assert_eq!(check(MESSAGE_FIELDS_MAX), Ok(()));
+        assert_eq!(check(MESSAGE_FIELDS_MAX + 1), Err(Code::BatchTooLarge));
     }
 
     #[test]

@@ -177,7 +177,7 @@ const SNAPSHOTS: &[Row] = &[
     ("LimitTransfers", Operator, Administration),
 ];
 
-const SERVICES: [(&str, &[Row]); 13] = [
+const SERVICES: [(&str, &[Row]); 14] = [
     ("ratoon.v1.Backups", BACKUPS),
     ("ratoon.v1.Changes", CHANGES),
     ("ratoon.v1.Clients", CLIENTS),
@@ -189,6 +189,8 @@ const SERVICES: [(&str, &[Row]); 13] = [
     ),
     ("ratoon.v1.Files", FILES),
     ("ratoon.v1.Links", LINKS),
+    // Each request on the stream follows the rules of its own method.
+    ("ratoon.v1.Multiplexer", &[("Multiplex", Client, Nothing)]),
     ("ratoon.v1.Records", RECORDS),
     ("ratoon.v1.Snapshots", SNAPSHOTS),
     ("grpc.health.v1.Health", &[("Check", Anyone, Nothing), ("Watch", Client, Nothing)]),

@@ -25,7 +25,7 @@ use super::authorization::Authorization;
 use super::budget::{Budget, Metered};
 use super::endpoints::EndpointsHeader;
 use super::listener::ConnectionInfo;
-use super::methods::{Effect, Method, methods};
+use super::methods::{Access, Effect, Method, methods};
 use super::shares::Shares;
 use crate::meters::{Protocol, Requests, trace};
 use crate::net::{LogLimit, Validity, shortened};
@@ -35,6 +35,9 @@ use ratoon_client::status::{
 use ratoon_core::files::User;
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
+
+/// The method whose service passes each of its requests through the middleware.
+const MULTIPLEX: &str = "/ratoon.v1.Multiplexer/Multiplex";
 
 pub(super) struct Middleware {
     pub authorization: Authorization,
@@ -104,9 +107,65 @@ impl Middleware {
     pub async fn answer(
         self: Arc<Self>,
         connection: Arc<ConnectionInfo>,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
     ) -> Response<Metered<Body>> {
+        if request.uri().path() == MULTIPLEX {
+            request.extensions_mut().insert(self.clone());
+        }
         self.requests.measure(Protocol::Grpc, self.serve(connection, request)).await
+    }
+
+    /// Serves a request of a multiplexed stream like a call of the method at `path`. `bytes` is its size.
+    /// The budget counts the request and its result until it is dropped.
+    pub async fn answer_multiplexed<T, Work: Future<Output = Result<T, Failure>>>(
+        &self,
+        connection: &Arc<ConnectionInfo>,
+        (path, bytes): (&str, usize),
+        work: impl FnOnce(Caller) -> Work,
+    ) -> (Result<T, Failure>, Option<Arc<Budget>>) {
+        let method = self.methods[path];
+        let mut held = None;
+        let serving = async {
+            let (caller, _) =
+                self.admit(connection, method.access).await?.ok_or_else(no_such_method)?;
+            let client = caller.client.clone();
+            let _request_bytes = held.insert(caller.budget.clone()).hold(bytes)?;
+            let is_denied = |result: &Result<T, Failure>| {
+                result.as_ref().is_err_and(|failure| failure.code == Code::PermissionDenied)
+            };
+            self.perform(Some(&client), method, work(caller), is_denied).await?
+        };
+        let logging = async {
+            trace::note_method(method.name, method.pace);
+            let result = serving.await;
+            self.log(connection, path, method.effect, result.as_ref().err());
+            result
+        };
+        let result = self.requests.measure(Protocol::Grpc, logging).await;
+        (result, held)
+    }
+
+    /// Finds the client of a request, and counts the request against its share. None: the method is open
+    /// to anyone.
+    async fn admit(
+        &self,
+        connection: &Arc<ConnectionInfo>,
+        access: Access,
+    ) -> Result<Option<(Caller, Validity)>, Failure> {
+        let Some((client, validity)) = self.authorization.client(connection, access).await? else {
+            return Ok(None);
+        };
+        trace::note_client(&client.name);
+        let budget = match &connection.client {
+            Some((_, unit)) => Budget::new(unit.share(), connection.clone())?,
+            // The client was not known at the handshake, or has too many connections.
+            None => Budget::new(&self.shares.of(&client.name), connection.clone())?,
+        };
+        Ok(Some((Caller { client, budget }, validity)))
+    }
+
+    pub fn data_age_ms(&self) -> Option<u64> {
+        (self.headers.data_age_ms)()
     }
 
     async fn serve(
@@ -128,7 +187,7 @@ impl Middleware {
         };
         let failure = if method.is_standard { None } else { add_details(&mut response) };
         self.log(&connection, path, method.effect, failure.as_ref());
-        if let Some(age_ms) = (self.headers.data_age_ms)() {
+        if let Some(age_ms) = self.data_age_ms() {
             let name = const { HeaderName::from_static(DATA_AGE_HEADER) };
             response.headers_mut().insert(name, age_ms.into());
         }
@@ -142,15 +201,11 @@ impl Middleware {
         request: Request<Incoming>,
         mut method: Method,
     ) -> Result<(Response, Option<Arc<Budget>>), Failure> {
-        let (client, validity) =
-            self.authorization.client(connection, method.access).await?.unzip();
-        client.iter().for_each(|client| trace::note_client(&client.name));
-        let budget = match (&connection.client, &client) {
-            (Some((_, unit)), _) => Some(Budget::new(unit.share(), connection.clone())?),
-            // The client was not known at the handshake, or has too many connections.
-            (None, Some(client)) => {
-                Some(Budget::new(&self.shares.of(&client.name), connection.clone())?)
-            }
+        let (caller, validity) = self.admit(connection, method.access).await?.unzip();
+        let client = caller.as_ref().map(|caller| caller.client.clone());
+        let budget = match (&caller, &connection.client) {
+            (Some(caller), _) => Some(caller.budget.clone()),
+            (None, Some((_, unit))) => Some(Budget::new(unit.share(), connection.clone())?),
             (None, None) => {
                 method.limit_ms = method.limit_ms.min(limits::ANONYMOUS_REQUEST_MS_MAX);
                 None
@@ -160,8 +215,8 @@ impl Middleware {
             budget.reserve_window()?;
         }
         let mut request = request.map(|body| Metered { body, budget: budget.clone() });
-        if let Some((client, budget)) = client.clone().zip(budget.clone()) {
-            request.extensions_mut().insert(Caller { client, budget });
+        if let Some(caller) = caller {
+            request.extensions_mut().insert(caller);
         }
         request.extensions_mut().insert(connection.clone());
         // A router is always ready.
@@ -299,7 +354,7 @@ fn refusal(failure: &Failure) -> Response {
 }
 
 /// Converts a status of the gRPC library to a failure.
-fn explain(status: &Status) -> Failure {
+pub(super) fn explain(status: &Status) -> Failure {
     let message = status.message();
     match status.code() {
         tonic::Code::Unimplemented if message.is_empty() => no_such_method(),

@@ -10,6 +10,7 @@ mod files;
 #[cfg(test)]
 mod fuzz;
 mod links;
+pub(super) mod multiplexer;
 mod pages;
 mod pieces;
 mod reads;
@@ -36,6 +37,7 @@ use self::collections::CollectionsService;
 use self::enrollment::EnrollmentService;
 use self::files::FilesService;
 use self::links::LinksService;
+use self::multiplexer::MultiplexerService;
 use self::pieces::NodePartials;
 use self::reads::Reads;
 use self::records::RecordsService;
@@ -50,6 +52,7 @@ use crate::api::grpc::collections_server::CollectionsServer;
 use crate::api::grpc::enrollment_server::EnrollmentServer;
 use crate::api::grpc::files_server::FilesServer;
 use crate::api::grpc::links_server::LinksServer;
+use crate::api::grpc::multiplexer_server::MultiplexerServer;
 use crate::api::grpc::records_server::RecordsServer;
 use crate::api::grpc::snapshots_server::SnapshotsServer;
 use crate::node::Handle;
@@ -72,7 +75,7 @@ pub(super) fn routes(
 ) -> (Routes, Services) {
     let partials = NodePartials::new();
     tokio::spawn(partials.clone().expire_until(shutdown.clone()));
-    let reads = Reads::new(handle.clone(), logger.clone(), shutdown);
+    let reads = Reads::new(handle.clone(), logger.clone(), shutdown.clone());
     let feeds = SharedFeeds::new(handle.clone());
     let changes = ChangesService { handle: handle.clone(), reads: reads.clone(), feeds };
     let files =
@@ -99,8 +102,10 @@ pub(super) fn routes(
         links: Arc::new(links),
         records: Arc::new(records),
     };
+    let multiplexer = MultiplexerService { records: services.records.clone(), shutdown };
     let routes = Routes::new(sized!(CollectionsServer::from_arc(services.collections.clone())))
         .add_service(sized!(RecordsServer::from_arc(services.records.clone())))
+        .add_service(sized!(MultiplexerServer::new(multiplexer)))
         .add_service(sized!(ChangesServer::from_arc(services.changes.clone())))
         .add_service(sized!(LinksServer::from_arc(services.links.clone())))
         .add_service(FilesServer::new(files.clone()))
