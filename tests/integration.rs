@@ -23,6 +23,7 @@ mod links;
 mod locks;
 mod logging;
 mod merges;
+mod multiplexing;
 mod proxy;
 mod replacement;
 mod replication;

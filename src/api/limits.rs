@@ -531,6 +531,8 @@ pub const API_CONNECTIONS_MAX: usize = 4096;
 pub const API_HANDSHAKES_MAX: usize = 512;
 /// Concurrent requests on one API connection; more wait at the client. Each open watch is one.
 pub const API_STREAMS_PER_CONNECTION_MAX: u32 = 2048;
+/// The client library sends a larger request as a call of its own, so that it delays no others.
+pub const MULTIPLEXED_BYTES_MAX: usize = 64 * KIB;
 /// Concurrent requests to the API.
 pub const API_REQUESTS_MAX: usize = 8192;
 /// Total size of the requests that are being received or executed.

@@ -27,6 +27,7 @@ use crate::grpc::collections_client::CollectionsClient;
 use crate::grpc::enrollment_client::EnrollmentClient;
 use crate::grpc::files_client::FilesClient;
 use crate::grpc::links_client::LinksClient;
+use crate::grpc::multiplexer_client::MultiplexerClient;
 use crate::grpc::records_client::RecordsClient;
 use crate::grpc::snapshots_client::SnapshotsClient;
 use crate::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status};
@@ -64,6 +65,7 @@ services! {
     enrollment: EnrollmentClient;
     files: FilesClient;
     links: LinksClient;
+    multiplexer: MultiplexerClient;
     records: RecordsClient;
     snapshots: SnapshotsClient;
 }
@@ -250,9 +252,14 @@ impl Client {
         Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let end = Instant::now() + self.options.timeout;
-        let times = Times::until(end, self.attempt_max(kind));
-        self.attempts(kind, message, times, send).await.map_err(|failed| failed.failure)
+        self.attempts(kind, message, self.usual_times(kind), send)
+            .await
+            .map_err(|failed| failed.failure)
+    }
+
+    /// The time limits of a call that begins now.
+    pub(super) fn usual_times(&self, kind: Kind) -> Times {
+        Times::until(Instant::now() + self.options.timeout, self.attempt_max(kind))
     }
 
     /// Time limit of one attempt. If the request can be repeated, there must be time to try every
@@ -294,6 +301,22 @@ impl Client {
         Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
+        self.attempts_at(kind, message, times, move |choice, request| send(choice.channel, request))
+            .await
+    }
+
+    /// Like `attempts`, for a sender that needs more of an endpoint than its channel.
+    pub(super) async fn attempts_at<Message, Answer, Sending>(
+        &self,
+        kind: Kind,
+        message: Message,
+        times: Times,
+        send: impl Fn(Choice, Request<Message>) -> Sending,
+    ) -> Result<Answer, Failed>
+    where
+        Message: Clone,
+        Sending: Future<Output = Result<Response<Answer>, Status>>,
+    {
         let began = Instant::now();
         let (mut attempts, mut timeouts) = (0u32, 0);
         // Consecutive endpoints that belong to another cluster.
@@ -313,7 +336,7 @@ impl Client {
             let due = Instant::now() + limit;
             let mut request = Request::new(message.clone());
             request.set_timeout(limit);
-            let answer = tokio::time::timeout(limit, send(choice.channel.clone(), request));
+            let answer = tokio::time::timeout(limit, send(choice.clone(), request));
             let answer = match attempts {
                 0 => self.report_silence(&choice, answer).await,
                 _ => answer.await,

@@ -12,6 +12,7 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Profile;
 use super::discovery::Advertised;
+use super::multiplexer::Multiplexer;
 use super::renewal::Credentials;
 use super::tcp::Connector;
 use super::verifier::Verifier;
@@ -48,6 +49,7 @@ pub(super) struct Choice {
     pub(super) position: usize,
     pub(super) address: Arc<str>,
     pub(super) channel: Channel,
+    pub(super) multiplexer: Arc<Multiplexer>,
     /// The certificates with which the channel connects.
     pub(super) profile: Arc<Profile>,
 }
@@ -58,6 +60,7 @@ impl Choice {
             position,
             address: address.into(),
             channel: channel(&profile, address)?,
+            multiplexer: Arc::default(),
             profile,
         })
     }

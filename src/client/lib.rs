@@ -161,6 +161,11 @@
 //! # }
 //! ```
 //!
+//! # Many requests at once
+//!
+//! Share one client between tasks. It sends their gets and small writes on one stream, without waiting for
+//! more, and each is still answered, retried and timed out alone. See [`ClientOptions::multiplexes`].
+//!
 //! # Retries and sessions
 //!
 //! Each call has a time limit ([`ClientOptions::timeout`], 30 s), within which the client retries failed
@@ -197,6 +202,7 @@ mod endpoints;
 mod files;
 mod links;
 mod lock;
+mod multiplexer;
 mod pages;
 mod profile;
 mod read_lease;
@@ -265,12 +271,15 @@ pub struct ClientOptions {
     /// majority of the voters is unreachable. Default: 30 s.
     pub outage_timeout: Duration,
     /// Concurrent writes; further ones wait. Each write in progress uses a session in the cluster.
-    /// Default: 64.
+    /// Default: 256.
     pub writes_max: usize,
     /// Adds the addresses that the nodes advertise to the endpoints, and saves them in [`Profile::file`].
     /// A client whose endpoints no node advertises, such as a tunnel or a load balancer, keeps them as they
     /// are. Default: true.
     pub follows_cluster: bool,
+    /// Sends concurrent gets and small writes on one stream, which is several times cheaper than a call for
+    /// each. Turn it off if gets of large values over a slow link must not delay other requests. Default: true.
+    pub multiplexes: bool,
 }
 
 impl Default for ClientOptions {
@@ -279,8 +288,9 @@ impl Default for ClientOptions {
             timeout: Duration::from_secs(30),
             attempt_timeout: Duration::from_secs(10),
             outage_timeout: Duration::from_secs(30),
-            writes_max: 64,
+            writes_max: 256,
             follows_cluster: true,
+            multiplexes: true,
         }
     }
 }

@@ -41,7 +41,10 @@ impl Client {
             consistency: Some(self.consistency.into()),
             moment: moment.into(),
         };
-        match self.call(Kind::Read, request, method!(records.get)).await {
+        let send = |choice, request| self.multiplex(choice, request);
+        let answer =
+            self.attempts_at(Kind::Read, request, self.usual_times(Kind::Read), send).await;
+        match answer.map_err(|failed| failed.failure) {
             Ok(answer) => answer.record.map(Some).ok_or_else(|| missing("record")),
             Err(failure) if failure.code == Code::RecordNotFound => Ok(None),
             Err(failure) => Err(failure),
@@ -155,7 +158,7 @@ impl Client {
     /// [`Code::ConditionFailed`] if the condition of a write does not hold.
     pub async fn write(&self, batch: impl Into<WriteBatch>) -> Result<Written, Failure> {
         let request = v1::BatchRequest::from(&batch.into());
-        self.write_in_session(request, method!(records.batch)).await
+        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request)).await
     }
 
     /// The records of a collection in key order, all read at the same moment. `options.limit`

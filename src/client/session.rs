@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::Client;
 use super::call::{Kind, Times, method, records};
+use super::endpoints::Choice;
 
 /// Sessions opened by a client.
 pub(super) struct Sessions {
@@ -79,8 +80,22 @@ impl Client {
     /// Sends a write in a session, which is opened if necessary.
     pub(super) async fn write_in_session<Message, Answer, Sending>(
         &self,
-        mut request: Message,
+        request: Message,
         send: impl Fn(Channel, Request<Message>) -> Sending,
+    ) -> Result<Answer, Failure>
+    where
+        Message: WriteRequest + Clone,
+        Sending: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        self.write_in_session_at(request, move |choice, request| send(choice.channel, request))
+            .await
+    }
+
+    /// Like `write_in_session`, for a sender that needs more of an endpoint than its channel.
+    pub(super) async fn write_in_session_at<Message, Answer, Sending>(
+        &self,
+        mut request: Message,
+        send: impl Fn(Choice, Request<Message>) -> Sending,
     ) -> Result<Answer, Failure>
     where
         Message: WriteRequest + Clone,
@@ -98,7 +113,7 @@ impl Client {
             };
             *request.session_mut() = Some(sequence);
             let times = Times::until(deadline, self.attempt_max(Kind::Session));
-            let answer = self.attempts(Kind::Session, request.clone(), times, &send).await;
+            let answer = self.attempts_at(Kind::Session, request.clone(), times, &send).await;
             let failed = match answer {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,

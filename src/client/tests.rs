@@ -11,6 +11,7 @@ use futures::TryStreamExt;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::service::Routes;
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
@@ -22,13 +23,13 @@ use ratoon_fuzz::unimplemented_methods;
 const SERVER_NAME: &str = "api.00000000000000000000000000000001.ratoon";
 
 /// A certificate authority for one test, and a node certificate.
-struct Trust {
+pub(crate) struct Trust {
     authority: CertifiedIssuer<'static, KeyPair>,
     node: (String, String),
 }
 
 impl Trust {
-    fn new() -> Trust {
+    pub(crate) fn new() -> Trust {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -36,7 +37,7 @@ impl Trust {
         Trust { authority, node }
     }
 
-    fn profile(&self, endpoints: &[SocketAddr]) -> Profile {
+    pub(crate) fn profile(&self, endpoints: &[SocketAddr]) -> Profile {
         let (certificate_pem, key_pem) = issue(&self.authority, "client");
         Profile {
             endpoints: endpoints.iter().map(SocketAddr::to_string).collect(),
@@ -85,7 +86,7 @@ struct Scripted {
 }
 
 #[derive(Clone, Default)]
-struct Node(Arc<Mutex<Scripted>>);
+pub(crate) struct Node(Arc<Mutex<Scripted>>);
 
 fn refusal(code: Code) -> Status {
     failure_to_status(&Failure::new(code, "scripted").hint("read the script"))
@@ -230,7 +231,12 @@ impl Records for Node {
     }
 }
 
+/// The node refuses multiplexed streams, so all requests become calls.
 async fn serve(trust: &Trust, node: &Node) -> SocketAddr {
+    serve_routes(trust, Routes::new(RecordsServer::new(node.clone()))).await
+}
+
+pub(crate) async fn serve_routes(trust: &Trust, routes: Routes) -> SocketAddr {
     let (certificate, key) = &trust.node;
     let identity = Identity::from_pem(certificate, key);
     let tls = ServerTlsConfig::new()
@@ -241,19 +247,19 @@ async fn serve(trust: &Trust, node: &Node) -> SocketAddr {
     let serving = Server::builder()
         .tls_config(tls)
         .unwrap()
-        .add_service(RecordsServer::new(node.clone()))
+        .add_routes(routes)
         .serve_with_incoming(TcpListenerStream::new(listener));
     tokio::spawn(serving);
     address
 }
 
-fn options() -> ClientOptions {
+pub(crate) fn options() -> ClientOptions {
     ClientOptions {
         timeout: Duration::from_secs(10),
         attempt_timeout: Duration::from_millis(500),
         outage_timeout: Duration::from_secs(10),
         writes_max: 8,
-        follows_cluster: true,
+        ..ClientOptions::default()
     }
 }
 
@@ -263,7 +269,7 @@ async fn client_of(node: &Node) -> Client {
     Client::connect_with(&trust.profile(&[address]), options()).unwrap()
 }
 
-fn users() -> CollectionName {
+pub(crate) fn users() -> CollectionName {
     CollectionName::parse("prod", "users").unwrap()
 }
 

@@ -37,6 +37,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPT: Duration = Duration::from_secs(3);
 /// Number of clients with short timeouts, so that some writes have an unknown outcome.
 const SHORT_TIMEOUT_CLIENTS: usize = 2;
+/// The last clients share a connection, so that their requests travel on a multiplexed stream.
+const MULTIPLEXED_CLIENTS: usize = 3;
 /// Range of their timeouts.
 const SHORT_TIMEOUT_MS: (u64, u64) = (500, 2_000);
 /// After this many failed final reads, the load skips the remaining keys, because each read would
@@ -73,14 +75,21 @@ impl Load {
         });
         let stop = CancellationToken::new();
         let mut tasks = Vec::new();
+        let options =
+            ratoon_client::ClientOptions { writes_max: MULTIPLEXED_CLIENTS, ..long_timeout() };
+        let multiplexed = Client::connect_with(profile, options)?;
         for number in 0..CLIENTS {
             let mut profile = profile.clone();
             let endpoints = profile.endpoints.len().max(1);
             profile.endpoints.rotate_left(number % endpoints);
             let options = client_options(number, random);
+            let client = match number < CLIENTS - MULTIPLEXED_CLIENTS {
+                true => Client::connect_with(&profile, options)?,
+                false => multiplexed.clone(),
+            };
             let client = LoadClient {
                 number,
-                client: Client::connect_with(&profile, options)?,
+                client,
                 collection: COLLECTION.parse()?,
                 recorder: recorder.clone(),
                 random: random.fork(),
@@ -166,7 +175,7 @@ pub fn long_timeout() -> ratoon_client::ClientOptions {
         attempt_timeout: ATTEMPT,
         outage_timeout: TIMEOUT,
         writes_max: 1,
-        follows_cluster: true,
+        ..ratoon_client::ClientOptions::default()
     }
 }
 

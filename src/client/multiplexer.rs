@@ -1,0 +1,338 @@
+//! Sends concurrent gets and small writes to an endpoint on one stream.
+//!
+//! The stream replaces only the call of an attempt: time limits, retries and sessions are those of any
+//! other request. Nothing waits for a timer. The transport takes all requests that are queued when it can
+//! write, so groups grow with the load.
+//!
+//! A request that is alone at its endpoint is an ordinary call. The first concurrent one opens a stream,
+//! which takes all requests for `STREAM_LIFE`, and ends once they are answered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use prost::Message;
+use ratoon_api::limits::{API_STREAMS_PER_CONNECTION_MAX, MULTIPLEXED_BYTES_MAX};
+use ratoon_api::proto::failure_from_proto;
+use ratoon_api::types::causes;
+use ratoon_api::v1::multiplex_request::Request as Body;
+use ratoon_api::v1::multiplex_response::Result as Outcome;
+use ratoon_api::v1::{self, MultiplexRequest, MultiplexResponse};
+use tokio::sync::{Semaphore, oneshot};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Extensions, Request, Response, Status};
+
+use super::Client;
+use super::call::{multiplexer, records};
+use super::endpoints::Choice;
+use super::status::{failure_in_status, failure_to_status};
+
+/// The headers of a new stream tell the client about new nodes and due renewals. A short life also keeps
+/// proxies from ending idle streams.
+const STREAM_LIFE: Duration = Duration::from_secs(5);
+/// How often an old stream checks whether all its requests were given up.
+const DRAIN_CHECK: Duration = Duration::from_secs(1);
+/// Further requests wait, as calls do.
+const IN_PROGRESS_MAX: usize = API_STREAMS_PER_CONNECTION_MAX as usize;
+
+/// A request that a stream can carry.
+pub(super) trait Multiplexed: Message + Clone {
+    type Answer;
+
+    fn into_body(self) -> Body;
+    fn answer_in(outcome: Outcome) -> Option<Self::Answer>;
+    fn call(
+        channel: Channel,
+        request: Request<Self>,
+    ) -> BoxFuture<'static, Result<Response<Self::Answer>, Status>>;
+}
+
+macro_rules! multiplexed {
+    ($($method:ident, $variant:ident: $request:ident => $answer:ident;)*) => {$(
+        impl Multiplexed for v1::$request {
+            type Answer = v1::$answer;
+
+            fn into_body(self) -> Body {
+                Body::$variant(self)
+            }
+
+            fn answer_in(outcome: Outcome) -> Option<v1::$answer> {
+                match outcome {
+                    Outcome::$variant(answer) => Some(answer),
+                    _ => None,
+                }
+            }
+
+            fn call(
+                channel: Channel,
+                request: Request<Self>,
+            ) -> BoxFuture<'static, Result<Response<v1::$answer>, Status>> {
+                Box::pin(async move { records(channel).$method(request).await })
+            }
+        }
+    )*};
+}
+
+multiplexed! {
+    get, Get: GetRequest => GetResponse;
+    batch, Batch: BatchRequest => BatchResponse;
+}
+
+/// The streams to one endpoint.
+pub(super) struct Multiplexer {
+    in_progress: Semaphore,
+    newest: Mutex<Option<Arc<Stream>>>,
+}
+
+#[derive(Default)]
+struct Stream(Mutex<StreamState>);
+
+#[derive(Default)]
+struct StreamState {
+    /// It takes no more requests.
+    is_closed: bool,
+    /// The node has answered the call that opens it.
+    is_accepted: bool,
+    last_id: u64,
+    /// Requests that the transport has not taken yet.
+    unsent: BTreeMap<u64, Body>,
+    transport: Option<Waker>,
+    /// Requests without a reply, sent or not.
+    waiting: BTreeMap<u64, oneshot::Sender<Reply>>,
+}
+
+#[expect(clippy::large_enum_variant, reason = "nearly all replies are answers")]
+enum Reply {
+    /// The first response has the headers of the stream.
+    Answered(MultiplexResponse, MetadataMap),
+    /// The node has refused the stream, and executed none of its requests.
+    Refused,
+    /// The transport has failed.
+    Broken(Status),
+}
+
+/// A request on a stream. If it is dropped before the transport has taken it, it is never sent.
+struct Ticket {
+    stream: Arc<Stream>,
+    id: u64,
+    reply: oneshot::Receiver<Reply>,
+}
+
+/// A queued request, and a copy of it while the node may still refuse the stream.
+type Queued<M> = (Ticket, Option<Request<M>>);
+
+impl Client {
+    /// One attempt of a request, on the stream of its endpoint or as a call.
+    pub(super) async fn multiplex<M: Multiplexed>(
+        &self,
+        choice: Choice,
+        request: Request<M>,
+    ) -> Result<Response<M::Answer>, Status> {
+        let Choice { channel, multiplexer, .. } = choice;
+        if !self.options.multiplexes || request.get_ref().encoded_len() > MULTIPLEXED_BYTES_MAX {
+            return M::call(channel, request).await;
+        }
+        let _permit =
+            multiplexer.in_progress.acquire().await.expect("the semaphore is never closed");
+        let (mut ticket, spare) = match multiplexer.enqueue(&channel, request) {
+            Ok(queued) => queued,
+            Err(request) => return M::call(channel, *request).await,
+        };
+        match ((&mut ticket.reply).await, spare) {
+            (Ok(Reply::Answered(response, headers)), _) => {
+                if let Some(age_ms) = response.data_age_ms {
+                    self.data_age_ms.store(age_ms, Ordering::Relaxed);
+                }
+                let answer = match response.result {
+                    Some(Outcome::Failure(failure)) => {
+                        return Err(failure_to_status(&failure_from_proto(failure)));
+                    }
+                    outcome => outcome.and_then(M::answer_in),
+                };
+                let answer =
+                    answer.ok_or_else(|| Status::internal("the node's answer has no result"))?;
+                Ok(Response::from_parts(headers, answer, Extensions::default()))
+            }
+            // The call gets the refusal that concerns this request, if there is one.
+            (Ok(Reply::Refused), Some(request)) => M::call(channel, request).await,
+            (Ok(Reply::Broken(status)), _) => Err(status),
+            (Ok(Reply::Refused), None) | (Err(_), _) => Err(unanswered("it has ended")),
+        }
+    }
+}
+
+/// A status without a `Failure`, so that the request counts as possibly executed.
+fn unanswered(reason: &str) -> Status {
+    Status::unavailable(format!("the stream has no answer to the request: {reason}"))
+}
+
+impl Default for Multiplexer {
+    fn default() -> Self {
+        Multiplexer { in_progress: Semaphore::new(IN_PROGRESS_MAX), newest: Mutex::new(None) }
+    }
+}
+
+impl Multiplexer {
+    /// Queues a request that has its permit. Err: the request is alone.
+    fn enqueue<M: Multiplexed>(
+        &self,
+        channel: &Channel,
+        request: Request<M>,
+    ) -> Result<Queued<M>, Box<Request<M>>> {
+        let mut newest = self.newest.lock();
+        loop {
+            if let Some(stream) = &*newest {
+                let mut state = stream.0.lock();
+                if !state.is_closed {
+                    let (message, spare) = match state.is_accepted {
+                        true => (request.into_inner(), None),
+                        false => (request.get_ref().clone(), Some(request)),
+                    };
+                    let (id, reply) = state.push(message.into_body());
+                    return Ok((Ticket { stream: stream.clone(), id, reply }, spare));
+                }
+            }
+            if self.in_progress.available_permits() + 1 == IN_PROGRESS_MAX {
+                return Err(Box::new(request));
+            }
+            let stream = newest.insert(Arc::default());
+            tokio::spawn(Running(stream.clone()).run(channel.clone()));
+        }
+    }
+}
+
+impl Drop for Multiplexer {
+    fn drop(&mut self) {
+        if let Some(stream) = self.newest.get_mut() {
+            stream.0.lock().close();
+        }
+    }
+}
+
+impl StreamState {
+    fn push(&mut self, body: Body) -> (u64, oneshot::Receiver<Reply>) {
+        let (sender, reply) = oneshot::channel();
+        self.last_id += 1;
+        self.unsent.insert(self.last_id, body);
+        self.waiting.insert(self.last_id, sender);
+        self.wake_transport();
+        (self.last_id, reply)
+    }
+
+    fn close(&mut self) {
+        self.is_closed = true;
+        self.wake_transport();
+    }
+
+    fn wake_transport(&mut self) {
+        if let Some(transport) = self.transport.take() {
+            transport.wake();
+        }
+    }
+
+    /// The next request for the transport. None: the stream is closed, and all are sent.
+    fn poll_unsent(&mut self, context: &Context<'_>) -> Poll<Option<MultiplexRequest>> {
+        match self.unsent.pop_first() {
+            Some((id, body)) => Poll::Ready(Some(MultiplexRequest { id, request: Some(body) })),
+            None if self.is_closed => Poll::Ready(None),
+            None => {
+                self.transport = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Closes the stream, and ends all its requests.
+    fn end(&mut self, reply: impl Fn() -> Reply) {
+        self.unsent.clear();
+        self.close();
+        for sender in std::mem::take(&mut self.waiting).into_values() {
+            let _given_up = sender.send(reply());
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        if !self.reply.is_terminated() {
+            let mut state = self.stream.0.lock();
+            state.unsent.remove(&self.id);
+            state.waiting.remove(&self.id);
+        }
+    }
+}
+
+/// The task of a stream. However it ends, no request waits any longer.
+struct Running(Arc<Stream>);
+
+impl Running {
+    async fn run(self, channel: Channel) {
+        tokio::select! {
+            () = self.exchange(channel) => {}
+            () = self.retire() => {}
+        }
+    }
+
+    async fn exchange(&self, channel: Channel) {
+        let (stream, state) = (self.0.clone(), &self.0.0);
+        let requests =
+            futures::stream::poll_fn(move |context| stream.0.lock().poll_unsent(context));
+        let (mut headers, mut responses, _) = match multiplexer(channel).multiplex(requests).await {
+            Ok(accepted) => accepted.into_parts(),
+            Err(status) if is_refusal(&status) => return state.lock().end(|| Reply::Refused),
+            // Like a call that has failed in this way: it may not even have connected.
+            Err(status) => return state.lock().end(|| Reply::Broken(status.clone())),
+        };
+        state.lock().is_accepted = true;
+        loop {
+            match responses.message().await {
+                Ok(Some(response)) => {
+                    let sender = state.lock().waiting.remove(&response.id);
+                    if let Some(sender) = sender {
+                        let _given_up =
+                            sender.send(Reply::Answered(response, std::mem::take(&mut headers)));
+                    }
+                }
+                Ok(None) => return,
+                // Even if it is a refusal, it says nothing about the requests that the node has read.
+                Err(status) => {
+                    let reason = std::error::Error::source(&status)
+                        .map_or_else(|| status.message().to_owned(), causes);
+                    return state.lock().end(|| Reply::Broken(unanswered(&reason)));
+                }
+            }
+        }
+    }
+
+    /// Closes the stream when it is old. Returns once no request waits for it, because a node that hangs
+    /// would never end it.
+    async fn retire(&self) {
+        tokio::time::sleep(STREAM_LIFE).await;
+        self.0.0.lock().close();
+        loop {
+            tokio::time::sleep(DRAIN_CHECK).await;
+            if self.0.0.lock().waiting.is_empty() {
+                return;
+            }
+        }
+    }
+}
+
+/// Whether the node, or a proxy, has answered the opening call without reading its requests.
+fn is_refusal(status: &Status) -> bool {
+    status.code() == tonic::Code::Unimplemented || failure_in_status(status).is_some()
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.0.lock().end(|| Reply::Broken(unanswered("the node has ended it")));
+    }
+}
+
+#[cfg(test)]
+mod tests;
