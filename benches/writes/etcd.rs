@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{POLL_INTERVAL, Ports, watchdog};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tonic::client::Grpc;
@@ -33,6 +34,7 @@ pub struct Etcd {
     version: String,
     nodes: Vec<Node>,
     authority: Authority,
+    directory: PathBuf,
 }
 
 /// Issues certificates for loopback: etcd checks the host to which it connects.
@@ -74,10 +76,12 @@ struct NodeConfig {
 
 impl Etcd {
     /// Starts a cluster with its files in `directory`. Returns None if the program is not installed.
+    /// Without a `history`, it keeps all versions.
     pub async fn start(
         program: &str,
         directory: &Path,
         nodes: usize,
+        history: Option<Duration>,
     ) -> Result<Option<Etcd>, Failed> {
         let output = match Command::new(program).arg("--version").output() {
             Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -98,9 +102,11 @@ impl Etcd {
             .collect::<Result<Vec<_>, _>>()?;
         let members: Vec<String> =
             configs.iter().map(|it| format!("{}=https://{}", it.name, it.peer)).collect();
-        let started = configs.iter().map(|it| it.start(program, &directory, &members.join(",")));
+        let started = configs
+            .iter()
+            .map(|config| config.start(program, &directory, &members.join(","), history));
         let nodes = started.collect::<Result<Vec<_>, _>>()?;
-        let etcd = Etcd { version, nodes, authority };
+        let etcd = Etcd { version, nodes, authority, directory };
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match etcd.leader().await {
@@ -116,6 +122,11 @@ impl Etcd {
     /// For example `etcd 3.5.16`.
     pub fn version(&self) -> &str {
         &self.version
+    }
+
+    /// Size of the database of the first node, without its log.
+    pub fn state_bytes(&self) -> u64 {
+        directory_bytes(&self.directory.join("etcd-1/member/snap"))
     }
 
     pub fn pids(&self) -> Vec<u32> {
@@ -145,7 +156,7 @@ impl Etcd {
             .ca_certificate(Certificate::from_pem(self.authority.pem()))
             .identity(tonic::transport::Identity::from_pem(certificate, key));
         let endpoint = Endpoint::from_shared(format!("https://{}", self.nodes[index].client))?;
-        Ok(Client { grpc: Grpc::new(endpoint.tls_config(tls)?.connect_lazy()) })
+        Ok(Client { channel: endpoint.tls_config(tls)?.connect_lazy() })
     }
 }
 
@@ -172,7 +183,13 @@ impl NodeConfig {
         Ok(config)
     }
 
-    fn start(&self, program: &str, directory: &Path, members: &str) -> Result<Node, Failed> {
+    fn start(
+        &self,
+        program: &str,
+        directory: &Path,
+        members: &str,
+        history: Option<Duration>,
+    ) -> Result<Node, Failed> {
         let NodeConfig { name, client, peer, metrics, certificate, key } = self;
         let ca = directory.join("ca.pem");
         let log = File::create(directory.join(format!("{name}.log")))?;
@@ -188,6 +205,9 @@ impl NodeConfig {
         flag("initial-advertise-peer-urls", &format!("https://{peer}"));
         flag("initial-cluster", members);
         flag("listen-metrics-urls", &format!("http://{metrics}"));
+        if let Some(history) = history {
+            flag("auto-compaction-retention", &format!("{}s", history.as_secs()));
+        }
         for prefix in ["", "peer-"] {
             flag(&format!("{prefix}cert-file"), &certificate.display().to_string());
             flag(&format!("{prefix}key-file"), &key.display().to_string());
@@ -224,7 +244,7 @@ fn fetch_metrics(http: SocketAddr) -> std::io::Result<String> {
 /// A client. Its clones share a connection.
 #[derive(Clone)]
 pub struct Client {
-    grpc: Grpc<Channel>,
+    pub channel: Channel,
 }
 
 impl Client {
@@ -235,9 +255,20 @@ impl Client {
 
     /// Reads linearizably, which is the default of etcd. Returns the length of the value, if it exists.
     pub async fn get(&self, key: Bytes) -> Result<Option<usize>, Status> {
-        let answer: RangeResponse =
-            self.call("/etcdserverpb.KV/Range", RangeRequest { key }).await?;
+        let answer = self.range(RangeRequest { key, ..RangeRequest::default() }).await?;
         Ok(answer.records.first().map(|record| record.value.len()))
+    }
+
+    /// Reads up to `limit` records from `key` on, and returns their number.
+    pub async fn scan(&self, key: Bytes, limit: u32) -> Result<usize, Status> {
+        // A zero byte means: to the last key.
+        let request =
+            RangeRequest { key, range_end: Bytes::from_static(b"\0"), limit: limit.into() };
+        Ok(self.range(request).await?.records.len())
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        self.call("/etcdserverpb.KV/Range", request).await
     }
 
     async fn status(&self) -> Result<StatusResponse, Status> {
@@ -253,7 +284,7 @@ impl Client {
         Message: prost::Message + 'static,
         Answer: prost::Message + Default + 'static,
     {
-        let mut grpc = self.grpc.clone();
+        let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = PathAndQuery::from_static(method);
         let answer = grpc.unary(Request::new(message), path, ProstCodec::default()).await?;
@@ -278,6 +309,10 @@ struct PutResponse {}
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    range_end: Bytes,
+    #[prost(int64, tag = "3")]
+    limit: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

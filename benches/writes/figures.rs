@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::baseline::Appends;
-use super::load::{Load, Measured};
+use super::load::Measured;
 use super::support::machine::Machine;
 use super::support::report::{Spread, digits, shown};
+use super::workload::Load;
 
 pub const COLUMNS: &[&str] = &[
     "load",
@@ -138,19 +139,23 @@ impl Figures {
         self.all().into_iter().map(cells).collect()
     }
 
-    /// Compares the first store with each other one, for each load. The speed of a shared machine
+    /// Compares a store with others, for each load that both have run. The speed of a shared machine
     /// drifts, so only measurements of the same run are compared.
-    pub fn comparisons(&self) -> Vec<String> {
-        let Some((_, own)) = self.order.first() else { return Vec::new() };
-        let others = self.order.iter().filter(|(_, store)| store != own);
+    pub fn comparisons(&self, own: &str, is_peer: impl Fn(&str) -> bool) -> Vec<String> {
+        let has_run = |load| self.measured.contains_key(&row_key(load, own));
+        let others = self
+            .order
+            .iter()
+            .filter(|(load, store)| store != own && is_peer(store) && has_run(load));
         let compare = |(load, other): &(Load, String)| {
             let ratio = |figure: fn(&Measured) -> f64| {
                 let runs = |store| self.measured[&row_key(load, store)].iter().map(figure);
                 mean_ratio(runs(own).zip(runs(other)).map(|(own, other)| own / other))
             };
             format!(
-                "{load}: {own} has {} the rate of {other}, {} its p99, {} its processor time",
+                "{load}: {own} has {} the rate of {other}, {} its p50, {} its p99, {} its processor time",
                 ratio(|measured| measured.rate),
+                ratio(|measured| measured.milliseconds(0.5)),
                 ratio(|measured| measured.milliseconds(0.99)),
                 ratio(|measured| measured.servers_cpu_microseconds),
             )

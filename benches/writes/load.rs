@@ -1,11 +1,11 @@
-//! Closed-loop load: a fixed number of clients, each with one operation in progress.
+//! Runs a load against a store, and measures it.
 //!
-//! The clients slow down with the store. So the latencies are valid for a given number of clients,
-//! not for a given rate of requests.
+//! In a closed loop, the clients slow down with the store, and a stall delays only one operation of each. In an
+//! open loop, every operation has a scheduled time, from which its latency counts.
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,55 +13,22 @@ use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ratoon_harness::measure;
-use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::Flags;
 use super::store::{Session, Store};
-use super::support::Failed;
 use super::support::cluster::key;
+use super::support::{Failed, report};
+use super::workload::{Keys, Load, Mix, Operation, Pace, Targets};
 
 /// Number of clients that write all keys before the measurements.
 const FILLERS: usize = 64;
+/// Operations in progress in an open loop. Further ones are late, which counts as their latency.
+const OPEN_LOOP_CLIENTS: usize = 512;
+/// A long measurement reports the size of the state at this interval.
+const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 /// Upper limit of the histogram, microseconds.
 const LATENCY_MICROSECONDS_MAX: u64 = 120_000_000;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub enum Operation {
-    /// Write a random value to a random key.
-    Put,
-    /// Read a random key linearizably.
-    Get,
-}
-
-/// The nodes to which the clients connect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub enum Targets {
-    Leader,
-    /// All nodes, with an equal number of clients each.
-    All,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub struct Load {
-    pub operation: Operation,
-    pub clients: usize,
-    pub targets: Targets,
-}
-
-impl fmt::Display for Load {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let operation = match self.operation {
-            Operation::Put => "put",
-            Operation::Get => "get",
-        };
-        let targets = match self.targets {
-            Targets::Leader => "the leader",
-            Targets::All => "all nodes",
-        };
-        write!(f, "{operation}, {} clients, {targets}", self.clients)
-    }
-}
 
 pub struct Measured {
     pub rate: f64,
@@ -149,25 +116,29 @@ impl Counters {
 
 /// Runs the load, waits for the warm-up, and measures.
 pub async fn measure(store: &mut Store, load: &Load, flags: &Flags) -> Result<Measured, Failed> {
-    let sessions = store.connect(load.clients, load.targets).await?;
-    let stop = Arc::new(AtomicBool::new(false));
+    let (count, interval) = match load.pace {
+        Pace::Clients(count) => (count, None),
+        Pace::Rate(rate) => (OPEN_LOOP_CLIENTS, Some(Duration::from_secs(1) / rate)),
+    };
+    let sessions = store.connect(count, load.targets).await?;
+    let plan = Arc::new(Plan {
+        mix: load.mix,
+        keys: Keys::new(flags.keys),
+        value_bytes: flags.value_bytes,
+        interval,
+        began: Instant::now(),
+        operations: AtomicU32::new(0),
+        is_over: AtomicBool::new(false),
+    });
     let mut clients = JoinSet::new();
     for session in sessions {
-        let client = Client {
-            session,
-            operation: load.operation,
-            keys: flags.keys,
-            value_bytes: flags.value_bytes,
-            random: StdRng::seed_from_u64(rand::random()),
-            stop: stop.clone(),
-        };
-        clients.spawn(client.run());
+        clients.spawn(plan.clone().run(session));
     }
     tokio::time::sleep(Duration::from_secs_f64(flags.warm_up)).await;
     let before = Counters::read(store).await?;
-    tokio::time::sleep(Duration::from_secs_f64(flags.seconds)).await;
+    wait(store, &plan, Duration::from_secs_f64(flags.seconds)).await;
     let after = Counters::read(store).await?;
-    stop.store(true, Ordering::Relaxed);
+    plan.is_over.store(true, Ordering::Relaxed);
     let mut latencies = Histogram::new_with_max(LATENCY_MICROSECONDS_MAX, 3)?;
     while let Some(ended) = clients.join_next().await {
         for (ended_at, duration) in ended?? {
@@ -190,41 +161,71 @@ pub async fn measure(store: &mut Store, load: &Load, flags: &Flags) -> Result<Me
     })
 }
 
-struct Client {
-    session: Session,
-    operation: Operation,
-    keys: usize,
-    value_bytes: usize,
-    random: StdRng,
-    stop: Arc<AtomicBool>,
+async fn wait(store: &Store, plan: &Plan, duration: Duration) {
+    let end = Instant::now() + duration;
+    while end.saturating_duration_since(Instant::now()) > PROGRESS_EVERY {
+        let before = plan.operations.load(Ordering::Relaxed);
+        tokio::time::sleep(PROGRESS_EVERY).await;
+        let rate =
+            u64::from(plan.operations.load(Ordering::Relaxed) - before) / PROGRESS_EVERY.as_secs();
+        let (seconds, mib) = (plan.began.elapsed().as_secs(), store.state_bytes() >> 20);
+        report::progress(format!(
+            "{}, after {seconds} s: {rate}/s, a state of {mib} MiB",
+            store.name()
+        ));
+    }
+    tokio::time::sleep_until(end.into()).await;
 }
 
-impl Client {
-    /// Runs operations until `stop` is set. Returns the end and the duration of each. A failed operation ends the
+/// What the clients of one measurement share.
+struct Plan {
+    mix: Mix,
+    keys: Keys,
+    value_bytes: usize,
+    /// Between the scheduled times of two operations. None: a closed loop.
+    interval: Option<Duration>,
+    began: Instant,
+    /// Those that clients have taken so far.
+    operations: AtomicU32,
+    is_over: AtomicBool,
+}
+
+impl Plan {
+    /// Runs one client. Returns the end and the latency of each operation. A failed operation ends the
     /// benchmark, because none should fail without faults.
-    async fn run(mut self) -> Result<Vec<(Instant, Duration)>, Failed> {
-        let mut done = Vec::new();
-        while !self.stop.load(Ordering::Relaxed) {
-            let key = key(self.random.random_range(0..self.keys) as u64);
-            let started = match self.operation {
-                Operation::Put => {
-                    let value = value(&mut self.random, self.value_bytes);
-                    let started = Instant::now();
-                    self.session.put(key, value).await?;
-                    started
-                }
-                Operation::Get => {
-                    let started = Instant::now();
-                    let found = self.session.get(key).await?;
-                    if found != Some(self.value_bytes) {
-                        return Err(format!("a get found {found:?} bytes").into());
-                    }
-                    started
+    async fn run(self: Arc<Self>, session: Session) -> Result<Vec<(Instant, Duration)>, Failed> {
+        let (mut done, mut random) = (Vec::new(), StdRng::seed_from_u64(rand::random()));
+        while !self.is_over.load(Ordering::Relaxed) {
+            let number = self.operations.fetch_add(1, Ordering::Relaxed);
+            let started = match self.interval {
+                None => Instant::now(),
+                Some(interval) => {
+                    let due = self.began + interval * number;
+                    tokio::time::sleep_until(due.into()).await;
+                    due
                 }
             };
+            self.perform(&session, &mut random).await?;
             let ended = Instant::now();
             done.push((ended, ended - started));
         }
         Ok(done)
+    }
+
+    async fn perform(&self, session: &Session, random: &mut StdRng) -> Result<(), Failed> {
+        match self.keys.draw(self.mix, random) {
+            Operation::Empty => session.call_nothing().await,
+            Operation::Put(number) => {
+                session.put(key(number), value(random, self.value_bytes)).await
+            }
+            Operation::Get(number) => match session.get(key(number)).await? {
+                Some(bytes) if bytes == self.value_bytes => Ok(()),
+                found => Err(format!("a get found {found:?} bytes").into()),
+            },
+            Operation::Scan { from, records } => match session.scan(key(from), records).await? {
+                0 => Err("a scan found nothing".into()),
+                _ => Ok(()),
+            },
+        }
     }
 }

@@ -13,6 +13,7 @@ mod store;
 #[path = "../support/mod.rs"]
 mod support;
 mod watches;
+mod workload;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,28 +22,37 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use etcd::Etcd;
 use figures::Figures;
-use load::{Load, Operation, Targets};
 use ratoon_core::limits::MIB;
-use store::Store;
+use store::{Calls, Store};
 use support::arguments::Common;
 use support::machine::Machine;
 use support::{Failed, cluster, report};
 use watches::Interest;
+use workload::Load;
 
 const NODES: usize = 3;
 /// Number of clients that share a connection. With more, a single HTTP/2 connection would limit the rate.
 const CLIENTS_PER_CONNECTION: usize = 64;
 const CHURN_VALUE_BYTES: usize = 4096;
-/// Number of clients for reads, and for writes through all nodes.
-const CLIENTS: usize = 64;
+const LOADS: &str = "empty:64,put:1,put:64,put:512,put:64:all,put:512:all,get:1,get:64,get:512,get:64:all,\
+    put:2000/s,ycsb-a:64,ycsb-b:64,ycsb-e:64";
+const UNARY: &str = "ratoon";
+const MULTIPLEXED: &str = "ratoon, multiplexed";
 
 #[derive(Parser)]
 struct Flags {
     #[command(flatten)]
     common: Common,
-    /// Numbers of clients for puts to the leader.
-    #[arg(long, value_delimiter = ',', default_value = "1,64,512")]
-    clients: Vec<usize>,
+    /// Each is MIX:CLIENTS for a closed loop, or MIX:RATE/s for an open one. With `:all`, the clients call
+    /// all nodes instead of the leader.
+    #[arg(long, value_delimiter = ',', default_value = LOADS)]
+    loads: Vec<Load>,
+    /// Collect versions after this many seconds, so that garbage collection runs during the measurements.
+    #[arg(long, value_name = "SECONDS")]
+    history: Option<u64>,
+    /// Measure only the store with this name.
+    #[arg(long, value_name = "STORE")]
+    only: Option<String>,
     /// Duration of one measurement.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
@@ -111,14 +121,6 @@ async fn main() -> ExitCode {
     report::finish(run(Flags::parse())).await
 }
 
-fn loads(flags: &Flags) -> Vec<Load> {
-    let (put, get) = (Operation::Put, Operation::Get);
-    let targets = |targets| move |operation, clients| Load { operation, clients, targets };
-    let (leader, all) = (targets(Targets::Leader), targets(Targets::All));
-    let puts = flags.clients.iter().map(|&clients| leader(put, clients));
-    puts.chain([all(put, CLIENTS), all(get, CLIENTS), leader(get, CLIENTS)]).collect()
-}
-
 async fn run(flags: Flags) -> Result<(), Failed> {
     let directory = flags.common.directory()?;
     let machine = Machine::inspect(directory.path());
@@ -132,30 +134,17 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         report::result(&machine.lines(), churn::COLUMNS, rows, &[]);
         return Ok(());
     }
-    let mut stores = vec![Store::ratoon("ratoon", cluster)];
-    for (number, program) in flags.before.iter().enumerate() {
-        let own = directory.path().join(format!("before-{number}"));
-        std::fs::create_dir(&own)?;
-        let cluster = cluster::start(program, &own, NODES).await?;
-        stores.push(Store::ratoon(&program.display().to_string(), cluster));
-    }
-    for variant in &flags.variants {
-        stores.push(variant.start(&flags.common.program, directory.path()).await?);
-    }
-    let mut notes = Vec::new();
-    match Etcd::start(&flags.etcd, directory.path(), NODES).await? {
-        Some(etcd) => {
-            report::progress(format!("started three nodes of {}", etcd.version()));
-            stores.push(Store::etcd(etcd));
-        }
-        None => notes.push(
-            "etcd is not installed, so there is no comparison; on Debian: apt-get install \
-             etcd-server"
-                .to_owned(),
-        ),
+    let mut stores = vec![Store::ratoon(UNARY, cluster, Calls::Unary)];
+    let mut notes = start_others(&flags, directory.path(), &mut stores).await?;
+    stores.retain(|store| flags.only.as_ref().is_none_or(|only| store.name() == only));
+    if stores.is_empty() {
+        return Err(format!("--only names no store; try `{UNARY}` or `{MULTIPLEXED}`").into());
     }
     for store in &mut stores {
         report::progress(format!("{}: writing {} keys", store.name(), flags.keys));
+        if let Some(seconds) = flags.history {
+            store.keep_history(Duration::from_secs(seconds)).await?;
+        }
         load::fill(store, flags.keys, flags.value_bytes).await?;
     }
     let mut figures = Figures::default();
@@ -168,9 +157,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             )
             .await?,
         );
-        for load in &loads(&flags) {
+        for load in &flags.loads {
             // Alternate between the stores, so that other load on the machine affects them equally.
-            for store in &mut stores {
+            for store in stores.iter_mut().filter(|store| store.runs(load.mix)) {
                 let measured = load::measure(store, load, &flags).await?;
                 report::progress(format!("run {run}: {}, {load}: {measured}", store.name()));
                 figures.add(store.name(), load, measured);
@@ -179,10 +168,38 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         // A measurement inherits the background work of the one before, so each store goes first in turn.
         stores.rotate_left(1);
     }
-    notes.extend(figures.comparisons());
+    notes.extend(figures.comparisons(UNARY, |other| other != MULTIPLEXED));
+    notes.extend(figures.comparisons(MULTIPLEXED, |other| other.starts_with("etcd")));
     report::result(&machine.lines(), figures::COLUMNS, figures.rows(), &notes);
     if let Some(path) = &flags.common.json {
         report::write_json(path, "writes", &figures.document(&machine, &notes))?;
     }
     Ok(())
+}
+
+/// Adds the stores that the first one is compared with. Returns notes about those that are missing.
+async fn start_others(
+    flags: &Flags,
+    directory: &Path,
+    stores: &mut Vec<Store>,
+) -> Result<Vec<String>, Failed> {
+    let own = (MULTIPLEXED.to_owned(), &flags.common.program, Calls::Multiplexed);
+    let before =
+        flags.before.iter().map(|program| (program.display().to_string(), program, Calls::Unary));
+    for (number, (name, program, calls)) in [own].into_iter().chain(before).enumerate() {
+        let directory = directory.join(format!("other-{number}"));
+        std::fs::create_dir(&directory)?;
+        stores.push(Store::ratoon(&name, cluster::start(program, &directory, NODES).await?, calls));
+    }
+    for variant in &flags.variants {
+        stores.push(variant.start(&flags.common.program, directory).await?);
+    }
+    let history = flags.history.map(Duration::from_secs);
+    let Some(etcd) = Etcd::start(&flags.etcd, directory, NODES, history).await? else {
+        let note = "etcd is not installed, so there is no comparison; on Debian: apt-get install etcd-server";
+        return Ok(vec![note.to_owned()]);
+    };
+    report::progress(format!("started three nodes of {}", etcd.version()));
+    stores.push(Store::etcd(etcd));
+    Ok(Vec::new())
 }

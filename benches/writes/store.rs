@@ -1,18 +1,25 @@
 //! A common interface to the measured stores: ratoon by gRPC and by HTTP, and etcd.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use ratoon_client::{Client, ClientOptions, Failure};
+use futures::TryStreamExt;
+use ratoon_client::{Client, ClientOptions, Failure, Profile, ScanOptions, SettingsChange};
 use ratoon_core::types::CollectionName;
 use ratoon_harness::Node;
+use ratoon_harness::files::directory_bytes;
 use reqwest::Method;
 use tokio::task::JoinSet;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 use super::CLIENTS_PER_CONNECTION;
 use super::etcd::{self, Etcd};
 use super::http;
-use super::load::Targets;
 use super::support::Failed;
 use super::support::cluster::{Cluster, collection};
+use super::workload::{Mix, Targets};
 
 pub struct Store {
     name: String,
@@ -23,14 +30,24 @@ pub struct Store {
 }
 
 enum Kind {
-    Ratoon(Cluster),
+    Ratoon(Cluster, Calls),
     Http(Cluster, http::Access),
     Etcd(Etcd),
 }
 
+/// How the client library calls ratoon.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Calls {
+    /// A gRPC call for each operation, as from any language.
+    Unary,
+    /// All tasks share one client for each node, with its default options.
+    Multiplexed,
+}
+
 /// What one simulated client uses to send requests. Several sessions share a connection.
 pub enum Session {
-    Ratoon(Client, CollectionName),
+    /// The channel is for empty calls.
+    Ratoon(Client, CollectionName, Channel),
     Http(http::Client),
     Etcd(etcd::Client),
 }
@@ -40,12 +57,12 @@ impl Store {
         Store { name: name.to_owned(), kind, leader: 0, watches: JoinSet::new() }
     }
 
-    pub fn ratoon(name: &str, cluster: Cluster) -> Self {
-        Store::new(name, Kind::Ratoon(cluster))
+    pub fn ratoon(name: &str, cluster: Cluster, calls: Calls) -> Self {
+        Store::new(name, Kind::Ratoon(cluster, calls))
     }
 
     pub fn watched(name: &str, cluster: Cluster, watches: JoinSet<Failure>) -> Self {
-        Store { watches, ..Store::ratoon(name, cluster) }
+        Store { watches, ..Store::ratoon(name, cluster, Calls::Unary) }
     }
 
     pub fn http(cluster: Cluster, access: http::Access) -> Self {
@@ -65,10 +82,36 @@ impl Store {
         &self.name
     }
 
+    /// Whether its protocol has the operations of a mix.
+    pub fn runs(&self, mix: Mix) -> bool {
+        let is_unary_grpc = matches!(self.kind, Kind::Ratoon(_, Calls::Unary) | Kind::Etcd(_));
+        is_unary_grpc || !matches!(mix, Mix::Empty | Mix::YcsbE)
+    }
+
+    /// Makes ratoon collect older versions. etcd gets this setting when it starts.
+    pub async fn keep_history(&self, history: Duration) -> Result<(), Failed> {
+        if let Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) = &self.kind {
+            let history_ms = Some(history.as_millis().try_into()?);
+            let settings = SettingsChange { history_ms, ..SettingsChange::default() };
+            cluster.client.configure_collection(&collection("records"), &settings).await?;
+        }
+        Ok(())
+    }
+
+    /// Size of the database of one node on its disk, without the raft log.
+    pub fn state_bytes(&self) -> u64 {
+        match &self.kind {
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => {
+                directory_bytes(&cluster.nodes[0].data.join("state"))
+            }
+            Kind::Etcd(etcd) => etcd.state_bytes(),
+        }
+    }
+
     /// Process ids of all nodes.
     pub fn pids(&self) -> Vec<u32> {
         match &self.kind {
-            Kind::Ratoon(cluster) | Kind::Http(cluster, _) => {
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => {
                 cluster.nodes.iter().filter_map(Node::pid).collect()
             }
             Kind::Etcd(etcd) => etcd.pids(),
@@ -78,7 +121,7 @@ impl Store {
     /// Number of syncs of the leader's log since its start. `connect` determines the leader.
     pub async fn syncs(&self) -> Result<f64, Failed> {
         match &self.kind {
-            Kind::Ratoon(cluster) => {
+            Kind::Ratoon(cluster, _) => {
                 let http = cluster.nodes[self.leader].addresses.http;
                 etcd::metric(http, "ratoon_raft_log_syncs_total").await
             }
@@ -103,7 +146,7 @@ impl Store {
             return Err(ended?.into());
         }
         self.leader = match &mut self.kind {
-            Kind::Ratoon(cluster) | Kind::Http(cluster, _) => cluster.leader().await?,
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => cluster.leader().await?,
             Kind::Etcd(etcd) => etcd.leader().await?,
         };
         let node_count = self.pids().len();
@@ -111,18 +154,25 @@ impl Store {
             Targets::Leader => vec![self.leader],
             Targets::All => (0..node_count).collect(),
         };
-        let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).max(nodes.len()).min(clients);
+        let connections = match self.kind {
+            Kind::Ratoon(_, Calls::Multiplexed) => 1,
+            _ => clients.div_ceil(CLIENTS_PER_CONNECTION),
+        };
+        let connections = connections.max(nodes.len()).min(clients);
         let mut sessions = Vec::with_capacity(clients);
         for connection in 0..connections {
             let node = nodes[connection % nodes.len()];
             let share = (connection..clients).step_by(connections).len();
             match &self.kind {
-                Kind::Ratoon(cluster) => {
+                Kind::Ratoon(cluster, calls) => {
                     let mut endpoints = cluster.endpoints();
                     endpoints.rotate_left(node);
-                    let options = ClientOptions { writes_max: share, ..ClientOptions::default() };
+                    let multiplexes = *calls == Calls::Multiplexed;
+                    let options = ClientOptions { multiplexes, ..ClientOptions::default() };
                     let client = cluster.new_client(&endpoints, options)?;
-                    let session = || Session::Ratoon(client.clone(), collection("records"));
+                    let channel = channel(&cluster.launcher.profile()?, &endpoints[0])?;
+                    let session =
+                        || Session::Ratoon(client.clone(), collection("records"), channel.clone());
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }
                 Kind::Http(cluster, access) => {
@@ -142,11 +192,44 @@ impl Store {
     }
 }
 
+/// A connection to a node of ratoon, which is opened by its first call.
+fn channel(profile: &Profile, endpoint: &str) -> Result<Channel, Failed> {
+    let tls = ClientTlsConfig::new()
+        .domain_name(&profile.server_name)
+        .ca_certificate(Certificate::from_pem(&profile.ca_pem))
+        .identity(Identity::from_pem(&profile.certificate_pem, &profile.key_pem));
+    Ok(Endpoint::from_shared(format!("https://{endpoint}"))?.tls_config(tls)?.connect_lazy())
+}
+
 impl Session {
+    /// A gRPC health check.
+    pub async fn call_nothing(&self) -> Result<(), Failed> {
+        let channel = match self {
+            Session::Ratoon(_, _, channel) => channel,
+            Session::Etcd(client) => &client.channel,
+            Session::Http(_) => return Err("only gRPC has empty calls".into()),
+        };
+        HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await?;
+        Ok(())
+    }
+
+    /// Reads up to `limit` records from `start` on, linearizably. Returns their number.
+    pub async fn scan(&self, start: Bytes, limit: u32) -> Result<usize, Failed> {
+        match self {
+            Session::Ratoon(client, collection, _) => {
+                let options = ScanOptions { start, limit, ..ScanOptions::default() };
+                let records = client.scan(collection, options);
+                Ok(records.try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await?)
+            }
+            Session::Etcd(client) => Ok(client.scan(start, limit).await?),
+            Session::Http(_) => Err("scans are measured only by gRPC".into()),
+        }
+    }
+
     /// Writes a value. Returns when it is durable on a majority of nodes.
     pub async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Failed> {
         match self {
-            Session::Ratoon(client, collection) => {
+            Session::Ratoon(client, collection, _) => {
                 client.put(collection, key, value).await.map(|_| ())?;
             }
             Session::Http(client) => client.record(Method::PUT, &key, value).await.map(|_| ())?,
@@ -158,7 +241,7 @@ impl Session {
     /// Reads linearizably. Returns the length of the value, if it exists.
     pub async fn get(&self, key: Bytes) -> Result<Option<usize>, Failed> {
         match self {
-            Session::Ratoon(client, collection) => {
+            Session::Ratoon(client, collection, _) => {
                 let record = client.get(collection, key).await?;
                 Ok(record.map(|record| record.value.len()))
             }
