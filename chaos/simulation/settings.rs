@@ -4,7 +4,7 @@
 //! Swarm testing: each kind of fault is enabled independently, because one kind can hide bugs
 //! that another reveals.
 
-use ratoon_core::host::{FileOptions, LinkOptions};
+use ratoon_core::host::{FileOptions, LinkOptions, PackSizes};
 use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_core::snapshots::PinPolicy;
 use ratoon_core::state::StepSizes;
@@ -254,6 +254,11 @@ impl Settings {
             files: FileOptions {
                 upload_ms: *r.pick(&[5_000, 20_000]),
                 grace_ms: *r.pick(&[100, 2_000]),
+                packs: *r.clone().fork().pick(&[
+                    PackSizes::default(),
+                    PackSizes { page: 4, repacked_bytes: 16_000 },
+                    PackSizes { page: 16, repacked_bytes: 4_000 },
+                ]),
             },
             links: LinkOptions {
                 page_bytes: r.magnitude(256, 16_000) as usize,

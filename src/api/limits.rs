@@ -228,6 +228,8 @@ pub const CHUNK_NAMESPACES_MAX: usize = 64;
 pub const REFERENCE_COST_BYTES: usize = 2 * KIB;
 /// Chunks that one entry deletes.
 pub const SWEEP_ROWS_MAX: usize = 1_000;
+/// Changes of packs that the state remembers. A job that has missed more reads the rows of all packs.
+pub const PACK_JOURNAL_ROWS: u64 = 100_000;
 pub const PACK_BYTES_MAX: usize = 16 * MIB;
 /// The API sends chunks and pages in pieces of this size, which is that of a TLS record.
 pub const PIECE_BYTES: usize = 16 * KIB;

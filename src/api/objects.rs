@@ -4,8 +4,12 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
 
 use crate::types::Failure;
+
+/// The names of objects, in any order. They are fetched while the stream is read.
+pub type Listing = BoxStream<'static, Result<String, Failure>>;
 
 /// A call that fails may still take effect, even later.
 #[async_trait]
@@ -21,8 +25,24 @@ pub trait Objects: Send + Sync {
         Ok(self.get(name, None).await?.is_some())
     }
 
+    /// The positions of the names for which `contains` is false.
+    async fn absent(&self, names: Vec<String>) -> Result<Vec<usize>, Failure> {
+        let mut absent = Vec::new();
+        for (position, name) in names.iter().enumerate() {
+            if !self.contains(name).await? {
+                absent.push(position);
+            }
+        }
+        Ok(absent)
+    }
+
     /// The names in a directory, without that of the directory. The list may be out of date.
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure>;
+
+    /// Like `list`, for a directory that may have millions of objects.
+    async fn scan(&self, directory: &str) -> Result<Listing, Failure> {
+        Ok(stream::iter(self.list(directory).await?).map(Ok).boxed())
+    }
 
     /// Succeeds if there is no such object.
     async fn delete(&self, name: &str) -> Result<(), Failure>;

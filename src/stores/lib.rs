@@ -11,7 +11,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
-use ratoon_api::objects::{Objects, PutMode};
+use ratoon_api::objects::{Listing, Objects, PutMode};
 use ratoon_api::types::{Code, Failure, causes};
 
 /// For one request: enough for three objects of 8 MiB at 2 Mbit/s.
@@ -155,6 +155,18 @@ impl Objects for Store {
             .iter()
             .filter_map(|object| object.location.filename().map(str::to_owned))
             .collect())
+    }
+
+    async fn scan(&self, directory: &str) -> Result<Listing, Failure> {
+        let (directory, url) = (self.path(directory), self.url.clone());
+        let depth = directory.parts().count() + 1;
+        // Unlike `list`, this request also finds the objects of subdirectories.
+        let names = self.store.list(Some(&directory)).try_filter_map(move |object| {
+            let is_in_directory = object.location.parts().count() == depth;
+            let name = object.location.filename().filter(|_| is_in_directory);
+            std::future::ready(Ok(name.map(str::to_owned)))
+        });
+        Ok(names.map_err(move |error| failed(&url, &error)).boxed())
     }
 
     async fn delete(&self, name: &str) -> Result<(), Failure> {

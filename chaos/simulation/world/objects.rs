@@ -207,6 +207,14 @@ impl Objects for FaultyObjects {
         getting.await
     }
 
+    async fn absent(&self, names: Vec<String>) -> Result<Vec<usize>, Failure> {
+        let checking = self.call(move |objects, conduct| match conduct {
+            Conduct::Right => at_once(objects.absent(names.clone())),
+            Conduct::Wrong => Ok((names.len() / 2..names.len()).collect()),
+        });
+        checking.await
+    }
+
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
         let directory = directory.to_owned();
         let listing = self.call(move |objects, conduct| {

@@ -437,7 +437,7 @@ impl Writer {
     /// Compares the packs in `view`, the state of the last point, with the stored ones. Returns those to
     /// upload, and notes in the point those that the state no longer has.
     fn plan_packs(&mut self, view: &dyn View) -> Result<Backlog, Failure> {
-        let changed_index = files::storage(view)?.changed_index;
+        let changed_index = files::storage(view)?.pack_changes;
         let mut missing = Vec::new();
         let complete_at = self.packs_index.take();
         if complete_at != Some(changed_index) {

@@ -18,7 +18,7 @@ use slog::Logger;
 
 pub use disk::{Disk, Rebuild};
 pub use job::{Job, JobBoard, JobId, JobStep, Supervised};
-pub use options::{FileOptions, JobOptions, LinkOptions, ScrubOptions};
+pub use options::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
 pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
 pub use shared::{BackupTraffic, JobState, Signal};
 pub use task::{Priority, Task};

@@ -1,6 +1,6 @@
 //! The settings of background jobs.
 
-use crate::limits::{PAGE_BYTES_MAX, PAGES_BYTES_MAX};
+use crate::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
 use crate::state::StepSizes;
 
 #[derive(Clone, Copy, Debug)]
@@ -11,13 +11,28 @@ pub struct JobOptions {
     pub scrub: ScrubOptions,
 }
 
-/// How long chunks without references are kept.
 #[derive(Clone, Copy, Debug)]
 pub struct FileOptions {
-    /// After they were uploaded.
+    /// How long chunks without references are kept after they were uploaded.
     pub upload_ms: u64,
-    /// After their last reference was removed.
+    /// How long they are kept after their last reference was removed.
     pub grace_ms: u64,
+    pub packs: PackSizes,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PackSizes {
+    /// How many packs a job inspects in one step.
+    pub page: usize,
+    /// The live chunks of packs that are rewritten are gathered up to this size.
+    pub repacked_bytes: u64,
+}
+
+impl Default for PackSizes {
+    /// With one page a second, a round over a million packs takes half an hour.
+    fn default() -> Self {
+        PackSizes { page: 500, repacked_bytes: 8 * MIB as u64 }
+    }
 }
 
 /// The largest page that a link applies in one entry, and the largest answer that it requests.

@@ -31,6 +31,7 @@ use crate::kv::{Family, View};
 use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, ScrubRow, Verdict};
 use crate::proto::v1::{Scrub, ScrubRequest};
 use crate::raft::Condition;
+use crate::state::files::PackWalk;
 use crate::state::{files, read, scrub as stored};
 use crate::types::{Code, Command, Failure, Index, NodeId, ScrubCommand};
 
@@ -102,13 +103,15 @@ async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
         total += sum.bytes;
         pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
     }
-    let packs = files::packs(&*own_view(host)?, |_, row| row.holders.contains(&host.id().0))?;
-    // The newest packs come first, because a crash is most likely to have damaged them.
-    for (id, row) in packs.into_iter().rev() {
-        let began_ms = host.elapsed_ms();
-        Packs::new(host.clone()).verify(id).await?;
-        total += row.bytes;
-        pace(host, row.bytes, host.elapsed_ms() - began_ms).await;
+    let mut walk = PackWalk::AtStart;
+    while walk != PackWalk::Ended {
+        let page = walk.next_page(&*own_view(host)?, host.options().files.packs.page)?;
+        for (id, row) in page.into_iter().filter(|(_, row)| row.holders.contains(&host.id().0)) {
+            let began_ms = host.elapsed_ms();
+            Packs::new(host.clone()).verify(id).await?;
+            total += row.bytes;
+            pace(host, row.bytes, host.elapsed_ms() - began_ms).await;
+        }
     }
     Ok(total)
 }

@@ -163,6 +163,11 @@ impl Machine {
         self.run(self.0.executor.sleep(ms * 1_000));
     }
 
+    /// Lets this time pass without running a task, as if the machine were suspended.
+    pub fn suspend(&self, ms: u64) {
+        self.0.executor.advance_to(self.0.executor.now_us() + ms * 1_000);
+    }
+
     pub fn store(&self, url: &str) -> Arc<MemoryObjects> {
         self.0.store(url)
     }

@@ -15,8 +15,8 @@ use super::objects::Unreachable;
 use super::{Machine, MemoryObjects};
 use crate::codec::encode_entry;
 use crate::host::{
-    BackupTraffic, Clock, Disk, FileOptions, Host, JobOptions, JobState, LinkOptions, Place,
-    Priority, Rebuild, Remote, Route, ScrubOptions,
+    BackupTraffic, Clock, Disk, FileOptions, Host, JobOptions, JobState, LinkOptions, PackSizes,
+    Place, Priority, Rebuild, Remote, Route, ScrubOptions,
 };
 use crate::kv::{Batch, KvError, View};
 use crate::limits::CHUNK_BYTES_MIN;
@@ -148,7 +148,11 @@ impl Machine {
             snapshot_states: Mutex::default(),
             options: JobOptions {
                 collect: StepSizes::default(),
-                files: FileOptions { upload_ms: 60_000, grace_ms: 20_000 },
+                files: FileOptions {
+                    upload_ms: 60_000,
+                    grace_ms: 20_000,
+                    packs: PackSizes { page: 4, ..PackSizes::default() },
+                },
                 links: LinkOptions::default(),
                 scrub: ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 4_096 },
             },

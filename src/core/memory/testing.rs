@@ -9,12 +9,14 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{Machine, MemoryHost};
-use crate::files::{ChunkSource, File, FileReader, FileWriter, LocalChunks, PackId, Packs, User};
+use crate::files::{
+    Chunk, ChunkSource, File, FileReader, FileWriter, LocalChunks, Pack, PackId, Packs, User,
+};
 use crate::host::{Host, Priority, Task};
 use crate::jobs::supervise;
 use crate::kv::View;
 use crate::links::Direct;
-use crate::proto::internal::v1::PackRow;
+use crate::proto::internal::v1::{AddChunks, NewPack, PackRow};
 use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{State, files, read};
@@ -178,6 +180,20 @@ impl Cluster {
     /// Those that the state names.
     pub fn packs(&self) -> Vec<(PackId, PackRow)> {
         files::packs(&*self.view(), |_, _| true).unwrap()
+    }
+
+    /// Commits packs of one chunk each, which are said to be in the object store `s3://rows`.
+    pub fn add_rows_of_stored_packs(&self, count: u32) {
+        let deadline_ms = self.host().now().monotonic_ms + 3_600_000;
+        for number in 0..count {
+            let chunk = Chunk::new(Bytes::copy_from_slice(&number.to_be_bytes()), false).unwrap();
+            let index = Pack::new(deadline_ms, vec![chunk]).pieces.remove(0);
+            let pack =
+                NewPack { deadline_ms, index, holders: Vec::new(), store: "s3://rows".into() };
+            let add =
+                AddChunks { namespace: "default".into(), pack: Some(pack), ..Default::default() };
+            self.run(Command::from(FileCommand::Add(add))).unwrap();
+        }
     }
 
     /// Registers another cluster as a remote with this name.

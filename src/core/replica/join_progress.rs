@@ -35,7 +35,12 @@ impl PackProgress {
     pub fn update(&mut self, view: &dyn View, node: NodeId, now: Now) -> Result<(), StateError> {
         let is_joining = read::nodes(view)?.iter().any(|own| own.id == node && own.lacks_packs);
         if is_joining && !self.has_begun() {
-            let held = files::packs(view, |_, row| row.holders.contains(&node.0))?;
+            let storage = files::storage(view)?;
+            // Only a node that restarts during its join has to read the rows.
+            let held = match storage.lacking(node) == storage.packs {
+                true => Vec::new(),
+                false => files::packs(view, |_, row| row.holders.contains(&node.0))?,
+            };
             self.begin(held.iter().map(|(_, row)| row.bytes).sum());
         }
         self.handle_state(now, files::storage(view)?.bytes, is_joining);

@@ -209,7 +209,8 @@ fn reassign_packs(
     new: &NewEpoch,
 ) -> Result<(), StateError> {
     let leaves_stores = matches!(new.identity, ClusterIdentity::New { keeps_stores: false, .. });
-    let mut totals = FileStorage::default();
+    let pack_changes = files::storage(view)?.pack_changes;
+    let mut totals = FileStorage { pack_changes, ..FileStorage::default() };
     for (id, mut row) in files::packs(view, |_, _| true)? {
         if leaves_stores {
             row.store.clear();

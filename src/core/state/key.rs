@@ -67,6 +67,7 @@ pub const PACK: u8 = 0x44;
 pub const CHUNK: u8 = 0x45;
 pub const CHUNK_LIST: u8 = 0x46;
 pub const UNREFERENCED: u8 = 0x47;
+pub const PACK_CHANGE: u8 = 0x48;
 pub const DEADLINE: u8 = 0x50;
 pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
@@ -187,6 +188,8 @@ pub enum Key {
     FileStorage,
     FileStores,
     Pack(PackId),
+    /// A row of the journal of packs, by the number of the change.
+    PackChange(u64),
     /// By its digest.
     Chunk(Bytes),
     /// The bytes of a chunk that is a list.
@@ -379,6 +382,7 @@ impl Key {
             Key::FileStorage => vec![FILE_STORAGE],
             Key::FileStores => vec![FILE_STORES],
             Key::Pack(id) => tagged(PACK, &[&id.to_bytes()]),
+            Key::PackChange(number) => tagged(PACK_CHANGE, &[&number.to_be_bytes()]),
             Key::Chunk(digest) => tagged(CHUNK, &[digest]),
             Key::ChunkList(digest) => tagged(CHUNK_LIST, &[digest]),
             Key::Unreferenced { is_uploaded, since_ms, digest } => {
@@ -600,6 +604,7 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         FILE_STORAGE => rest.is_empty().then_some(Key::FileStorage),
         FILE_STORES => rest.is_empty().then_some(Key::FileStores),
         PACK => PackId::from_bytes(rest).map(Key::Pack),
+        PACK_CHANGE => number(rest).map(Key::PackChange),
         CHUNK => Some(Key::Chunk(rest.to_vec().into())),
         CHUNK_LIST => Some(Key::ChunkList(rest.to_vec().into())),
         UNREFERENCED => {

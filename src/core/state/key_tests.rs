@@ -71,6 +71,7 @@ fn any_key() -> impl Strategy<Value = Key> {
         number().prop_map(Key::MergeOutcome),
         number().prop_map(|index| Key::Deadline(Expiring::MergeOutcome(index))),
         number().prop_map(Key::Session),
+        number().prop_map(Key::PackChange),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),
         (collection_name(), number())
             .prop_map(|(name, number)| Key::AnswerOrder(name.name, number)),

@@ -109,6 +109,12 @@ impl<K, V: OwnedRow> Table<K, V> {
         self
     }
 
+    /// Exclusive.
+    pub fn before(mut self, key: &Key) -> Table<K, V> {
+        self.range.end = key.encode();
+        self
+    }
+
     /// Inclusive. All keys of the table must have the same length.
     pub fn up_to(mut self, key: &Key) -> Table<K, V> {
         self.range.end = key.encode();
@@ -129,14 +135,26 @@ impl<K, V: OwnedRow> Table<K, V> {
     }
 
     pub fn last(&self, view: &dyn View) -> Result<Option<(K, V)>, StateError> {
+        Ok(self.last_rows(view, 1)?.pop())
+    }
+
+    /// Up to `count` rows, the last one first.
+    pub fn last_rows(&self, view: &dyn View, count: usize) -> Result<Vec<(K, V)>, StateError> {
         let KeyRange { family, start, end } = &self.range;
         let mut cursor = view.cursor(*family);
-        // No key equals `end`, which has another length than the keys of the table.
         cursor.seek_for_prev(end);
-        match cursor.entry().filter(|(key, _)| *key >= start.as_slice()) {
-            Some((key, value)) => decode_row(*family, self.key, key, value).map(Some),
-            None => Ok(cursor.status().map(|()| None)?),
+        if cursor.entry().is_some_and(|(key, _)| key == end) {
+            cursor.prev();
         }
+        let mut rows = Vec::new();
+        while let Some((key, value)) = cursor.entry().filter(|(key, _)| *key >= start.as_slice()) {
+            rows.push(decode_row(*family, self.key, key, value)?);
+            if rows.len() >= count {
+                return Ok(rows);
+            }
+            cursor.prev();
+        }
+        Ok(cursor.status().map(|()| rows)?)
     }
 
     pub fn all(&self, view: &dyn View) -> Result<Vec<(K, V)>, StateError> {
@@ -319,6 +337,11 @@ pub fn backups() -> Table<String, stored::Encoded> {
 
 pub fn packs() -> Table<crate::pack::PackId, stored::Encoded> {
     Table::new(Family::Meta, vec![key::PACK], fields!(Key::Pack(id) => id))
+}
+
+/// The ids of the packs that have changed, by the number of the change.
+pub fn pack_changes() -> Table<u64, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::PACK_CHANGE], fields!(Key::PackChange(number) => number))
 }
 
 pub fn chunks() -> Table<Bytes, stored::Encoded> {

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::{Handle, spawn};
 use crate::bulk::Holder;
+use crate::objects::PackDirectory;
 use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::files::{Pack, PackId};
 use ratoon_core::integrity::{CallKind, ScrubCall};
 use ratoon_core::limits::BULK_CONTENT_BYTES_MAX;
-use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::objects::{Listing, Objects, PutMode};
 use ratoon_core::proto::internal::v1::{RowsRequest, peer_response};
 use ratoon_core::replica::admit_pack;
 use ratoon_core::replica::calls::encode_response;
@@ -31,6 +32,11 @@ impl NodePacks {
 
     fn is_local(&self) -> bool {
         self.node == self.handle.shared.id()
+    }
+
+    fn own_disk(&self) -> &PackDirectory {
+        assert!(self.is_local(), "each node inspects and deletes its own packs");
+        &self.handle.shared.files.directory
     }
 }
 
@@ -65,14 +71,20 @@ impl Objects for NodePacks {
         shared.bulk.read(self.node, BulkFile::Pack(pack_id(name)), range, on_progress).await
     }
 
+    async fn absent(&self, names: Vec<String>) -> Result<Vec<usize>, Failure> {
+        self.own_disk().absent(names).await
+    }
+
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
-        assert!(self.is_local(), "each node inspects its own disk");
-        self.handle.shared.files.directory.list(directory).await
+        self.own_disk().list(directory).await
+    }
+
+    async fn scan(&self, directory: &str) -> Result<Listing, Failure> {
+        self.own_disk().scan(directory).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), Failure> {
-        assert!(self.is_local(), "each node deletes its own packs");
-        self.handle.shared.files.directory.delete(name).await
+        self.own_disk().delete(name).await
     }
 }
 

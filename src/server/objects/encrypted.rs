@@ -10,7 +10,7 @@ use std::time::Duration;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
 use ratoon_core::host::BackupTraffic;
-use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::objects::{Listing, Objects, PutMode};
 use ratoon_core::types::{Code, Failure};
 use tokio::sync::Mutex;
 
@@ -96,6 +96,10 @@ impl Objects for Encrypted {
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {
         self.store.list(directory).await
+    }
+
+    async fn scan(&self, directory: &str) -> Result<Listing, Failure> {
+        self.store.scan(directory).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), Failure> {

@@ -28,6 +28,9 @@ use ratoon_core::types::{
     RegisteredClient, Request, Right, SettingsChange, Write,
 };
 
+/// How many collections of a large bucket one entry drops.
+const DROPPED_AT_ONCE: usize = ratoon_core::limits::CLONES_PER_COMMAND_MAX / 4;
+
 /// A namespace, opened for one request. `new` has checked that the client has the right for it.
 pub(super) struct Bucket {
     pub handle: Handle,
@@ -200,15 +203,54 @@ impl Bucket {
         Ok(GetBucketVersioningOutput::default())
     }
 
-    /// One entry checks that nothing was written since the bucket was found empty, and drops it.
+    /// One entry checks that nothing was written since the bucket was found empty, and drops it. If it has
+    /// too many collections for that, earlier entries drop some of them in the same way.
     pub async fn delete_bucket(
         self,
         _: S3Request<DeleteBucketInput>,
     ) -> Outcome<DeleteBucketOutput> {
-        let empty_at = require_empty(&*self.handle.state()?, &self.name)?;
-        let command = DropBucket { namespace: self.name.to_string(), empty_at };
-        self.execute(Command::from(FileCommand::DropBucket(command))).await?;
+        let (mut empty_at, names) = self.require_empty(None)?;
+        if names.len() > DROPPED_AT_ONCE {
+            for some in names.chunks(DROPPED_AT_ONCE) {
+                let (some_empty_at, _) = self.require_empty(Some(some.to_vec()))?;
+                self.drop_empty(some, some_empty_at).await?;
+            }
+            (empty_at, _) = self.require_empty(None)?;
+        }
+        self.drop_empty(&[], empty_at).await?;
         Ok(DeleteBucketOutput {})
+    }
+
+    /// Returns an index at which these collections are empty, or all that the bucket has; and their names.
+    /// Unfinished uploads do not count, but tags do: they keep records that a listing does not show.
+    fn require_empty(
+        &self,
+        names: Option<Vec<CollectionName>>,
+    ) -> Outcome<(Index, Vec<CollectionName>)> {
+        let view = &*self.handle.state()?;
+        tokio::task::block_in_place(|| {
+            let mut names = names.map_or_else(|| read::collection_names(view, &self.name), Ok)?;
+            names.retain(|name| Reserved::of(name) != Some(Reserved::Uploads));
+            for name in &names {
+                if listing::first_record(view, name, &Moment::Now, b"", b"")?.is_some()
+                    || !read::list_tags(view, name)?.is_empty()
+                {
+                    return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
+                }
+            }
+            Ok((read::applied(view)?, names))
+        })
+    }
+
+    /// Without collections, it drops the bucket.
+    async fn drop_empty(
+        &self,
+        collections: &[CollectionName],
+        empty_at: Index,
+    ) -> Result<(), Failure> {
+        let collections = collections.iter().map(|name| name.name.to_string()).collect();
+        let command = DropBucket { namespace: self.name.to_string(), empty_at, collections };
+        self.execute(FileCommand::DropBucket(command)).await
     }
 
     /// Executes a command with the rights of the client.
@@ -262,20 +304,4 @@ fn accept_existing(created: Result<(), Failure>) -> Outcome<()> {
 /// The library lacks the rule that no label of the name begins or ends with a hyphen.
 fn is_s3_bucket_name(name: &str) -> bool {
     s3s::path::check_bucket_name(name) && !name.contains("-.") && !name.contains(".-")
-}
-
-/// Returns the index at which the namespace is empty. Unfinished uploads do not count, but tags
-/// do: they keep records that a listing does not show.
-fn require_empty(view: &dyn View, namespace: &Name) -> Outcome<Index> {
-    for name in read::collection_names(view, namespace)? {
-        if Reserved::of(&name) == Some(Reserved::Uploads) {
-            continue;
-        }
-        if listing::first_record(view, &name, &Moment::Now, b"", b"")?.is_some()
-            || !read::list_tags(view, &name)?.is_empty()
-        {
-            return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
-        }
-    }
-    Ok(read::applied(view)?)
 }

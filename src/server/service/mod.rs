@@ -40,7 +40,7 @@ use crate::storage::{self, DataDir};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::codec::keys::decode_join_register;
 use ratoon_core::fault::{self, Point};
-use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, ScrubOptions};
+use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
 use ratoon_core::proto::v1;
 use ratoon_core::state::Genesis;
 use ratoon_core::state::StepSizes;
@@ -464,6 +464,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             files: FileOptions {
                 upload_ms: config.files.upload_ms,
                 grace_ms: config.files.grace_ms,
+                packs: PackSizes::default(),
             },
             links: LinkOptions::default(),
             scrub: ScrubOptions {

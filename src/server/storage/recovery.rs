@@ -73,16 +73,18 @@ fn copy_tree(
     let create = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     let copy = || -> io::Result<()> {
         create(to)?;
+        let mut directories = vec![to.to_owned()];
         for entry in WalkDir::new(from).min_depth(1).into_iter().filter(|_| from.exists()) {
             let entry = entry?;
             let target = to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?);
             if entry.file_type().is_dir() {
                 create(&target)?;
+                directories.push(target);
             } else if !is_immutable(entry.path()) || fs::hard_link(entry.path(), &target).is_err() {
                 copy_file(entry.path(), &target)?;
             }
         }
-        fs::File::open(to)?.sync_all()
+        directories.iter().try_for_each(|directory| fs::File::open(directory)?.sync_all())
     };
     copy().map_err(StorageError::io_at("copying", from))
 }

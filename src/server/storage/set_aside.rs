@@ -102,12 +102,16 @@ pub fn move_node(data: &DataDir, old: NodeId, settings: &str) -> Result<(), Stor
 pub fn reuse_packs(data: &DataDir, old: NodeId) -> Result<(), StorageError> {
     let (from, to) = (directory(data.path(), old).join("packs"), data.path().join("packs"));
     // If there are none, or they cannot be listed, the new node fetches them.
-    let Ok(packs) = fs::read_dir(&from) else { return Ok(()) };
-    create_private(&to)?;
-    for pack in packs.map_while(Result::ok) {
-        link(&pack.path(), &to.join(pack.file_name()));
+    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().map_while(Result::ok);
+    for subdirectory in entries(&from).filter(|entry| entry.path().is_dir()) {
+        let target = to.join(subdirectory.file_name());
+        create_private(&target)?;
+        for pack in entries(&subdirectory.path()) {
+            link(&pack.path(), &target.join(pack.file_name()));
+        }
+        durable_file::sync_directory(&target)?;
     }
-    durable_file::sync_directory(&to)
+    durable_file::sync_parent(&to)
 }
 
 fn link(original: &Path, link: &Path) {
@@ -142,7 +146,8 @@ mod tests {
     use super::*;
 
     const OLD: NodeId = NodeId(3);
-    const FILES: [&str; 5] = ["identity/key", "raft/1.log", "state/CURRENT", "packs/ab", "LOST"];
+    const FILES: [&str; 5] =
+        ["identity/key", "raft/1.log", "state/CURRENT", "packs/ab/ab1", "LOST"];
 
     /// Each file contains its own name.
     fn old_node() -> tempfile::TempDir {
@@ -193,7 +198,7 @@ mod tests {
         move_node(&data, OLD, "ratoon.toml").unwrap();
         reuse_packs(&data, OLD).unwrap();
         reuse_packs(&data, OLD).unwrap();
-        assert_eq!(fs::metadata(root.path().join("packs/ab")).unwrap().nlink(), 2);
+        assert_eq!(fs::metadata(root.path().join("packs/ab/ab1")).unwrap().nlink(), 2);
     }
 
     #[test]

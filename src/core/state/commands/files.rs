@@ -14,8 +14,14 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
             Rules::needs_in_unparsed(Right::Write, &add.namespace)
                 .stores_data_if(has_content && add.replaces.is_empty())
         }
-        FileCommand::DropBucket(bucket) => Rules::needs_in_unparsed(Right::Own, &bucket.namespace)
-            .audit(Audit::data("drop namespace", &bucket.namespace)),
+        FileCommand::DropBucket(bucket) => {
+            let action = match bucket.collections.is_empty() {
+                true => "drop namespace",
+                false => "drop empty collections",
+            };
+            Rules::needs_in_unparsed(Right::Own, &bucket.namespace)
+                .audit(Audit::data(action, &bucket.namespace))
+        }
         FileCommand::SetStore(store) => {
             let object = format!("{} to {:?}", store.namespace, store.url);
             Rules::admin().audit(Audit::access("set file store", object))

@@ -6,9 +6,11 @@
 //!
 //! The entry that stores or deletes a version of a record also counts its references to chunks
 //! (`chunks.rs`). A chunk without references waits in a queue until a *sweep* deletes it. The row
-//! of a pack is deleted with its last chunk (`packs.rs`).
+//! of a pack is deleted with its last chunk (`packs.rs`). `journal.rs` tells jobs which packs have
+//! changed.
 
 mod chunks;
+mod journal;
 mod losses;
 mod packs;
 mod read;
@@ -16,20 +18,22 @@ mod read;
 use bytes::Bytes;
 
 use crate::codec::stored::Record;
-use crate::limits::FILE_STORES_MAX;
-use crate::proto::internal::v1::{ChunkRow, S3Key};
+use crate::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
+use crate::proto::internal::v1::{ChunkRow, DropBucket, S3Key};
 use crate::types::{
-    Code, Dependants, Failure, FileCommand, Index, Name, Reply, validate_store_url,
+    Code, CollectionName, Dependants, Failure, FileCommand, Name, Reply, Scope, validate_store_url,
 };
 use ratoon_api::files::{ChunkRef, chunks_of};
 
 use super::apply::Execution;
 use super::catalog;
 use super::clients::client_not_found;
-use super::collections::Disposal;
+use super::collections::{Disposal, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::rows;
 
+pub use journal::{PackWalk, changed_packs};
 pub use losses::{hide_incomplete_files, incomplete_files};
 pub use read::*;
 
@@ -74,25 +78,46 @@ impl Execution<'_> {
                 catalog::require_namespace(&self.transaction, &namespace)?;
                 self.set_file_store(&namespace, &set.url)?;
             }
-            FileCommand::DropBucket(bucket) => {
-                self.drop_bucket(&bucket.namespace, bucket.empty_at)?
-            }
+            FileCommand::DropBucket(bucket) => self.drop_bucket(bucket)?,
             FileCommand::SetS3Key(key) => self.set_s3_key(key)?,
         }
         Ok(Reply::Done)
     }
 
-    /// Drops a namespace that was found empty at the index `empty_at`, unless it has changed since.
-    fn drop_bucket(&mut self, namespace: &str, empty_at: Index) -> Result<(), RequestError> {
-        let namespace = Name::parse("namespace", namespace)?;
-        if self.has_changed(&(&namespace).into(), empty_at)? {
-            let message = format!("{namespace} has just been changed");
-            return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
+    /// Drops a namespace, or some of its collections, unless they have changed since they were found empty.
+    fn drop_bucket(&mut self, bucket: &DropBucket) -> Result<(), RequestError> {
+        let namespace = Name::parse("namespace", &bucket.namespace)?;
+        let is_whole = bucket.collections.is_empty();
+        let names: Vec<CollectionName> = if is_whole {
+            let all = rows::collections(Some(&namespace)).rows(&self.transaction);
+            all.take(CLONES_PER_COMMAND_MAX + 1)
+                .map(|row| row.map(|(name, _)| name))
+                .collect::<Result<_, _>>()?
+        } else {
+            let parse = |name: &String| CollectionName::parse(&bucket.namespace, name);
+            bucket.collections.iter().map(parse).collect::<Result<_, _>>()?
+        };
+        if names.len() > CLONES_PER_COMMAND_MAX {
+            return Err(
+                limit_reached("collections in one drop", CLONES_PER_COMMAND_MAX as u64).into()
+            );
         }
-        for name in super::read::collection_names(&self.transaction, &namespace)? {
+        let scopes = match is_whole {
+            true => vec![Scope::from(&namespace)],
+            false => names.iter().map(Scope::from).collect(),
+        };
+        for scope in scopes {
+            if self.has_changed(&scope, bucket.empty_at)? {
+                let message = format!("{scope} has just been changed");
+                return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
+            }
+        }
+        for name in names {
             self.drop_collection(&name, Dependants::Refuse, Disposal::Keep)?;
         }
-        self.drop_namespace(&namespace)?;
+        if is_whole {
+            self.drop_namespace(&namespace)?;
+        }
         Ok(())
     }
 
@@ -120,9 +145,7 @@ impl Execution<'_> {
             stores.used.push(url.to_owned());
         }
         if stores.used.len().max(stores.current.len()) > FILE_STORES_MAX {
-            return Err(
-                super::collections::limit_reached("object stores", FILE_STORES_MAX as u64).into()
-            );
+            return Err(limit_reached("object stores", FILE_STORES_MAX as u64).into());
         }
         self.transaction.put_message(&Key::FileStores, &stores);
         Ok(())

@@ -131,7 +131,7 @@ impl Execution<'_> {
             self.transaction.put_message(&Key::Pack(id), &row);
         }
         totals.held_packs.retain(|node, _| self.state.nodes.contains_key(&NodeId(*node)));
-        totals.changed_index = self.index();
+        self.note_pack_change(id, &mut totals);
         self.transaction.put_message(&Key::FileStorage, &totals);
         Ok(())
     }

@@ -107,10 +107,11 @@ pub(in crate::state) fn pack_of(
     Ok((id, pack(view, id)?.ok_or_else(miscounted)?))
 }
 
-/// The packs for which `is_wanted` holds, the oldest first.
+/// The packs for which `is_wanted` holds, the oldest first. It reads all rows, so it is not for periodic
+/// work: see `journal.rs`.
 pub fn packs(
     view: &dyn View,
-    is_wanted: impl Fn(PackId, &PackRow) -> bool,
+    mut is_wanted: impl FnMut(PackId, &PackRow) -> bool,
 ) -> Result<Vec<(PackId, PackRow)>, StateError> {
     let mut wanted = Vec::new();
     for row in rows::packs().rows(view) {
@@ -217,9 +218,15 @@ pub fn expired_chunks(
 pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestError> {
     let mut others = read::conf_state(view)?.voters;
     others.retain(|voter| *voter != node.0);
+    let totals = storage(view)?;
+    let has_all_packs = |voter: &u64| totals.lacking(NodeId(*voter)) == 0;
+    let complete: Vec<u64> = others.iter().copied().filter(has_all_packs).collect();
+    if others.is_empty() || is_majority(&others, &complete) {
+        return Ok(());
+    }
     let needed =
         packs(view, |_, row| row.holders.contains(&node.0) && !is_majority(&others, &row.holders))?;
-    if needed.is_empty() || others.is_empty() {
+    if needed.is_empty() {
         return Ok(());
     }
     let only_on_node =

@@ -102,3 +102,27 @@ fn the_number_of_collections_is_limited() {
     let loaded = State::load(&replica.view()).unwrap();
     assert_eq!(loaded, replica.state);
 }
+
+#[test]
+fn one_entry_drops_a_limited_part_of_a_bucket_and_only_what_has_not_changed() {
+    let mut replica = Replica::new();
+    for number in 0..=crate::limits::CLONES_PER_COMMAND_MAX {
+        replica.run(create_with_history(&format!("c{number}"), 60_000)).unwrap();
+    }
+    let drop = |empty_at, collections: &[&str]| {
+        let collections = collections.iter().map(|name| (*name).to_owned()).collect();
+        let namespace = "default".into();
+        FileCommand::DropBucket(crate::proto::internal::v1::DropBucket {
+            namespace,
+            empty_at,
+            collections,
+        })
+    };
+    let empty_at = replica.state.applied();
+    assert_refused(replica.run(drop(empty_at, &[])), Code::LimitReached);
+    replica.edit("c1", "a=1");
+    assert_refused(replica.run(drop(empty_at, &["c0", "c1"])), Code::NamespaceNotEmpty);
+    replica.run(drop(empty_at, &["c0"])).unwrap();
+    assert_refused(replica.run(drop(empty_at, &[])), Code::NamespaceNotEmpty);
+    replica.run(drop(replica.state.applied(), &[])).unwrap();
+}
