@@ -94,7 +94,8 @@ impl Cluster {
 #[test]
 fn a_scheduled_backup_heals_by_itself_with_the_next_inspection() {
     for_each_loss(|cluster, _, case| {
-        cluster.machine.pass(HOUR_MS + 900_000);
+        cluster.machine.suspend(HOUR_MS);
+        cluster.machine.pass(60_000);
         assert!(cluster.verifies(), "{case}");
         assert_eq!(cluster.restored(Moment::Now).unwrap(), LAST, "{case}");
         assert_eq!(cluster.progress().missing_object, "", "{case}");

@@ -82,6 +82,8 @@ struct Session {
     prepared: Index,
     /// Rounds in a row that have found new losses.
     lossy_rounds: u32,
+    /// An inspection is due, and needs further rounds.
+    is_inspecting: bool,
 }
 
 /// Rounds in a row that have failed.
@@ -102,6 +104,16 @@ enum Request {
     Heal,
 }
 
+/// How a round finds out that the store has what restores need, and so may answer a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Proof {
+    None,
+    /// Only the new objects are checked, as before every manifest. So a request does not wait for a listing
+    /// of millions of old ones.
+    NewObjects,
+    Inspection,
+}
+
 /// What the job has to do next.
 #[derive(PartialEq, Debug)]
 enum Due {
@@ -117,6 +129,7 @@ enum Due {
 #[derive(Clone, Copy, Default)]
 struct Known {
     is_storing_snapshot: bool,
+    is_inspecting: bool,
     has_new_node: bool,
 }
 
@@ -136,7 +149,7 @@ fn due(row: &BackupRow, known: Known, now_ms: u64) -> Due {
         Due::Round(Request::None)
     } else if !has_schedule {
         if is_unfinished { Due::EndSession } else { Due::Nothing }
-    } else if is_unfinished {
+    } else if is_unfinished || known.is_inspecting {
         Due::Round(Request::None)
     } else if known.has_new_node || now_ms >= progress.current_ms + backup.every_ms {
         Due::RoundIfChanged
@@ -231,6 +244,7 @@ impl BackupJob {
         let writer = self.session.as_ref().and_then(|session| session.writer.as_ref());
         let known = Known {
             is_storing_snapshot: writer.is_some_and(Writer::is_storing_snapshot),
+            is_inspecting: self.session.as_ref().is_some_and(|session| session.is_inspecting),
             has_new_node: last_node != self.last_node,
         };
         let due = due(row, known, destination.host.now().monotonic_ms);
@@ -306,6 +320,7 @@ impl Session {
             undeleted: Vec::new(),
             prepared: 0,
             lossy_rounds: 0,
+            is_inspecting: false,
         })
     }
 
@@ -449,13 +464,15 @@ impl Session {
             self.thinned_ms = now.monotonic_ms;
         }
         writer.manifest.is_scheduled = backup.every_ms > 0;
-        let is_healing = !self.progress.missing_object.is_empty();
-        let wants_inspection =
-            serves_request || is_healing || writer.has_new_snapshot || self.is_inspection_due(now);
-        let inspects = is_complete && wants_inspection && snapshot_result.is_ok() && !is_reading;
+        let may_inspect = is_complete && snapshot_result.is_ok() && !is_reading;
+        // A listing that fails must not keep this point from being published.
+        let proof = match may_inspect {
+            true => self.choose_proof(writer, request, now).await,
+            false => Ok(Proof::None),
+        };
         writer.compact_logs().await?;
         writer.publish().await?;
-        if inspects {
+        if proof == Ok(Proof::Inspection) {
             writer.publish().await?;
         }
         self.progress.manifest = writer.manifest.number;
@@ -468,11 +485,40 @@ impl Session {
         }
         self.report(destination).await?;
         snapshot_result?;
-        if inspects && self.inspect(writer, request, now).await? {
+        let is_proved = match proof? {
+            Proof::None => false,
+            Proof::NewObjects => true,
+            Proof::Inspection => self.inspect(writer, request, now).await?,
+        };
+        if is_proved {
             self.progress.served = backup.requested;
             self.report(destination).await?;
         }
         Ok(JobStep::Worked { pause_ms: if is_complete { POLL_MS } else { 0 } })
+    }
+
+    /// For a round whose point is complete. A large backup is listed bit by bit, unless a request waits for that.
+    async fn choose_proof(
+        &mut self,
+        writer: &mut Writer,
+        request: Request,
+        now: CommitTime,
+    ) -> Result<Proof, Failure> {
+        let is_healing = !self.progress.missing_object.is_empty();
+        let is_due = is_healing || writer.has_new_snapshot || self.is_inspection_due(now);
+        let may_wait = !is_healing && (writer.manifest.is_scheduled || !is_due);
+        let proof = match request {
+            Request::None if !is_due => Proof::None,
+            Request::None if writer.is_large() && !writer.list_some().await? => Proof::None,
+            Request::None => Proof::Inspection,
+            Request::Backup if writer.is_large() && may_wait => Proof::NewObjects,
+            Request::Backup | Request::Prune | Request::Heal => {
+                writer.forget_listing();
+                Proof::Inspection
+            }
+        };
+        self.is_inspecting = is_due && proof != Proof::Inspection;
+        Ok(proof)
     }
 
     /// Deletes what has expired before anything new is stored, because the store may be full.
@@ -486,6 +532,7 @@ impl Session {
             return Ok(());
         }
         writer.release_reserve().await?;
+        writer.forget_listing();
         // An older point must not go in favour of a newer one that cannot be restored.
         writer.unread = writer.inspect().await?.missing;
         while !writer.unread.is_empty() {

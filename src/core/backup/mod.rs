@@ -9,6 +9,7 @@
 //! | decide when to write, inspect and prune | `job.rs` |
 //! | write the next point, and publish it | `writer.rs`, `uploader.rs` |
 //! | know which points can be restored, and which are kept | `timeline.rs` |
+//! | know which packs to store | `packs.rs` |
 //! | replace what the store has lost | `healing.rs` |
 //! | find the objects of a destination | `store.rs` |
 //! | rebuild a state | `restore.rs` |
@@ -17,6 +18,7 @@ mod healing;
 #[cfg(test)]
 mod healing_tests;
 mod job;
+mod packs;
 mod restore;
 mod retention;
 mod store;

@@ -24,7 +24,7 @@ use super::BackupError;
 use super::timeline::{Point, Timeline};
 use crate::files::digest_of;
 use crate::objects::{Objects, PutMode};
-use crate::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef};
+use crate::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PointContents};
 use crate::types::{Code, Digest, Failure};
 
 pub(super) const MANIFESTS: &str = "manifests";
@@ -33,7 +33,7 @@ pub(super) const RESERVE: &str = "reserve";
 /// A reader gives up after this many damaged manifests. With a wrong key, all look damaged.
 const DAMAGED_MANIFESTS_MAX: usize = 8;
 /// Changes with the format of any object, log entry or row.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 /// A store may give a wrong answer once. An object counts as missing or damaged after this many reads.
 const ATTEMPTS: usize = 3;
 /// Concurrent requests for small objects.
@@ -231,6 +231,37 @@ impl ObjectSnapshotStore {
         }
     }
 
+    /// Decodes an object, or returns it if it is lost.
+    async fn unless_lost(
+        &self,
+        object: ObjectRef,
+    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
+        match self.decode(object.clone()).await {
+            Err(Failure { code: Code::Corrupt, .. }) => Ok(Err(object)),
+            decoded => decoded.map(Ok),
+        }
+    }
+
+    /// The contents of a point with all its packs, or the first of its objects that is lost.
+    async fn contents(
+        &self,
+        object: ObjectRef,
+    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
+        let mut contents = match self.unless_lost(object).await? {
+            Ok(contents) => contents,
+            lost => return Ok(lost),
+        };
+        let lists = stream::iter(contents.pack_lists.clone()).map(|list| self.unless_lost(list));
+        let mut lists = lists.buffered(SMALL_REQUESTS);
+        while let Some(list) = lists.try_next().await? {
+            match list {
+                Ok(list) => contents.added_packs.extend(list.added_packs),
+                lost => return Ok(lost),
+            }
+        }
+        Ok(Ok(contents))
+    }
+
     /// Reads the contents of the points that a manifest lists. Also returns those that are lost; their
     /// points remain as empty ones.
     pub(super) async fn load(
@@ -239,13 +270,10 @@ impl ObjectSnapshotStore {
     ) -> Result<(Timeline, Vec<ObjectRef>), Failure> {
         let points = stream::iter(summaries).map(|summary| async move {
             let object = summary.contents.clone().unwrap_or_default();
-            match self.decode(object.clone()).await {
-                Ok(contents) => Ok((Point { summary, contents }, None)),
-                Err(Failure { code: Code::Corrupt, .. }) => {
-                    Ok((Point::emptied(summary), Some(object)))
-                }
-                Err(failure) => Err(failure),
-            }
+            Ok::<_, Failure>(match self.contents(object).await? {
+                Ok(contents) => (Point { summary, contents }, None),
+                Err(lost) => (Point::emptied(summary), Some(lost)),
+            })
         });
         let (points, lost): (Vec<_>, Vec<_>) =
             points.buffered(SMALL_REQUESTS).try_collect().await?;

@@ -225,3 +225,65 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     drill.until(|| shown_in(&*drill.view(), "m") == Ok("k=new".to_owned()));
     assert_eq!(drill.nodes[0].nodes().len(), 1);
 }
+
+/// A cluster with 90 packs. In these tests, a backup with more than 80 is large.
+fn with_many_packs() -> Cluster {
+    let cluster = Cluster::of(1).with_jobs();
+    for seed in 0..90 {
+        let key = format!("f{seed}");
+        let write =
+            Write::new(&collection("c"), key, cluster.upload(&noise(seed, 600)).unwrap().put());
+        cluster.run(Command::write([write].into())).unwrap();
+    }
+    cluster
+}
+
+#[test]
+fn a_request_waits_for_the_inspection_of_a_large_backup_only_if_that_is_due() {
+    let cluster = with_many_packs();
+    cluster.back_up().unwrap();
+    let proved_unix_ms = cluster.progress().proved_unix_ms;
+    assert!(proved_unix_ms > 0);
+    cluster.write_file("new", &noise(99, 700));
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.progress().proved_unix_ms, proved_unix_ms);
+    assert!(cluster.restored(Moment::Now).unwrap().ends_with("f9=file(600) new=file(700)"));
+    cluster.machine.suspend(HOUR_MS);
+    cluster.back_up().unwrap();
+    assert!(cluster.progress().proved_unix_ms > proved_unix_ms);
+}
+
+#[test]
+fn a_schedule_proves_a_large_backup_and_stores_a_lost_list_of_packs_again() {
+    let cluster = with_many_packs();
+    // The inspection must not wait for the next scheduled round.
+    cluster.schedule(HOUR_MS, 100 * HOUR_MS);
+    cluster.until(|| cluster.progress().proved_unix_ms > 0);
+    let store = ObjectSnapshotStore(cluster.volume());
+    let manifest = cluster.machine.run(store.newest(0)).unwrap().unwrap();
+    let (timeline, _) = cluster.machine.run(store.load(manifest.points)).unwrap();
+    let list = timeline.points.iter().find_map(|point| point.contents.pack_lists.first()).unwrap();
+    cluster.volume().content().remove(&store::data_name(list.id()));
+    cluster.machine.suspend(HOUR_MS);
+    cluster.machine.pass(60_000);
+    assert_eq!((cluster.progress().lost_objects, &*cluster.progress().missing_object), (1, ""));
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), cluster.shown());
+}
+
+#[test]
+fn small_packs_are_merged_only_after_a_scheduled_backup_has_them() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.schedule(HOUR_MS, 100 * HOUR_MS);
+    for (key, seed) in
+        ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"].into_iter().zip(0..)
+    {
+        cluster.write_file(key, &noise(seed, 64_000));
+    }
+    let packs = cluster.packs();
+    cluster.machine.pass(60_000);
+    assert_eq!(cluster.packs(), packs);
+    cluster.back_up().unwrap();
+    cluster.until(|| cluster.packs().len() < packs.len() / 2);
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.restored(Moment::Now).unwrap(), cluster.shown());
+}

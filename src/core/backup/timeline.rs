@@ -87,7 +87,7 @@ impl Point {
     /// See `Timeline::replace`.
     fn replace(&mut self, lost: &ObjectRef, pack: Option<&ObjectRef>) {
         let before = self.contents.clone();
-        let PointContents { log, snapshot, added_packs, .. } = &mut self.contents;
+        let PointContents { log, snapshot, added_packs, pack_lists, .. } = &mut self.contents;
         if log.contains(lost) {
             log.clear();
             self.summary.has_log = false;
@@ -99,6 +99,7 @@ impl Point {
             stored.object = pack.cloned();
         }
         added_packs.retain(|stored| stored.object.is_some());
+        pack_lists.retain(|list| list != lost);
         if self.contents != before || self.summary.contents.as_ref() == Some(lost) {
             self.summary.contents = None;
         }
@@ -122,6 +123,8 @@ impl Point {
         // A pack that the previous point added and this one removed ends up in neither list.
         let surviving = earlier.added_packs.drain(..).filter(|pack| !removed.remove(&pack.id));
         own.added_packs.extend(surviving);
+        // Most of these will be unchanged, and need not be stored again.
+        own.pack_lists.append(&mut earlier.pack_lists);
         own.removed_packs.extend(earlier.removed_packs.drain(..).chain(removed));
     }
 
@@ -166,13 +169,18 @@ impl Timeline {
         packs
     }
 
+    /// Counts a pack twice if it was removed and added again.
+    pub fn pack_count(&self) -> usize {
+        self.points.iter().map(|point| point.contents.added_packs.len()).sum()
+    }
+
     /// All objects that the points refer to. Snapshots can share objects, so some appear twice.
     pub fn objects(&self) -> Vec<ObjectRef> {
         let mut objects = Vec::new();
         for Point { summary, contents } in &self.points {
             objects.extend(contents.snapshot.iter().flat_map(|part| part.pieces.clone()));
             objects.extend(contents.log.iter().cloned());
-            objects.extend(summary.contents.clone());
+            objects.extend(summary.contents.iter().chain(&contents.pack_lists).cloned());
             objects.extend(contents.added_packs.iter().filter_map(|pack| pack.object.clone()));
         }
         objects
@@ -281,6 +289,7 @@ mod tests {
                 snapshot: Vec::from_iter(summary.has_snapshot.then_some(part)),
                 removed_packs: Vec::from_iter(old.map(|old| id(old.summary.index))),
                 added_packs: vec![StoredPack { id: id(index), object: Some(object(3, index)) }],
+                pack_lists: Vec::new(),
             };
             points.push(Point { summary, contents });
         }

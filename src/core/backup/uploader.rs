@@ -102,7 +102,7 @@ impl Uploader {
     /// results, the first `n` items are done, but the results may be in any order.
     pub async fn for_one_round<Item, Request: Future>(
         &self,
-        items: Vec<Item>,
+        items: impl IntoIterator<Item = Item>,
         request: impl Fn(Item) -> Request,
     ) -> Vec<Request::Output> {
         let ends_ms = self.host.elapsed_ms() + UPLOADS_MS_MAX;

@@ -22,9 +22,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::BackupError;
+use super::packs::{Difference, StoredPacks};
 use super::store::{
     DATA, Manifests, ObjectSnapshotStore, RESERVE, data_id, data_name, manifest_name,
 };
@@ -36,7 +39,7 @@ use crate::host::{Host, Route};
 use crate::kv::View;
 use crate::limits::MIB;
 use crate::manifest::Part;
-use crate::objects::PutMode;
+use crate::objects::{Listing, PutMode};
 use crate::proto::internal::v1::{
     BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
 };
@@ -44,7 +47,7 @@ use crate::proto::v1::Backup;
 use crate::raft::{Answer, ClientRequest, logged_entry};
 use crate::recovery;
 use crate::snapshots::PartReader;
-use crate::state::{backups, files, read};
+use crate::state::{backups, read};
 use crate::types::{Code, Failure, Index};
 
 /// The parts of a snapshot are cut into objects of this many chunks.
@@ -56,6 +59,12 @@ const SEGMENT_BYTES_MAX: u64 = 8 * MIB as u64;
 const RESERVE_BYTES_MIN: usize = MIB / 8;
 /// The lists of points may grow by this much before the reserve is written again.
 const RESERVE_BYTES_SPARE: usize = RESERVE_BYTES_MIN / 8;
+/// Enough to store the lists of half a million packs again. Thinning rarely changes more.
+const RESERVE_BYTES_MAX: usize = 64 * MIB;
+/// A backup with more pages of packs than this is large: 10,000 packs by default.
+const LARGE_PAGES: usize = 20;
+/// One round continues a listing for this long.
+const LISTING_MS_MAX: u64 = 2_000;
 
 pub(super) struct Writer {
     pub host: Arc<dyn Host>,
@@ -69,9 +78,10 @@ pub(super) struct Writer {
     witness: Option<u64>,
     pending: Option<PendingSnapshot>,
     backlog: Option<Backlog>,
-    /// The state's `changed_index`, the log index of its last change of packs, when the backup last
-    /// had all packs. While it stays the same, the packs need not be compared.
-    packs_index: Option<Index>,
+    /// None: they must be looked up in the timeline.
+    packs: Option<StoredPacks>,
+    /// The listing of an inspection that has not ended. The lock only makes it `Sync`.
+    listing: Mutex<Option<DataListing>>,
     /// Objects that were unreferenced at the last inspection.
     last_unreferenced: BTreeSet<String>,
     /// A snapshot was completed since the last inspection.
@@ -100,8 +110,13 @@ type PieceKey = (Bytes, usize);
 /// files arrive faster than they are backed up.
 struct Backlog {
     index: Index,
-    changed_index: Index,
     missing: Vec<(PackId, PackRow)>,
+}
+
+/// The data objects that a listing has found so far, and the rest of it.
+struct DataListing {
+    ids: BTreeSet<(u64, u64)>,
+    rest: Listing,
 }
 
 /// What a listing of the store shows.
@@ -155,6 +170,19 @@ pub(super) fn logged_entries(
     }
     let entries = entries.map_err(unavailable)?;
     entries.iter().map(|entry| logged_entry(entry).map(Some).map_err(unavailable)).collect()
+}
+
+impl DataListing {
+    /// Returns whether the listing has ended.
+    async fn read_while(&mut self, has_time: impl Fn() -> bool) -> Result<bool, Failure> {
+        while let Some(name) = self.rest.try_next().await? {
+            self.ids.extend(data_id(&name));
+            if !has_time() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 impl OpenPart {
@@ -291,7 +319,8 @@ impl Writer {
             witness,
             pending: None,
             backlog: None,
-            packs_index: None,
+            packs: None,
+            listing: Mutex::default(),
             last_unreferenced: BTreeSet::new(),
             has_new_snapshot: false,
             unread: Vec::new(),
@@ -328,7 +357,8 @@ impl Writer {
     /// Drops what was planned while the store seemed to have an object.
     pub fn forget_plans(&mut self, lost: &ObjectRef) {
         self.backlog = None;
-        self.packs_index = None;
+        self.packs = None;
+        self.forget_listing();
         if let Some(snapshot) = &mut self.pending {
             snapshot.stored.retain(|_, piece| piece != lost);
         }
@@ -437,22 +467,12 @@ impl Writer {
     /// Compares the packs in `view`, the state of the last point, with the stored ones. Returns those to
     /// upload, and notes in the point those that the state no longer has.
     fn plan_packs(&mut self, view: &dyn View) -> Result<Backlog, Failure> {
-        let changed_index = files::storage(view)?.pack_changes;
-        let mut missing = Vec::new();
-        let complete_at = self.packs_index.take();
-        if complete_at != Some(changed_index) {
-            let mut unneeded = self.timeline.packs();
-            for (id, row) in files::packs(view, |_, _| true)? {
-                let is_stored = unneeded.remove(&id.to_bytes()).is_some();
-                // A damaged pack is skipped, so that it does not prevent the backup of everything else.
-                if !is_stored && !row.is_damaged {
-                    missing.push((id, row));
-                }
-            }
-            let last = self.timeline.points.last_mut().expect("the caller has added a point");
-            last.edit().removed_packs = unneeded.into_keys().collect();
-        }
-        Ok(Backlog { index: read::applied(view)?, changed_index, missing })
+        let index = read::applied(view)?;
+        let packs = self.packs.get_or_insert_with(|| StoredPacks::of(&self.timeline));
+        let Difference { missing, removed } = packs.compare(view)?;
+        let last = self.timeline.points.last_mut().expect("the caller has added a point");
+        last.edit().removed_packs = removed.into_iter().map(PackId::to_bytes).collect();
+        Ok(Backlog { index, missing })
     }
 
     /// Uploads packs of the backlog for one round. After a failure, or if a pack was deleted meanwhile,
@@ -463,7 +483,7 @@ impl Writer {
             None => self.plan_packs(view)?,
         };
         let upload = |(id, row)| self.uploader.put_pack(id, row);
-        let results = self.uploader.for_one_round(backlog.missing.clone(), upload).await;
+        let results = self.uploader.for_one_round(backlog.missing.iter().cloned(), upload).await;
         backlog.missing.drain(..results.len());
         // A snapshot's point may have the same index. It can be told apart, because it has no
         // fingerprint.
@@ -472,7 +492,10 @@ impl Writer {
         });
         let point = point.expect("the point of a backlog is kept");
         let uploaded = results.iter().filter_map(|result| result.as_ref().ok()?.clone());
-        point.edit().added_packs.extend(uploaded);
+        for pack in uploaded {
+            self.packs.iter_mut().for_each(|packs| packs.note_added(&pack));
+            point.edit().added_packs.push(pack);
+        }
         let outcomes = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         let was_a_pack_deleted = outcomes.contains(&None);
         if was_a_pack_deleted {
@@ -480,7 +503,6 @@ impl Writer {
         }
         if backlog.missing.is_empty() {
             point.summary.has_packs = true;
-            self.packs_index = Some(backlog.changed_index);
         } else {
             self.backlog = Some(backlog);
         }
@@ -516,10 +538,11 @@ impl Writer {
     /// one span of time, the right store gets no manifest that names an object it lacks.
     pub async fn publish(&mut self) -> Result<(), BackupError> {
         self.manifest.authority = Some(recovery::authority_of(&self.host)?);
+        let list_length = self.host.options().files.packs.page;
         for point in &mut self.timeline.points {
             if point.summary.contents.is_none() {
-                let contents = point.contents.encode_to_vec();
-                point.summary.contents = Some(self.uploader.put(vec![contents.into()]).await?);
+                let stored = self.uploader.put_contents(&mut point.contents, list_length).await?;
+                point.summary.contents = Some(stored);
             }
         }
         self.require_witness().await?;
@@ -560,13 +583,44 @@ impl Writer {
         }
     }
 
+    /// Whether the backup has more than `LARGE_PAGES` pages of packs. Listing them all takes too long for
+    /// one round.
+    pub fn is_large(&self) -> bool {
+        self.timeline.pack_count() > LARGE_PAGES * self.host.options().files.packs.page
+    }
+
+    /// Continues the listing for the next `inspect`, for the time of a round. Returns whether it has ended.
+    pub async fn list_some(&mut self) -> Result<bool, Failure> {
+        let mut listing = self.take_listing().await?;
+        let ends_ms = self.host.elapsed_ms() + LISTING_MS_MAX;
+        let has_ended = listing.read_while(|| self.host.elapsed_ms() < ends_ms).await?;
+        *self.listing.get_mut() = Some(listing);
+        Ok(has_ended)
+    }
+
+    /// The unfinished listing, or a new one.
+    async fn take_listing(&self) -> Result<DataListing, Failure> {
+        let unfinished = self.listing.lock().take();
+        if let Some(listing) = unfinished {
+            return Ok(listing);
+        }
+        let rest = self.uploader.store.0.scan(DATA).await?.fuse().boxed();
+        Ok(DataListing { ids: BTreeSet::new(), rest })
+    }
+
+    /// The next inspection must see the store as it is from now on.
+    pub fn forget_listing(&mut self) {
+        *self.listing.get_mut() = None;
+    }
+
     /// Compares the objects in the store with those that the timeline needs. Delete the unreferenced ones only
     /// after publishing twice, so that the two manifests that stay need the same objects, and after a log entry
     /// has since confirmed that this session is still the current one.
     pub async fn inspect(&self) -> Result<Inspection, Failure> {
         let store = &self.uploader.store;
-        let mut listed: BTreeSet<_> =
-            store.0.list(DATA).await?.iter().filter_map(|name| data_id(name)).collect();
+        let mut listing = self.take_listing().await?;
+        listing.read_while(|| true).await?;
+        let mut listed = listing.ids;
         let mut missing = Vec::new();
         for object in self.timeline.distinct_objects() {
             // A listing may be out of date.
@@ -587,8 +641,11 @@ impl Writer {
 
     /// Takes the space that `publish` needs at most after `thin`, unless the reserve is large enough.
     pub async fn store_reserve(&self) -> Result<(), Failure> {
-        let lists = self.timeline.points.iter().flat_map(|point| &point.summary.contents);
+        let points = self.timeline.points.iter();
+        let lists = points
+            .flat_map(|point| point.summary.contents.iter().chain(&point.contents.pack_lists));
         let bytes = RESERVE_BYTES_MIN + lists.map(|list| list.bytes as usize).sum::<usize>();
+        let bytes = bytes.min(RESERVE_BYTES_MAX);
         // A reserve that cannot be read is replaced.
         if let Ok(Some(stored)) = self.uploader.store.0.get(RESERVE, None).await
             && stored.len() >= bytes

@@ -1,0 +1,207 @@
+//! The *packs* of a backup, the objects with the content of files, when there are millions of them.
+//!
+//! - A round finds out which packs to store from the state's journal of packs, not by reading all rows.
+//! - A long list of packs is stored in pieces, which end where the id of a pack says so. A change of the
+//!   list therefore changes few pieces, and only these are stored again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+
+use super::store::SMALL_REQUESTS;
+use super::timeline::Timeline;
+use super::uploader::Uploader;
+use crate::files::{PackId, digest_of};
+use crate::kv::View;
+use crate::proto::internal::v1::{ObjectRef, PackRow, PointContents, StoredPack};
+use crate::state::{StateError, files};
+use crate::types::Failure;
+
+/// The packs that the last point of a timeline has.
+pub(super) struct StoredPacks {
+    ids: BTreeSet<PackId>,
+    /// The number of changes of packs in the state of the last comparison.
+    seen_changes: Option<u64>,
+    /// Those that were missing then.
+    missing: BTreeSet<PackId>,
+}
+
+/// How the packs of a state differ from the stored ones.
+#[derive(Default, PartialEq, Debug)]
+pub(super) struct Difference {
+    /// Without damaged packs, so that they do not prevent the backup of everything else.
+    pub missing: Vec<(PackId, PackRow)>,
+    pub removed: Vec<PackId>,
+}
+
+impl StoredPacks {
+    pub fn of(timeline: &Timeline) -> StoredPacks {
+        let ids = timeline.packs().keys().filter_map(|id| PackId::from_bytes(id)).collect();
+        StoredPacks { ids, seen_changes: None, missing: BTreeSet::new() }
+    }
+
+    /// Call it when a point gets this pack.
+    pub fn note_added(&mut self, pack: &StoredPack) {
+        self.ids.extend(PackId::from_bytes(&pack.id));
+    }
+
+    /// The caller must note the removed packs in the last point, because they are returned only once.
+    pub fn compare(&mut self, view: &dyn View) -> Result<Difference, StateError> {
+        let changes = files::storage(view)?.pack_changes;
+        let changed = self.seen_changes.map(|seen| files::changed_packs(view, seen));
+        let difference = match changed.transpose()?.flatten() {
+            Some(changed) => self.compare_some(view, changed.union(&self.missing).copied())?,
+            None => self.compare_all(view)?,
+        };
+        for id in &difference.removed {
+            self.ids.remove(id);
+        }
+        self.missing = difference.missing.iter().map(|(id, _)| *id).collect();
+        self.seen_changes = Some(changes);
+        Ok(difference)
+    }
+
+    fn lacks(&self, id: PackId, row: &PackRow) -> bool {
+        !self.ids.contains(&id) && !row.is_damaged
+    }
+
+    fn compare_some(
+        &self,
+        view: &dyn View,
+        ids: impl Iterator<Item = PackId>,
+    ) -> Result<Difference, StateError> {
+        let mut difference = Difference::default();
+        for id in ids {
+            match files::pack(view, id)? {
+                Some(row) if self.lacks(id, &row) => difference.missing.push((id, row)),
+                None if self.ids.contains(&id) => difference.removed.push(id),
+                Some(_) | None => {}
+            }
+        }
+        Ok(difference)
+    }
+
+    fn compare_all(&self, view: &dyn View) -> Result<Difference, StateError> {
+        let mut removed = self.ids.clone();
+        let missing = files::packs(view, |id, row| {
+            removed.remove(&id);
+            self.lacks(id, row)
+        })?;
+        Ok(Difference { missing, removed: removed.into_iter().collect() })
+    }
+}
+
+/// Sorts the packs, and cuts them into pieces of `length` on average.
+fn pieces(packs: &mut [StoredPack], length: usize) -> impl Iterator<Item = &[StoredPack]> {
+    packs.sort_by(|one, other| one.id.cmp(&other.id));
+    packs.split_inclusive(move |pack| {
+        // An id ends with a digest.
+        let random = pack.id.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));
+        (random as usize).is_multiple_of(length)
+    })
+}
+
+impl Uploader {
+    /// Stores the contents of a point, and sets their `pack_lists` if they add more than `list_length` packs.
+    pub async fn put_contents(
+        &self,
+        contents: &mut PointContents,
+        list_length: usize,
+    ) -> Result<ObjectRef, Failure> {
+        if contents.added_packs.len() <= list_length {
+            contents.pack_lists.clear();
+            return self.put(vec![contents.encode_to_vec().into()]).await;
+        }
+        let earlier: BTreeMap<Bytes, ObjectRef> =
+            contents.pack_lists.iter().map(|list| (list.digest.clone(), list.clone())).collect();
+        let lists: Vec<_> = pieces(&mut contents.added_packs, list_length)
+            .map(|packs| self.put_list(packs, &earlier))
+            .collect();
+        contents.pack_lists = stream::iter(lists).buffered(SMALL_REQUESTS).try_collect().await?;
+        let rest = PointContents {
+            log: contents.log.clone(),
+            snapshot: contents.snapshot.clone(),
+            removed_packs: contents.removed_packs.clone(),
+            added_packs: Vec::new(),
+            pack_lists: contents.pack_lists.clone(),
+        };
+        self.put(vec![rest.encode_to_vec().into()]).await
+    }
+
+    async fn put_list(
+        &self,
+        packs: &[StoredPack],
+        earlier: &BTreeMap<Bytes, ObjectRef>,
+    ) -> Result<ObjectRef, Failure> {
+        let list = PointContents { added_packs: packs.to_vec(), ..PointContents::default() };
+        let list = list.encode_to_vec();
+        match earlier.get(&digest_of(&list)) {
+            Some(stored) => Ok(stored.clone()),
+            None => self.put(vec![list.into()]).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::ObjectSnapshotStore;
+    use crate::backup::store::data_name;
+    use crate::memory::testing::{Cluster, noise};
+    use crate::proto::internal::v1::BackupPoint;
+    use crate::types::Digest;
+
+    fn stored(id: PackId) -> StoredPack {
+        StoredPack { id: id.to_bytes(), object: None }
+    }
+
+    fn contents(count: u64) -> PointContents {
+        let id =
+            |number: u64| PackId { deadline_ms: number, digest: Digest::of(&number.to_be_bytes()) };
+        PointContents {
+            added_packs: (0..count).map(id).map(stored).collect(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_pack_is_missing_until_it_is_stored_and_removed_once() {
+        let cluster = Cluster::of(1);
+        let mut packs = StoredPacks::of(&Timeline::default());
+        assert_eq!(packs.compare(&*cluster.view()).unwrap(), Difference::default());
+        cluster.upload(&noise(1, 600)).unwrap();
+        let (id, _) = cluster.packs()[0];
+        for _ in 0..2 {
+            assert_eq!(packs.compare(&*cluster.view()).unwrap().missing, cluster.packs());
+        }
+        packs.note_added(&stored(id));
+        assert_eq!(packs.compare(&*cluster.view()).unwrap(), Difference::default());
+        let cluster = cluster.with_jobs();
+        cluster.until(|| cluster.packs().is_empty());
+        assert_eq!(packs.compare(&*cluster.view()).unwrap().removed, [id]);
+        assert_eq!(packs.compare(&*cluster.view()).unwrap(), Difference::default());
+    }
+
+    #[test]
+    fn a_change_of_a_long_list_stores_few_pieces_and_all_are_read_back() {
+        let cluster = Cluster::of(1);
+        let store = ObjectSnapshotStore(cluster.volume());
+        let uploader = Uploader::new(cluster.host(), store.clone(), 1);
+        let mut contents = contents(1_000);
+        cluster.machine.run(uploader.put_contents(&mut contents, 20)).unwrap();
+        let before = cluster.volume().content().len();
+        assert!(before > 30);
+
+        contents.added_packs.remove(500);
+        let object = cluster.machine.run(uploader.put_contents(&mut contents, 20)).unwrap();
+        assert_eq!(cluster.volume().content().len(), before + 2);
+        let summary = BackupPoint { contents: Some(object), ..BackupPoint::default() };
+        let load = || cluster.machine.run(store.load(vec![summary.clone()])).unwrap();
+        assert_eq!(load().0.points[0].contents, contents);
+
+        cluster.volume().content().remove(&data_name(contents.pack_lists[3].id()));
+        assert_eq!(load().1, [contents.pack_lists[3].clone()]);
+    }
+}
