@@ -7,7 +7,7 @@
 //! |---|---|
 //! | store chunks | `replica.rs`, `replication.rs` |
 //! | read chunks | `reading.rs` |
-//! | fetch, repair and delete packs in the background | `upkeep.rs` |
+//! | fetch, repair and delete packs in the background | `upkeep/` |
 //! | upload or download within a node | `local.rs` |
 
 mod local;

@@ -6,7 +6,7 @@
 //! - Other chunks are in *packs*: an index, followed by their bytes. The *row* of a pack lists its
 //!   *holders*, the nodes that have it, or names the object `store` that has it instead.
 //! - A *place* is a node or an object store from which a pack can be read.
-//! - A *suspect* is a pack that this node has failed to read. `upkeep.rs` fetches it again.
+//! - A *suspect* is a pack that this node has failed to read. `upkeep/fetcher.rs` fetches it again.
 
 use std::ops::Range;
 

@@ -196,3 +196,32 @@ fn a_client_reads_only_chunks_that_it_may_see() {
     assert!(!read_as(administrator).unwrap().is_empty());
     assert_refused(read_as(stranger), Code::ChunkMissing);
 }
+
+#[test]
+fn small_packs_are_merged_and_their_files_stay_readable() {
+    let cluster = Cluster::of(3);
+    // A pack is full by the number of its chunks, too.
+    let contents = Vec::from_iter((0..12).map(|seed| noise(seed, 64_000)));
+    for (key, content) in
+        ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"].iter().zip(&contents)
+    {
+        cluster.write_file(key, content);
+    }
+    let before = cluster.packs().len();
+    let cluster = cluster.with_jobs();
+    cluster.until(|| copies(&cluster).iter().all(|count| *count < before / 2));
+    assert_eq!(cluster.read_file("a").as_ref(), Ok(&contents[0]));
+    assert_eq!(cluster.read_file("l").as_ref(), Ok(&contents[11]));
+}
+
+#[test]
+fn a_node_that_starts_finds_what_it_lacks_among_more_packs_than_one_step_reads() {
+    let cluster = Cluster::of(3);
+    cluster.cut_off(2, true);
+    cluster.write_file("a", &noise(1, 600));
+    cluster.cut_off(2, false);
+    cluster.add_rows_of_stored_packs(200);
+    let cluster = cluster.with_jobs();
+    let took_ms = cluster.until(|| copies(&cluster)[2] == 1);
+    assert!(took_ms < 5_000, "the inspection would need 50 s, and this took {took_ms} ms");
+}
