@@ -268,6 +268,7 @@ impl Settings {
                 rows: r.magnitude(9, 300) as usize,
                 bytes: r.magnitude(100, 100_000),
                 times: 8,
+                layers: *r.clone().fork().pick(&[5, 2_000, 2_000]),
             },
             load: LoadSettings::draw(r),
             faults: FaultSettings::draw(r),

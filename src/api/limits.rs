@@ -106,10 +106,10 @@ pub const GARBAGE_STEP_BYTES_MAX: u64 = 8 * MIB as u64;
 /// Obsolete commit times are deleted only if there are this many, because the deletion reads the
 /// descriptors of all layers.
 pub const TIMES_TRIMMED_MIN: usize = 4_000;
-/// Idle layers whose GC horizon is advanced in one deletion of commit times.
+/// Layers whose GC horizons one entry reads and advances, before commit times are deleted.
 pub const HORIZONS_MOVED_MAX: usize = 1_000;
 /// Layers that the planner of garbage collection inspects in one call.
-pub const LAYERS_PER_PLAN_MAX: usize = 10_000;
+pub const LAYERS_PER_PLAN_MAX: usize = 2_000;
 /// Minimum interval between entries that an idle cluster commits only to let records expire.
 pub const TIME_STEP_MS_MIN: u64 = 3_000;
 

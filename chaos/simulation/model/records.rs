@@ -215,12 +215,15 @@ impl Reference {
     }
 
     pub(super) fn trim_times(&mut self, to_ms: u64) {
-        let is_behind = |era: &Era| era.pass.is_none() && era.gc_horizon_ms < to_ms;
-        let behind = self.eras().filter(|(_, era)| is_behind(era));
-        let behind: Vec<u64> = behind.map(|(_, era)| era.layer).collect();
-        behind.into_iter().for_each(|layer| self.advance_horizon(layer));
-        let horizons = self.eras().map(|(_, era)| era.gc_horizon_ms);
-        let to = horizons.fold(to_ms, u64::min);
+        if self.times_floor_ms < to_ms {
+            let movable = self.eras().filter(|(_, era)| era.pass.is_none());
+            let movable: Vec<u64> = movable.map(|(_, era)| era.layer).collect();
+            movable.into_iter().for_each(|layer| self.advance_horizon(layer));
+            let horizons = self.eras().map(|(_, era)| era.gc_horizon_ms);
+            let lowest_ms = horizons.fold(self.clock().running[0], u64::min);
+            self.times_floor_ms = self.times_floor_ms.max(lowest_ms);
+        }
+        let to = to_ms.min(self.times_floor_ms);
         if let Some(index) = self.last_commit([to, u64::MAX], self.index() - 1) {
             self.times_from = self.times_from.max(self.time_of(index));
         }

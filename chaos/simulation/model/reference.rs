@@ -147,6 +147,8 @@ pub struct Reference {
     pub steps: Steps,
     /// Earlier commit times are no longer known.
     pub times_from: u64,
+    /// The lowest GC horizon that a deletion of commit times has found.
+    pub times_floor_ms: u64,
     pub namespaces: BTreeSet<Name>,
     pub collections: BTreeMap<u64, Collection>,
     /// The next id of a collection or an era.
@@ -307,6 +309,7 @@ impl Reference {
             times: vec![Time::new(founded_ms); 2],
             steps: Steps::default(),
             times_from: founded_ms,
+            times_floor_ms: 0,
             namespaces: BTreeSet::from([default.expect("the constant is a name")]),
             collections: BTreeMap::new(),
             next_id: 1,

@@ -48,7 +48,7 @@ rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 12;
+    Counters = "counters row", 14;
     Namespace = "namespace row", 2;
     Quota = "quota row", 1;
     CollectionEntry = "collection row", 5;
@@ -159,6 +159,16 @@ pub struct Counters {
     pub events_trimmed_to: u64,
     pub lag_guards: Vec<LagGuard>,
     pub quotas: u64,
+    pub horizons: Horizons,
+}
+
+/// A pass over all layers, in several entries, that finds their lowest GC horizon. Monotonic times, ms.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Horizons {
+    /// The result of the last pass. No layer needs the commit times before it.
+    pub floor_ms: u64,
+    /// The first layer that the running pass has not seen, and the lowest horizon before that.
+    pub pass: Option<(u64, u64)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]

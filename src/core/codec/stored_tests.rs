@@ -71,8 +71,9 @@ fn the_encoding_of_cluster_rows_is_stable() {
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
             quotas: 3,
+            horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "0c010205060708090102030101610901020003",
+        "0e01020506070809010203010161090102000304010506",
         &mut Vec::new(),
     );
     let quota =

@@ -47,7 +47,7 @@ pub struct Done {
 }
 
 /// Steps so small that every test needs several.
-pub const SMALL: StepSizes = StepSizes { rows: 4, bytes: 1_000, times: 3 };
+pub const SMALL: StepSizes = StepSizes { rows: 4, bytes: 1_000, times: 3, layers: 1_000 };
 
 pub const FOUNDED_MS: u64 = 1_000_000;
 

@@ -9,10 +9,13 @@ mod planner;
 pub(super) mod rules;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use ratoon_api::files::content_bytes;
 
-use crate::codec::stored::{Commit, CommitTime, Copies, Frozen, Layer, Pass, RunningTime};
+use crate::codec::stored::{
+    Commit, CommitTime, Copies, Frozen, Horizons, Layer, Pass, RunningTime,
+};
 use crate::kv::{Family, View};
 use crate::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
 use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
@@ -371,38 +374,15 @@ impl Execution<'_> {
         Ok(removed.reply(true))
     }
 
-    /// Deletes the commit times that are below the GC horizons of all layers. Keeps the newest of
-    /// these times, because it tells the last index committed by the lowest horizon. Also moves the
-    /// horizons of some layers, because layers without writes have no passes that would do this.
+    /// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
+    /// newest of these times, because it tells the last index committed by the lowest horizon.
     pub fn trim_times(&mut self, to_ms: u64) -> Result<Reply, RequestError> {
-        let (mut to, mut moved, mut done) = (to_ms, 0, true);
-        // Most layers have a history of the same length.
-        let mut horizons = BTreeMap::new();
-        for (id, mut layer) in rows::layers().all(&self.transaction)? {
-            if layer.pass.is_none()
-                && layer.staging.is_none()
-                && layer.gc_horizon.time.monotonic_ms < to_ms
-            {
-                let before = layer.gc_horizon;
-                match moved < HORIZONS_MOVED_MAX {
-                    true => {
-                        let history_ms = layer.settings.history_ms;
-                        let horizon = match horizons.get(&history_ms) {
-                            Some(known) => *known,
-                            None => self.horizon(history_ms)?,
-                        };
-                        horizons.insert(history_ms, horizon);
-                        layer.gc_horizon = layer.gc_horizon.max(horizon.unwrap_or_default());
-                    }
-                    false => done = false,
-                }
-                if layer.gc_horizon > before {
-                    moved += 1;
-                    self.transaction.put(&Key::Layer(id), &layer);
-                }
-            }
-            to = to.min(layer.gc_horizon.time.monotonic_ms);
+        let horizons = self.state.counters.horizons;
+        if horizons.floor_ms < to_ms || horizons.pass.is_some() {
+            self.state.counters.horizons = self.move_horizons(horizons)?;
         }
+        let Horizons { floor_ms, pass } = self.state.counters.horizons;
+        let (to, done) = (to_ms.min(floor_ms), pass.is_none());
         let mut removed = Removed::default();
         let Some(newest) = last_commit(&self.transaction, to)? else {
             return Ok(removed.reply(done));
@@ -415,6 +395,37 @@ impl Execution<'_> {
             self.transaction.delete(&Key::decode(Family::Times, &key)?);
         }
         Ok(removed.reply(done))
+    }
+
+    /// Continues the search for the lowest GC horizon with one page of layers. It moves their horizons,
+    /// because layers without writes have no passes that would do this.
+    ///
+    /// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
+    fn move_horizons(&mut self, horizons: Horizons) -> Result<Horizons, StateError> {
+        let (from, mut lowest_ms) = horizons.pass.unwrap_or((0, self.time().monotonic_ms));
+        let page = rows::layers().starting_at(&Key::Layer(from)).rows(&self.transaction);
+        let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
+        let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
+        // Most layers have a history of the same length.
+        let mut by_history = BTreeMap::new();
+        for (id, mut layer) in page {
+            let history_ms = layer.settings.history_ms;
+            let horizon = match by_history.entry(history_ms) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(unknown) => {
+                    *unknown.insert(self.horizon(history_ms)?.unwrap_or_default())
+                }
+            };
+            if layer.pass.is_none() && layer.staging.is_none() && layer.gc_horizon < horizon {
+                layer.gc_horizon = horizon;
+                self.transaction.put(&Key::Layer(id), &layer);
+            }
+            lowest_ms = lowest_ms.min(layer.gc_horizon.time.monotonic_ms);
+        }
+        Ok(match next {
+            Some((id, _)) => Horizons { pass: Some((id, lowest_ms)), ..horizons },
+            None => Horizons { floor_ms: lowest_ms.max(horizons.floor_ms), pass: None },
+        })
     }
 }
 

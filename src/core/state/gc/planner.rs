@@ -8,15 +8,20 @@
 //! A pass reads a whole layer, so it starts only if one version in eight is superseded, or if the
 //! layer can no longer be read (it is *dead*). Expired records and range deletions are not counted,
 //! so passes for them start after a time that grows with the size of the layer.
+//!
+//! A *round* inspects all layers, and one call only some of them. So among very many layers a round takes
+//! a minute, and one step for each round would not keep up with a busy layer. Therefore the layers that
+//! have had a step get further ones whenever a call has found nothing else.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::codec::encode_request;
 use crate::codec::stored::{
-    Applied, Commit, CommitTime, FreezeReason, Layer, LayerRef, Pass, RunningTime,
+    Applied, Commit, CommitTime, Counters, FreezeReason, Horizons, Layer, LayerRef, Pass,
+    RunningTime,
 };
 use crate::kv::View;
 use crate::limits::{
@@ -34,6 +39,7 @@ use crate::state::cuts::cut_at;
 use crate::state::deadlines;
 use crate::state::error::StateError;
 use crate::state::key::Key;
+use crate::state::merge::first_to_advance;
 use crate::state::read::lookup::Lookup;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::read::range_deletions::RangeDeletion;
@@ -43,6 +49,8 @@ use crate::state::slots::Slots;
 
 /// Clients wait for a merge or a rollback, so it gets this many steps in a row.
 const ADVANCES_PER_TURN: u32 = 50;
+/// Busy layers get this many steps before a round continues that was interrupted.
+const BUSY_STEPS_PER_TURN: u32 = 20;
 
 /// A step for the leader to propose.
 #[derive(Clone, PartialEq, Debug)]
@@ -72,6 +80,8 @@ pub struct StepSizes {
     pub bytes: u64,
     /// Minimum number of obsolete commit times to delete.
     pub times: usize,
+    /// Layers that the planner inspects in one call.
+    pub layers: usize,
 }
 
 impl Default for StepSizes {
@@ -80,6 +90,7 @@ impl Default for StepSizes {
             rows: GARBAGE_STEP_ROWS_MAX,
             bytes: GARBAGE_STEP_BYTES_MAX,
             times: TIMES_TRIMMED_MIN,
+            layers: LAYERS_PER_PLAN_MAX,
         }
     }
 }
@@ -91,6 +102,9 @@ pub struct Planner {
     /// The layer that was inspected last in this round.
     last_layer: Option<LayerId>,
     round: Round,
+    busy: BusyLayers,
+    /// The last step has deleted commit times, or has prepared that.
+    is_trimming: bool,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
     /// The merge that has had the last step, and the steps of merges since another one had a chance.
@@ -107,10 +121,44 @@ pub struct Planner {
     is_disk_full: bool,
 }
 
+/// The layers that have had a step, and may need more.
+#[derive(Debug, Default)]
+struct BusyLayers {
+    ids: BTreeSet<LayerId>,
+    last: LayerId,
+    /// The steps that they get before the round continues.
+    steps_left: u32,
+}
+
+impl BusyLayers {
+    /// The layers take turns. One that needs no step is forgotten.
+    fn next_step(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
+        while self.steps_left > 0
+            && let Some(&id) = self.ids.range(self.last + 1..).next().or(self.ids.first())
+        {
+            (self.last, self.steps_left) = (id, self.steps_left - 1);
+            if let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))? {
+                let horizon = inspector.horizon(&layer)?;
+                let step = match inspector.advance(id, &layer) {
+                    None => inspector.step(id, &layer, horizon)?,
+                    advance => advance,
+                };
+                if step.is_some() {
+                    return Ok(step);
+                }
+            }
+            self.ids.remove(&id);
+        }
+        self.steps_left = 0;
+        Ok(None)
+    }
+}
+
 /// What the planner has found in the layers of a round so far.
 #[derive(Debug)]
 struct Round {
     has_acted: bool,
+    was_interrupted: bool,
     /// The lowest GC horizon that the layers have, or that an entry would set now. Commit time, ms.
     horizon_ms: u64,
     /// Whether visible records have expired, or may have.
@@ -120,8 +168,8 @@ struct Round {
 
 impl Default for Round {
     fn default() -> Self {
-        let (has_acted, has_expired, superseded) = (false, false, 0);
-        Round { has_acted, horizon_ms: u64::MAX, has_expired, superseded }
+        let (has_acted, was_interrupted, has_expired, superseded) = (false, false, false, 0);
+        Round { has_acted, was_interrupted, horizon_ms: u64::MAX, has_expired, superseded }
     }
 }
 
@@ -188,11 +236,10 @@ impl Planner {
 
     /// Running merges take turns.
     fn next_merge(&self, view: &dyn View) -> Result<Option<Index>, StateError> {
-        let next = match rows::merges().starting_at(&Key::Merge(self.last_merge + 1)).first(view)? {
-            None => rows::merges().first(view)?,
-            later => later,
-        };
-        Ok(next.map(|(began_index, _)| began_index))
+        match first_to_advance(view, self.last_merge + 1)? {
+            None => first_to_advance(view, 0),
+            later => Ok(later),
+        }
     }
 
     fn plan_layers(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
@@ -203,20 +250,52 @@ impl Planner {
             self.advancing = Some((id, left - 1));
             return Ok(Some(step));
         }
-        let mut layers_left = LAYERS_PER_PLAN_MAX;
+        if std::mem::take(&mut self.is_trimming)
+            && let Some(step) = inspector.continue_trimming()?
+        {
+            self.is_trimming = true;
+            return Ok(Some(step));
+        }
+        if let Some(step) = self.busy.next_step(&mut inspector)? {
+            return Ok(Some(step));
+        }
+        self.continue_round(&mut inspector)
+    }
+
+    fn continue_round(
+        &mut self,
+        inspector: &mut Inspector<'_>,
+    ) -> Result<Option<Step>, StateError> {
+        let mut layers_left = self.sizes.layers;
         loop {
-            match self.inspect_layers(&mut inspector, &mut layers_left)? {
+            match self.inspect_layers(inspector, &mut layers_left)? {
                 Inspection::Due(step) => {
                     self.round.has_acted = true;
+                    self.busy.ids.extend(self.last_layer);
                     return Ok(Some(step));
                 }
-                Inspection::Interrupted => return Ok(None),
+                Inspection::Interrupted => {
+                    self.round.was_interrupted = true;
+                    if inspector.is_time_step_due(&self.round) {
+                        self.round.has_expired = false;
+                        return Ok(Some(Step::Time));
+                    }
+                    self.busy.steps_left = BUSY_STEPS_PER_TURN;
+                    return self.busy.next_step(inspector);
+                }
                 Inspection::RoundEnded => {}
             }
             let round = std::mem::take(&mut self.round);
             self.last_layer = None;
             self.superseded = round.superseded;
-            if let Some(step) = inspector.step_after_round(&round)? {
+            if !round.was_interrupted {
+                self.busy.ids.clear();
+            }
+            if inspector.is_time_step_due(&round) {
+                return Ok(Some(Step::Time));
+            }
+            if let Some(step) = inspector.trim_times(round.horizon_ms)? {
+                self.is_trimming = true;
                 return Ok(Some(step));
             }
             // A layer that had a step may need another one.
@@ -495,17 +574,28 @@ impl Inspector<'_> {
         Ok(Command::TrimChanges(TrimChanges { layer, to: last }))
     }
 
-    /// The step that is due after all layers were inspected.
-    fn step_after_round(&self, round: &Round) -> Result<Option<Step>, StateError> {
+    fn is_time_step_due(&self, round: &Round) -> bool {
         let waited_ms = self.now.monotonic_ms - self.applied.time.monotonic_ms;
-        if round.has_expired && waited_ms >= TIME_STEP_MS_MIN {
-            return Ok(Some(Step::Time));
+        round.has_expired && waited_ms >= TIME_STEP_MS_MIN
+    }
+
+    /// Finishes the search for the lowest horizon, and then deletes the commit times below it.
+    fn continue_trimming(&self) -> Result<Option<Step>, StateError> {
+        let Horizons { floor_ms, pass } =
+            rows::required::<Counters>(self.view, &Key::Counters)?.horizons;
+        match pass {
+            Some(_) => Ok(Some(Step::Collect(Command::TrimTimes(TrimTimes { to_ms: 0 })))),
+            None => self.trim_times(floor_ms),
         }
+    }
+
+    /// Deletes the oldest commit times, if enough of them are below a horizon.
+    fn trim_times(&self, horizon_ms: u64) -> Result<Option<Step>, StateError> {
         // The newest of the obsolete commit times stays.
         let (mut times, mut to_ms) = (0, 0);
         for row in rows::times().rows(self.view).take(self.sizes.rows + 1) {
             let (time, _) = row?;
-            if time > round.horizon_ms {
+            if time > horizon_ms {
                 break;
             }
             times += 1;

@@ -45,6 +45,10 @@ use crate::state::read::feed::cursor_after;
 
 /// With more wanted ranges than this, whole collections are compared instead.
 const WANTED_BYTES_MAX: usize = 128 * KIB;
+/// The same for the ranges that one page invalidates, because each is compared with all wanted ones.
+const INVALIDATED_RANGES_MAX: usize = 256;
+/// The work of comparing two ranges.
+const COMPARISON_COST_BYTES: usize = 4;
 
 /// The page comes from another cluster, so nothing in it is trusted.
 fn validate(scope: &Scope, page: &Page, has_catalog: bool) -> Result<(), Failure> {
@@ -183,8 +187,12 @@ impl Execution<'_> {
         }
         let layers = link.layers_by_source_id();
         link.want_invalidated(&layers, page);
+        let wanted_before = link.wanted.len();
         self.stage_rows(link, &layers, page)?;
         self.compare_sums(link, &layers, page, time)?;
+        let comparisons =
+            (page.invalidated.len() + page.ranges.len()) * wanted_before.max(link.wanted.len());
+        self.work_bytes.update(|bytes| bytes + comparisons * COMPARISON_COST_BYTES);
         self.want_own_changes(scope, link)?;
         link.note_position(page);
         // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
@@ -328,9 +336,13 @@ impl Link {
     /// comparing everything if these are too many, or after a *gap*: the source no longer has the
     /// changes that follow the cursor.
     fn want_invalidated(&mut self, layers: &Layers, page: &Page) {
-        for range in &page.invalidated {
-            if layers.contains_key(&range.collection_id) {
-                want(&mut self.wanted, range.clone());
+        let known =
+            page.invalidated.iter().filter(|range| layers.contains_key(&range.collection_id));
+        if page.invalidated.len() <= INVALIDATED_RANGES_MAX {
+            known.for_each(|range| want(&mut self.wanted, range.clone()));
+        } else {
+            for id in BTreeSet::from_iter(known.map(|range| range.collection_id)) {
+                want(&mut self.wanted, WantedRange::whole(Kind::Compare, id));
             }
         }
         let wanted_bytes = || self.wanted.iter().map(Message::encoded_len).sum::<usize>();

@@ -48,6 +48,8 @@ const TAIL_SIZE: ScanBudget = ScanBudget { rows: 1_000, bytes: 512 * KIB as u64 
 const COPY_READS_PER_ROW: usize = 3;
 /// This one is for computing sums.
 const SUM_READS_PER_ROW: usize = 48;
+/// No more sums are compared while this many differences wait. Each range of a page searches all of them.
+const UNREPAIRED_RANGES_MAX: usize = 2_048;
 
 /// The local layer that stores each collection, by the collection's id at the source.
 pub(super) type Layers = BTreeMap<CollectionId, LayerId>;
@@ -161,7 +163,10 @@ impl Execution<'_> {
             };
             // A proof must wait for all copies and comparisons. Before that, differences are normal.
             let is_early_proof = range.kind() >= Kind::Prove && link.wants_before(Kind::Prove);
-            if !has_budget(budget_left) || is_early_proof || !link.awaits(range) {
+            // A difference adds a range of an earlier kind. The source must send those first.
+            let earlier = link.wanted.partition_point(|wanted| wanted.kind < range.kind);
+            let is_early = is_early_proof || earlier >= UNREPAIRED_RANGES_MAX;
+            if !has_budget(budget_left) || is_early || !link.awaits(range) {
                 continue;
             }
             let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;

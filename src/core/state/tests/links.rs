@@ -404,3 +404,22 @@ mod fuzz {
         });
     }
 }
+
+#[test]
+fn a_page_with_very_many_deleted_ranges_leads_to_one_comparison() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.edit("c", "z=1");
+    for number in 0..300 {
+        let (start, end) = (format!("a{number}").into(), format!("a{number}z").into());
+        replica
+            .run(Command::delete_range(DeleteRange { collection: collection("c"), start, end }))
+            .unwrap();
+    }
+    let request = replica.link("m").1.unwrap();
+    let pages = links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
+    assert_eq!(pages[0].invalidated.len(), 300);
+    replica.receive("m", &pages[0].encode_to_vec()).unwrap();
+    assert_eq!(replica.link("m").1.unwrap().wanted.len(), 1);
+    replica.follow("m").unwrap();
+    assert_eq!(replica.shown_at("m", Moment::Now).unwrap(), "a=1 b=1 z=1");
+}

@@ -1,8 +1,9 @@
 //! The planner of garbage collection: when a pass is due, the size of steps, and termination.
 
 use crate::kv::Family;
+use crate::limits::HORIZONS_MOVED_MAX;
 use crate::state::testing::*;
-use crate::state::{Planner, Step, key, read, rows};
+use crate::state::{Planner, Step, StepSizes, key, read, rows};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()
@@ -329,4 +330,43 @@ fn commit_times_are_trimmed_in_bounded_steps() {
     let is_trim = |done: &Done| matches!(done.step, Step::Collect(Command::TrimTimes(_)));
     assert!(done.len() >= 8 && done.iter().all(is_trim), "{done:?}");
     assert!(done.iter().all(|done| done.rows <= 4), "{done:?}");
+}
+
+fn create_collections(replica: &mut Replica, count: usize, history_ms: u64) {
+    for number in 0..count {
+        replica.run(create_with_history(&format!("idle{number}"), history_ms)).unwrap();
+    }
+}
+
+#[test]
+fn a_busy_layer_does_not_wait_for_a_round_over_idle_ones() {
+    let mut replica = Replica::with_history(0);
+    create_collections(&mut replica, 50, 0);
+    for round in 0..40 {
+        replica.put("hot", &format!("{round}"));
+    }
+    replica.planner = Planner::new(StepSizes { layers: 5, ..SMALL });
+    // This runs steps until the planner first finds none, which is long before the end of its round.
+    replica.run_steps_after(60_000);
+    assert_eq!(replica.count(Family::Records), 1);
+}
+
+#[test]
+fn commit_times_stay_for_the_last_of_more_layers_than_one_entry_reads() {
+    let mut replica = Replica::with_history(0);
+    create_collections(&mut replica, HORIZONS_MOVED_MAX + 10, 0);
+    replica.run(create_with_history("long", 60_000)).unwrap();
+    for _ in 0..40 {
+        replica.clock_ms += 10;
+        replica.run(Command::OPEN_SESSION).unwrap();
+    }
+    let trim = |replica: &mut Replica| {
+        let reply = replica.run(Command::TrimTimes(TrimTimes { to_ms: u64::MAX })).unwrap();
+        matches!(reply, Reply::Purged { done: true, .. })
+    };
+    assert_eq!([trim(&mut replica), trim(&mut replica)], [false, true]);
+    assert!(replica.count(Family::Times) > 40);
+    replica.planner = Planner::new(StepSizes { layers: 2 * HORIZONS_MOVED_MAX, ..SMALL });
+    replica.run_steps_after(100_000);
+    assert!(replica.count(Family::Times) < 6, "{}", replica.count(Family::Times));
 }
