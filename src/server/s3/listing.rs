@@ -15,6 +15,9 @@
 //! So a listing merges two cursors: one goes through the directories in turn, and one through the
 //! root. A prefix that begins with `COLLECTION@MOMENT/` has only that directory, which no other listing
 //! shows.
+//!
+//! S3 permits a page to have fewer entries than were asked for, even none. So a page also ends when it has
+//! cost too much: by the size of its records, or by the records that it had to omit.
 
 use std::collections::VecDeque;
 
@@ -29,10 +32,17 @@ use super::keys::{Location, PastKey, Reserved, VersionId};
 use super::{etag, owner, timestamp};
 use ratoon_core::files::File;
 use ratoon_core::kv::View;
+use ratoon_core::limits::MIB;
 use ratoon_core::state::read;
 use ratoon_core::types::{CollectionName, Index, Moment, Name, Record, ScanOptions};
 
 const PAGE_ENTRIES_MAX: i32 = 1_000;
+/// The records of a page have at most this size, and one more. The ETag of a plain record is a hash of its value.
+pub(super) const PAGE_BYTES_MAX: usize = 16 * MIB;
+/// A page ends after omitting this many records that no S3 key can name.
+const OMITTED_MAX: usize = 1_000;
+/// The most records that are read ahead.
+const READ_AHEAD_MAX: u32 = 256;
 
 /// The parameters that all listings of objects have.
 pub(super) struct Query<'a> {
@@ -48,6 +58,8 @@ pub(super) struct Query<'a> {
 pub(super) struct Page {
     pub entries: Vec<Entry>,
     pub is_truncated: bool,
+    /// The next page begins after this text, because nothing can be listed between the last entry and it.
+    pub omitted_to: Option<String>,
 }
 
 pub(super) enum Entry {
@@ -62,6 +74,7 @@ pub(super) struct ListedObject {
     pub id: VersionId,
     /// Without content: a listing must not keep a thousand values in memory.
     pub file: File,
+    pub record_bytes: usize,
 }
 
 /// How a response writes keys. XML cannot carry every character, so most clients ask for `Url`.
@@ -107,12 +120,23 @@ impl Page {
                 require_past(view, &past)?;
                 vec![Cursor::of_past(past)]
             }
-            None => Cursor::all(view, namespace)?.into(),
+            None => Cursor::all(view, namespace, query.prefix)?.into(),
         };
         let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
+        let (mut bytes, mut omitted) = (0, 0);
         while let Some(found) = seek_all(&mut cursors, view, query.prefix, &start)? {
             start = successor(&found.key);
-            let Some(key) = found.s3_key(namespace) else { continue };
+            let Some(key) = found.s3_key(namespace) else {
+                omitted += 1;
+                if omitted > OMITTED_MAX && page.omitted_to.is_some() {
+                    return Ok(page.end_in_omitted(query));
+                }
+                let Some(text) = first_text_from(&found.key) else { break };
+                start = start.max(text.clone().into_bytes());
+                page.omitted_to = Some(text);
+                continue;
+            };
+            page.omitted_to = None;
             let common_prefix = query.common_prefix(key);
             if let Some(common_prefix) = common_prefix {
                 // This skips all keys with the prefix, because UTF-8 has no byte FF.
@@ -122,10 +146,11 @@ impl Page {
                     continue;
                 }
             }
-            if page.entries.len() == query.count {
+            if page.entries.len() == query.count || bytes >= PAGE_BYTES_MAX {
                 page.is_truncated = true;
                 break;
             }
+            bytes += found.record.value.len();
             page.entries.push(match common_prefix {
                 Some(common_prefix) => Entry::CommonPrefix(common_prefix.to_owned()),
                 None => {
@@ -134,12 +159,34 @@ impl Page {
                 }
             });
         }
-        Ok(page)
+        Ok(Page { omitted_to: None, ..page })
     }
 
-    /// The entry after which the next page begins. None: this is the last page.
-    pub fn marker(&self) -> Option<&Entry> {
-        self.entries.last().filter(|_| self.is_truncated)
+    /// Ends a page at `omitted_to`. A marker within a common prefix would say that this has been listed, so
+    /// it is, even if it has only omitted records.
+    fn end_in_omitted(mut self, query: &Query<'_>) -> Page {
+        let common_prefix = self.omitted_to.as_deref().and_then(|text| query.common_prefix(text));
+        let common_prefix =
+            common_prefix.filter(|prefix| query.after.is_none_or(|after| *prefix > after));
+        if let Some(common_prefix) = common_prefix.map(str::to_owned) {
+            self.omitted_to = None;
+            if self.entries.len() < query.count {
+                self.entries.push(Entry::CommonPrefix(common_prefix));
+            }
+        }
+        Page { is_truncated: true, ..self }
+    }
+
+    /// The key and the version after which the next page begins. None: this is the last page.
+    pub fn marker(&self) -> Option<(&str, VersionId)> {
+        let marker = match (&self.omitted_to, self.entries.last()) {
+            (Some(text), _) | (None, Some(Entry::CommonPrefix(text))) => {
+                (&**text, VersionId::Current)
+            }
+            (None, Some(Entry::Object(object))) => (&*object.key, object.id),
+            (None, None) => return None,
+        };
+        Some(marker).filter(|_| self.is_truncated)
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &ListedObject> {
@@ -174,14 +221,20 @@ impl Page {
 impl Entry {
     pub fn object(key: &str, id: VersionId, stored: Stored) -> Entry {
         let file = stored.file.without_content();
-        let object = ListedObject { key: key.to_owned(), version: stored.version, id, file };
-        Entry::Object(Box::new(object))
+        let (version, record_bytes) = (stored.version, stored.record_bytes);
+        Entry::Object(Box::new(ListedObject {
+            key: key.to_owned(),
+            version,
+            id,
+            file,
+            record_bytes,
+        }))
     }
 
-    pub fn key(&self) -> &str {
+    pub fn record_bytes(&self) -> usize {
         match self {
-            Entry::Object(object) => &object.key,
-            Entry::CommonPrefix(prefix) => prefix,
+            Entry::Object(object) => object.record_bytes,
+            Entry::CommonPrefix(_) => 0,
         }
     }
 }
@@ -225,7 +278,7 @@ impl Bucket {
             delimiter: query.delimiter.map(|delimiter| encoding.encode(delimiter)),
             max_keys: Some(query.count as i32),
             is_truncated: Some(page.is_truncated),
-            next_marker: page.marker().map(|last| encoding.encode(last.key())),
+            next_marker: page.marker().map(|(key, _)| encoding.encode(key)),
             contents: Some(page.contents(encoding, Some(owner(&self.client)))),
             common_prefixes: Some(page.common_prefixes(encoding)),
             encoding_type: input.encoding_type,
@@ -259,7 +312,7 @@ impl Bucket {
             max_keys: Some(query.count as i32),
             key_count: Some(page.entries.len() as i32),
             is_truncated: Some(page.is_truncated),
-            next_continuation_token: page.marker().map(|last| encode_token(last.key())),
+            next_continuation_token: page.marker().map(|(key, _)| encode_token(key)),
             contents: Some(page.contents(encoding, owner)),
             common_prefixes: Some(page.common_prefixes(encoding)),
             continuation_token: input.continuation_token,
@@ -297,6 +350,35 @@ pub(super) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
+/// The smallest UTF-8 text that is not less than a key.
+fn first_text_from(key: &[u8]) -> Option<String> {
+    let mut text = key.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned();
+    let mut rest = key[text.len()..].to_vec();
+    while !rest.is_empty() {
+        if let Some(next) = first_char_after(&rest) {
+            text.push(next);
+            break;
+        }
+        rest = text.pop()?.to_string().into_bytes();
+    }
+    Some(text)
+}
+
+/// A binary search: the encodings of characters have the order of their numbers.
+fn first_char_after(bytes: &[u8]) -> Option<char> {
+    // The numbers of surrogates stand for the character that follows them.
+    let at = |number| char::from_u32(number).unwrap_or('\u{e000}');
+    let (mut low, mut high) = (0, u32::from(char::MAX) + 1);
+    while low < high {
+        let middle = low.midpoint(high);
+        match at(middle).encode_utf8(&mut [0; 4]).as_bytes() > bytes {
+            true => high = middle,
+            false => low = middle + 1,
+        }
+    }
+    (low <= u32::from(char::MAX)).then(|| at(low))
+}
+
 /// The first record with a prefix whose key is not less than `start`.
 pub(super) fn first_record(
     view: &dyn View,
@@ -305,18 +387,29 @@ pub(super) fn first_record(
     prefix: &[u8],
     start: &[u8],
 ) -> Outcome<Option<Record>> {
+    Ok(first_records(view, collection, moment, (prefix, start), 1)?.pop())
+}
+
+/// Like `first_record`, and up to `limit` records. Empty only if there is none.
+fn first_records(
+    view: &dyn View,
+    collection: &CollectionName,
+    moment: &Moment,
+    (prefix, start): (&[u8], &[u8]),
+    limit: u32,
+) -> Outcome<Vec<Record>> {
     let mut options = ScanOptions {
         prefix: Bytes::copy_from_slice(prefix),
         start: Bytes::copy_from_slice(start),
         moment: moment.clone(),
-        limit: 1,
+        limit,
         ..ScanOptions::default()
     };
     // A scan that meets many deleted records returns an empty page with a cursor.
     loop {
-        let mut page = or_empty(read::scan(view, collection, &options))?;
+        let page = or_empty(read::scan(view, collection, &options))?;
         if page.cursor.is_empty() || !page.records.is_empty() {
-            return Ok(page.records.pop());
+            return Ok(page.records);
         }
         options.cursor = page.cursor;
     }
@@ -355,39 +448,61 @@ impl Directory {
         Directory { path, collection, moment: Moment::Now }
     }
 
-    /// Like `first_record`, with S3 keys as `prefix` and `start`.
-    fn first(&self, view: &dyn View, prefix: &str, start: &[u8]) -> Outcome<Option<Found>> {
+    /// Like `first_records`, with S3 keys as `prefix` and `start`.
+    fn first(
+        &self,
+        view: &dyn View,
+        prefix: &str,
+        start: &[u8],
+        limit: u32,
+    ) -> Outcome<VecDeque<Found>> {
         let path = self.path.as_bytes();
-        // Translate both to keys within the collection. None is returned if all its keys are ruled
+        // Translate both to keys within the collection. Nothing is returned if all its keys are ruled
         // out.
         let prefix: &[u8] = match prefix.as_bytes().strip_prefix(path) {
             Some(inside) => inside,
             None if self.path.starts_with(prefix) => b"",
-            None => return Ok(None),
+            None => return Ok(VecDeque::new()),
         };
         let start: &[u8] = match start.strip_prefix(path) {
             Some(inside) => inside,
             None if start < path => b"",
-            None => return Ok(None),
+            None => return Ok(VecDeque::new()),
         };
-        Ok(first_record(view, &self.collection, &self.moment, prefix, start)?.map(|record| Found {
+        let records = first_records(view, &self.collection, &self.moment, (prefix, start), limit)?;
+        let found = |record: Record| Found {
             key: [path, &record.key].concat(),
             collection: self.collection.clone(),
             record,
-        }))
+        };
+        Ok(records.into_iter().map(found).collect())
     }
 }
 
 /// Moves forward through directories that are sorted and do not overlap.
 struct Cursor {
     directories: VecDeque<Directory>,
-    next: Option<Found>,
+    /// The next records.
+    ahead: VecDeque<Found>,
+    /// How many to read at once. It grows while the listing skips none.
+    limit: u32,
 }
 
 impl Cursor {
+    fn new(directories: Vec<Directory>) -> Cursor {
+        Cursor { directories: directories.into(), ahead: VecDeque::new(), limit: 1 }
+    }
+
     /// The root collection needs its own cursor, because its keys lie between those of the others.
-    fn all(view: &dyn View, namespace: &Name) -> Outcome<[Cursor; 2]> {
-        let mut named: Vec<_> = read::collection_names(view, namespace)?
+    fn all(view: &dyn View, namespace: &Name, prefix: &str) -> Outcome<[Cursor; 2]> {
+        let collections = match prefix.split_once('/') {
+            // An invalid name is in the root collection.
+            Some((name, _)) => {
+                CollectionName::parse(namespace.as_str(), name).into_iter().collect()
+            }
+            None => read::collection_names(view, namespace)?,
+        };
+        let mut named: Vec<_> = collections
             .into_iter()
             .filter(|collection| Reserved::of(collection).is_none())
             .map(|collection| Directory::present(format!("{}/", collection.name), collection))
@@ -395,26 +510,30 @@ impl Cursor {
         // The slash changes the order: `a` is less than `a-b`, but `a/` is greater than `a-b/`.
         named.sort_by(|left, right| left.path.cmp(&right.path));
         let root = Directory::present(String::new(), Reserved::Root.collection(namespace));
-        Ok([named, vec![root]].map(|sorted| Cursor { directories: sorted.into(), next: None }))
+        Ok([named, vec![root]].map(Cursor::new))
     }
 
     fn of_past(PastKey { collection, moment, directory, .. }: PastKey<'_>) -> Cursor {
         let only = Directory { path: directory.to_owned(), collection, moment };
-        Cursor { directories: [only].into(), next: None }
+        Cursor::new(vec![only])
     }
 
-    /// Sets `next` to the first record with the prefix whose S3 key is not less than `start`.
+    /// Makes `ahead` begin with the first record with the prefix whose S3 key is not less than `start`.
     fn seek(&mut self, view: &dyn View, prefix: &str, start: &[u8]) -> Outcome<()> {
-        if self.next.as_ref().is_some_and(|next| next.key.as_slice() >= start) {
-            return Ok(());
+        let passed = self.ahead.partition_point(|found| found.key.as_slice() < start);
+        self.ahead.drain(..passed);
+        if passed > 1 {
+            self.limit = 1;
         }
-        self.next = None;
-        while let Some(directory) = self.directories.front() {
-            self.next = directory.first(view, prefix, start)?;
-            if self.next.is_some() {
-                break;
+        while self.ahead.is_empty()
+            && let Some(directory) = self.directories.front()
+        {
+            self.ahead = directory.first(view, prefix, start, self.limit)?;
+            if self.ahead.is_empty() {
+                self.directories.pop_front();
+            } else {
+                self.limit = (2 * self.limit).min(READ_AHEAD_MAX);
             }
-            self.directories.pop_front();
         }
         Ok(())
     }
@@ -431,7 +550,7 @@ fn seek_all<'a>(
     for cursor in cursors.iter_mut() {
         cursor.seek(view, prefix, start)?;
     }
-    Ok(cursors.iter().filter_map(|cursor| cursor.next.as_ref()).min_by_key(|found| &found.key))
+    Ok(cursors.iter().filter_map(|cursor| cursor.ahead.front()).min_by_key(|found| &found.key))
 }
 
 #[cfg(test)]
@@ -450,6 +569,18 @@ mod tests {
         assert_eq!(common("a", "/data/"), Some("a/b/data/"));
         assert_eq!(common("a/b/data/", "/"), None);
         assert_eq!(common("", ""), None);
+    }
+
+    #[test]
+    fn a_key_that_is_no_text_is_followed_by_the_smallest_greater_text() {
+        let next = |key: &[u8]| first_text_from(key);
+        assert_eq!(next("aé".as_bytes()).unwrap(), "aé");
+        assert_eq!(next(b"a\x80z").unwrap(), "a\u{80}");
+        assert_eq!(next(b"a\xc3").unwrap(), "aÀ");
+        assert_eq!(next(b"a\xed\xa0\x80").unwrap(), "a\u{e000}");
+        assert_eq!(next(b"a\xff").unwrap(), "b");
+        assert_eq!(next(b"a\xf4\x8f\xbf\xbf\xff").unwrap(), "b");
+        assert_eq!(next(b"\xff"), None);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use s3s::dto::*;
 use super::bucket::{Bucket, Stored, or_empty};
 use super::error::Outcome;
 use super::keys::{Location, VersionId};
-use super::listing::{Entry, KeyEncoding, Page, Query};
+use super::listing::{Entry, KeyEncoding, PAGE_BYTES_MAX, Page, Query};
 use super::{etag, owner, timestamp};
 use ratoon_core::kv::View;
 use ratoon_core::state::read;
@@ -59,18 +59,14 @@ impl Bucket {
             version_id: Some(object.id.to_string()),
             ..Default::default()
         });
-        let next_id = page.marker().map(|last| match last {
-            Entry::Object(object) => object.id,
-            Entry::CommonPrefix(_) => VersionId::Current,
-        });
         let encode = |text: String| encoding.encode(&text);
         Ok(ListObjectVersionsOutput {
             name: Some(input.bucket),
             versions: Some(versions.collect()),
             common_prefixes: Some(page.common_prefixes(encoding)),
             is_truncated: Some(page.is_truncated),
-            next_key_marker: page.marker().map(|last| encoding.encode(last.key())),
-            next_version_id_marker: next_id.map(|id| id.to_string()),
+            next_key_marker: page.marker().map(|(key, _)| encoding.encode(key)),
+            next_version_id_marker: page.marker().map(|(_, id)| id.to_string()),
             max_keys: Some(query.count as i32),
             prefix: input.prefix.map(encode),
             delimiter: input.delimiter.map(encode),
@@ -109,7 +105,12 @@ impl VersionListing<'_> {
             Some(History { key, below }) => self.earlier(key, below, wanted)?,
             None => Vec::new(),
         };
+        let bytes_of = |entries: &[Entry]| entries.iter().map(Entry::record_bytes).sum::<usize>();
+        let mut bytes = bytes_of(&entries);
         for entry in current.entries {
+            if bytes >= PAGE_BYTES_MAX {
+                break;
+            }
             let remaining = wanted.saturating_sub(entries.len() + 1);
             let earlier = match &entry {
                 Entry::Object(object) if remaining > 0 => {
@@ -117,12 +118,14 @@ impl VersionListing<'_> {
                 }
                 _ => Vec::new(),
             };
+            bytes += entry.record_bytes() + bytes_of(&earlier);
             entries.push(entry);
             entries.extend(earlier);
         }
-        let is_truncated = current.is_truncated || entries.len() > count;
+        let is_full = entries.len() > count || bytes >= PAGE_BYTES_MAX;
         entries.truncate(count);
-        Ok(Page { entries, is_truncated })
+        let omitted_to = current.omitted_to.filter(|_| !is_full);
+        Ok(Page { entries, is_truncated: current.is_truncated || is_full, omitted_to })
     }
 
     /// The versions that come before the first current object of the page, if there are any.
@@ -154,8 +157,8 @@ impl VersionListing<'_> {
     }
 }
 
-/// Up to `count` versions below an index, the newest first. `convert` can drop the content of each
-/// before the next is read.
+/// Up to `count` versions below an index, the newest first; fewer once they have `PAGE_BYTES_MAX`. `convert`
+/// can drop the content of each before the next is read.
 fn history<T>(
     view: &dyn View,
     location: &Location,
@@ -163,15 +166,16 @@ fn history<T>(
     count: usize,
     convert: impl Fn(Stored) -> T,
 ) -> Outcome<Vec<T>> {
-    let mut found = Vec::new();
+    let (mut found, mut bytes) = (Vec::new(), 0);
     let mut options = HistoryOptions { key: location.key.clone(), ..HistoryOptions::default() };
     loop {
         let page = or_empty(read::history(view, &location.collection, &options))?;
         let records = page.versions.into_iter().filter_map(|version| version.record);
         for record in records.filter(|record| record.version < below).take(count - found.len()) {
+            bytes += record.value.len();
             found.push(convert(Stored::new(view, &location.collection, &record)?));
         }
-        if page.cursor.is_empty() || found.len() == count {
+        if page.cursor.is_empty() || found.len() == count || bytes >= PAGE_BYTES_MAX {
             return Ok(found);
         }
         options.cursor = page.cursor;

@@ -118,3 +118,68 @@ async fn a_deleted_object_is_found_by_its_key_and_restored_by_a_copy() {
     }
     server.stop().await;
 }
+
+/// The entries of each page of a listing.
+async fn pages(s3: &S3Client, query: &str, markers: &[(&str, &str)]) -> Vec<Vec<String>> {
+    let first = format!("GET /media?encoding-type=url&{query}");
+    let mut page = s3.ok(&first, "").await;
+    let mut pages = vec![entries(&page)];
+    while page.one("IsTruncated") == "true" {
+        assert!(pages.len() < 10, "the listing does not end: {pages:?}");
+        let markers = markers.iter().map(|(name, next)| format!("&{name}={}", page.one(next)));
+        page = s3.ok(&format!("{first}{}", markers.collect::<String>()), "").await;
+        pages.push(entries(&page));
+    }
+    pages
+}
+
+const KINDS: [(&str, &[(&str, &str)]); 3] = [
+    ("list-type=2", &[("continuation-token", "NextContinuationToken")]),
+    ("max-keys=1000", &[("marker", "NextMarker")]),
+    ("versions", &[("key-marker", "NextKeyMarker"), ("version-id-marker", "NextVersionIdMarker")]),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_listing_ends_a_page_among_many_binary_keys_and_misses_nothing() {
+    let (server, s3) = Server::start().await;
+    for key in ["c/z", "d/k"] {
+        s3.ok(&format!("PUT /media/{key}"), "").await;
+    }
+    let binary = |number| [format!("{number:04}").as_bytes(), &[0x80]].concat();
+    server.put_records("c", (0..2_500).map(binary)).await;
+    for (kind, markers) in KINDS {
+        assert_eq!(pages(&s3, kind, markers).await, [&[][..], &[], &["c/z", "d/k"]], "{kind}");
+        let directories = pages(&s3, &format!("{kind}&delimiter=/"), markers).await;
+        assert_eq!(directories.concat(), ["c/", "d/"], "{kind}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_listing_ends_a_page_after_hashing_large_records() {
+    let (server, s3) = Server::start().await;
+    server.create_collection("c").await;
+    for key in b'a'..=b'e' {
+        server.put_record("c", &[key], &"x".repeat(4 << 20)).await;
+    }
+    for (kind, markers) in KINDS {
+        let pages = pages(&s3, kind, markers).await;
+        assert_eq!(pages, [&["c/a", "c/b", "c/c", "c/d"][..], &["c/e"]], "{kind}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bucket_with_more_directories_than_one_entry_drops_is_deleted_only_if_all_are_empty() {
+    let (server, s3) = Server::start().await;
+    let names = (0..1_100).map(|number| format!("d{number:04}")).collect::<Vec<_>>();
+    futures::future::join_all(names.iter().map(|name| server.create_collection(name))).await;
+    s3.ok("PUT /media/d0000/k", "").await;
+    assert_eq!(s3.code("DELETE /media", "").await, "BucketNotEmpty");
+    server.put_record("d1099", b"k", "the refusal has dropped nothing").await;
+    for head in ["DELETE /media/d0000/k", "DELETE /media/d1099/k", "DELETE /media"] {
+        s3.ok(head, "").await;
+    }
+    assert_eq!(s3.code("GET /media", "").await, "NoSuchBucket");
+    server.stop().await;
+}

@@ -110,6 +110,20 @@ impl Server {
         self.native.put(&collection, key.to_vec(), value.to_owned()).await.unwrap();
     }
 
+    /// Writes empty plain records in one batch.
+    pub async fn put_records(&self, collection: &str, keys: impl Iterator<Item = Vec<u8>>) {
+        let collection = CollectionName::parse("media", collection).unwrap();
+        let writes = keys.map(|key| ratoon_core::types::Write::put(&collection, key, ""));
+        self.native.write(writes.collect::<Vec<_>>()).await.unwrap();
+    }
+
+    pub async fn create_collection(&self, name: &str) {
+        self.native
+            .create_collection(&CollectionName::parse("media", name).unwrap())
+            .await
+            .unwrap();
+    }
+
     /// The number of records that hold uploads and parts.
     pub async fn count_pending(&self) -> usize {
         let collection = CollectionName::parse("media", "s3.uploads").unwrap();
