@@ -72,6 +72,8 @@ struct Run {
     join: Join,
     copied: Copied,
     channel: Copied,
+    /// Processor time of the two baselines together. No join can take less.
+    floor_cpu_seconds: f64,
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
@@ -89,8 +91,10 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let mut runs = Vec::new();
     for run in 1..=common.runs {
         let join = join(&mut cluster).await?;
+        let cpu_before = measure::cpu_seconds(std::process::id())?;
         let copied = copy(&join.parts, &directory.path().join("copy")).await?;
         let channel = channel::run(snapshot_bytes).await?;
+        let floor_cpu_seconds = measure::cpu_seconds(std::process::id())? - cpu_before;
         report::progress(format!(
             "run {run}: joined in {:.2} s, pulled at {:.0} MiB/s; copy {:.0} MiB/s, channel {:.0} MiB/s",
             join.seconds,
@@ -98,7 +102,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             copied.mib_per_second(),
             channel.mib_per_second(),
         ));
-        runs.push(Run { join, copied, channel });
+        runs.push(Run { join, copied, channel, floor_cpu_seconds });
         cluster.wait_for_voters().await?;
         let newest = cluster.nodes.pop().expect("it has just joined");
         cluster.remove(newest).await?;
@@ -211,9 +215,12 @@ impl Row {
     }
 }
 
+fn per_gib(bytes: u64, seconds: f64) -> f64 {
+    seconds * 1024.0 * MIB as f64 / bytes.max(1) as f64
+}
+
 fn rows(runs: &[Run]) -> Vec<Row> {
     let spread = |figure: &dyn Fn(&Run) -> f64| Spread::of(runs.iter().map(figure));
-    let per_gib = |bytes: u64, seconds: f64| seconds * 1024.0 * MIB as f64 / bytes.max(1) as f64;
     let baseline = |what, setup, copied: &dyn Fn(&Run) -> Copied| Row {
         what,
         setup,
@@ -258,6 +265,10 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
     let pull = medians(|run| mib_per_second(run.join.bytes, run.join.pull_seconds));
     let channel = medians(|run| run.channel.mib_per_second());
     let copy = medians(|run| run.copied.mib_per_second());
+    let cpu = medians(|Run { join, .. }| {
+        per_gib(join.bytes, join.sender_cpu_seconds + join.joiner_cpu_seconds)
+    });
+    let floor = medians(|run| per_gib(run.join.bytes, run.floor_cpu_seconds));
     let resent: u64 = runs.iter().map(|run| run.join.resent_bytes).sum();
     vec![
         format!("the snapshot has {} MiB", snapshot_bytes / MIB as u64),
@@ -266,6 +277,10 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
              were received more than once",
             pull / channel,
             pull / copy
+        ),
+        format!(
+            "both nodes together take {cpu:.2} CPU s/GiB; the channel and the copy, which verify nothing, \
+             take {floor:.2}"
         ),
     ]
 }
