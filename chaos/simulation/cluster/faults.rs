@@ -1,6 +1,7 @@
 //! Starts and ends faults, and finally ends all of them.
 
 use anyhow::Result;
+use ratoon_core::host::FileOptions;
 use ratoon_core::raft::{ClientRequest, Input};
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{NodeId, Role, SnapshotId, SnapshotOffer};
@@ -315,6 +316,12 @@ impl Cluster {
         if has_twin && !self.calm && self.random.chance(500) {
             self.isolate(leader, 6 * self.election_us());
         }
+    }
+
+    /// A node that has just stored a pack does not see its row before the deadline has passed.
+    pub fn isolate_past_upload_deadline(&mut self, node: NodeId) {
+        let FileOptions { upload_ms, grace_ms, .. } = self.settings.files;
+        self.isolate(node, 1_000 * (upload_ms + grace_ms + 2_000));
     }
 
     pub(super) fn isolate(&mut self, node: NodeId, length_us: u64) {

@@ -54,6 +54,9 @@ pub struct Rot {
     every_us: u64,
     /// Each is damaged at most once.
     cold_rows: Vec<u8>,
+    /// No cold row becomes unreadable. Then only a complete scrub finds the others: the repair of an
+    /// unreadable row would mend them, too.
+    hides_from_checksums: bool,
     damage: Damage,
 }
 
@@ -130,16 +133,19 @@ impl Cluster {
             _ => plan,
         };
         let every_ms = if plan == Plan::WrongEntries { 0 } else { random.between(1_000, 8_000) };
+        let hides_from_checksums = damage == Damage::Any && random.chance(400);
+        let range_bytes_max = if hides_from_checksums { 2_000 } else { 400_000 };
         self.rot = Some(Rot {
             options: ScrubOptions {
                 every_ms,
                 bytes_per_second: 1 << 20,
-                range_bytes: random.magnitude(300, 400_000),
+                range_bytes: random.magnitude(300, range_bytes_max),
             },
             plan,
             every_us: random.magnitude(100_000, 2_000_000),
             // Cursors of other layers stop at the first one.
             cold_rows: (1..COLD_ROWS).collect(),
+            hides_from_checksums,
             damage,
         });
         let settings = &mut self.settings;
@@ -225,13 +231,17 @@ impl Cluster {
     }
 
     fn damage_cold_row(&mut self, node: NodeId, db: &MemoryState) {
-        let Some(Rot { cold_rows, .. }) = self.rot.as_mut().filter(|it| !it.cold_rows.is_empty())
-        else {
-            return;
+        let may_be_wrong = self.may_be_wrong(node);
+        let Some(rot) = self.rot.as_mut().filter(|rot| !rot.cold_rows.is_empty()) else { return };
+        let number =
+            rot.cold_rows.swap_remove(self.random.below(rot.cold_rows.len() as u64) as usize);
+        let flips = [Flip::Value(number % 8), Flip::Lost, Flip::Unreadable];
+        let flips = match (may_be_wrong, rot.hides_from_checksums) {
+            (true, true) => &flips[..2],
+            (true, false) => &flips[..],
+            (false, _) => &flips[2..],
         };
-        let number = cold_rows.swap_remove(self.random.below(cold_rows.len() as u64) as usize);
-        let flip = *self.random.pick(&[Flip::Unreadable, Flip::Value(number % 8), Flip::Lost]);
-        let flip = if self.may_be_wrong(node) { flip } else { Flip::Unreadable };
+        let flip = *self.random.pick(flips);
         self.flip(node, db, (Family::Records, &cold_key(number)), flip);
     }
 
@@ -242,10 +252,14 @@ impl Cluster {
             return (taint.skips_next_write, taint.is_spreading, taint.is_wrong) =
                 (true, true, true);
         }
+        // Mirrors and watches read these rows at each request, and so meet the damage before a scrub does.
+        let is_catalog = self.random.chance(300);
         let family =
             *self.random.pick(&[&Family::ALL[..], &[Family::Meta, Family::Records]].concat());
+        let family = if is_catalog { Family::Meta } else { family };
         let mut rows = rows(&*db.inspect(), family).unwrap_or_default();
         rows.retain(|(key, _)| !key.starts_with(&COLD_LAYER));
+        rows.retain(|(key, _)| !is_catalog || CATALOG_TAGS.contains(&key[0]));
         if rows.is_empty() {
             return;
         }

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use ratoon_core::files::PackId;
 use ratoon_core::host::{Priority, Task};
+use ratoon_core::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_core::state::{files, read};
 use ratoon_core::types::{Command, Dependants, Digest, FileCommand, NodeId};
 
@@ -36,6 +37,8 @@ pub struct Files {
     damaged: Vec<String>,
     /// For each site, a command that has added a pack, and the deadline of that pack.
     added: [Option<(Command, u64)>; 2],
+    /// Whether a holder of a new pack was already cut off in this run.
+    has_isolated_holder: bool,
     /// Uploads and reads.
     running: Vec<Task<()>>,
     /// For each site, the reading of all its files at the end.
@@ -60,6 +63,7 @@ impl Files {
             contents,
             damaged,
             added: [None, None],
+            has_isolated_holder: false,
             running,
             verifying,
             orphaned_us: None,
@@ -104,6 +108,22 @@ impl Files {
             cluster.propose(add);
         }
         Ok(())
+    }
+
+    /// Provokes two races that random faults seldom hit, just after a pack was added.
+    fn disturb_upload(&mut self, world: &mut World, site: Site, add: &AddChunks, pack: &NewPack) {
+        let (cluster, random) = (&mut world.clusters[site], &mut world.random);
+        if pack.holders.len() < 2 || !add.replaces.is_empty() || !random.chance(100) {
+            return;
+        }
+        let holder = *random.pick(&pack.holders);
+        if random.chance(500) {
+            // The same upload, by a node whose stale state shows only one voter.
+            let pack = Some(NewPack { holders: vec![holder], ..pack.clone() });
+            cluster.propose(Command::from(FileCommand::Add(AddChunks { pack, ..add.clone() })));
+        } else if !std::mem::replace(&mut self.has_isolated_holder, true) {
+            cluster.isolate_past_upload_deadline(NodeId(holder));
+        }
     }
 
     fn delete(&mut self, world: &mut World) -> Result<Option<String>> {
@@ -161,7 +181,12 @@ impl Workload for Files {
             ensure!(is_in_time, "a pack is added after its deadline");
             self.added[site]
                 .get_or_insert_with(|| (Command::File(command.clone()), pack.deadline_ms));
-            world.environment.lock().figures.repacks += u64::from(!add.replaces.is_empty());
+            if !add.replaces.is_empty() {
+                world.environment.lock().figures.repacks += 1;
+            }
+            if !world.clusters[site].calm {
+                self.disturb_upload(world, site, add, pack);
+            }
         }
         Ok(())
     }
