@@ -15,7 +15,6 @@ mod describe;
 mod diffs;
 mod digest;
 mod disposal;
-mod drafts;
 mod entries;
 mod feeds;
 mod gc;
