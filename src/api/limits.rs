@@ -65,14 +65,12 @@ pub const RETENTIONS_PER_LAYER_MAX: u64 = 10_000;
 pub const LEASES_OPEN_MAX: u64 = 1_000;
 /// Leases of one client, so that it cannot take all.
 pub const LEASES_OF_CLIENT_MAX: u64 = LEASES_OPEN_MAX / 2;
-/// Drafts of one client in one namespace.
-pub const DRAFTS_OPEN_MAX: usize = 16;
-/// Dropped drafts of one client in one namespace, which retain their sources until they are collected.
-pub const DRAFTS_DROPPED_MAX: usize = 256;
+/// Loads of one client that still receive runs.
+pub const LOADS_OF_CLIENT_MAX: usize = 16;
+/// The longest time that a load waits for its next run. Until then, its collection is busy.
+pub const LOAD_IDLE_MS_MAX: u64 = 600_000;
 /// The history of a temporary clone. It suffices for a scan, and the space is freed soon after a drop.
 pub const TEMPORARY_HISTORY_MS: u64 = 60_000;
-/// A draft of this age was left behind by a client that has crashed.
-pub const DRAFT_AGE_MS_MAX: u64 = 24 * 3_600_000;
 pub const LEASE_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;
@@ -281,6 +279,11 @@ pub const LOG_LINES_WAITING_MAX: usize = 8_192;
 /// exceed it.
 pub const IMPORT_BATCH_BYTES: usize = MIB;
 pub const IMPORT_BATCH_RECORDS: usize = 1_000;
+/// Records in one run of an import that is a load. A run occupies the applier as a step of a merge does.
+pub const IMPORT_RUN_RECORDS: usize = 5_000;
+/// Keys and values of the largest input that is loaded into an empty collection. A larger one is written
+/// in steps, because an interrupted load must begin again.
+pub const IMPORT_LOADED_BYTES_MAX: u64 = 1 << 30;
 pub const IMPORT_BATCHES_IN_FLIGHT: usize = 8;
 /// Lines that `import --skip-bad-lines` skips because they have the key of an earlier line.
 pub const IMPORT_DUPLICATES_SKIPPED_MAX: usize = 1_000_000;

@@ -240,6 +240,9 @@ impl Changes for FakeNode {
         list_slots: ListSlotsRequest => ListSlotsResponse;
         log: LogRequest => LogResponse;
         diff: DiffRequest => DiffResponse;
+        begin_load: BeginLoadRequest => BeginLoadResponse;
+        load: LoadRequest => LoadResponse;
+        end_load: EndLoadRequest => EndLoadResponse;
         merge: MergeRequest => MergeResponse;
         reset: ResetRequest => MergeResponse;
         reset_range: ResetRangeRequest => MergeResponse;
@@ -251,13 +254,6 @@ impl Changes for FakeNode {
         _: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         Err(Status::unimplemented("not part of this fake"))
-    }
-
-    async fn create_draft(
-        &self,
-        _: Request<v1::CreateDraftRequest>,
-    ) -> Result<Response<v1::CreateDraftResponse>, Status> {
-        Err(refusal(Code::DepthExceeded))
     }
 
     async fn log_import(

@@ -231,20 +231,6 @@ impl Client {
         Ok(self.write_in_session(request, method!(changes.log_import)).await?.index)
     }
 
-    /// Creates a draft of a collection, and returns its name. A draft is a temporary clone for changes that
-    /// exceed a batch but must be atomic: write to it, [`merge`](Client::merge) it, and
-    /// [drop](Client::drop_collection) it. All of that needs only the right `write`.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::LimitReached`] if this client has 16 drafts in the namespace. Those that are older than a
-    /// day are dropped first.
-    pub async fn create_draft(&self, of: &CollectionName) -> Result<CollectionName, Failure> {
-        let request = v1::CreateDraftRequest { collection: Some(of.into()), session: None };
-        let created = self.write_in_session(request, method!(changes.create_draft)).await?;
-        ratoon_api::proto::collection_from(created.draft)
-    }
-
     /// Writes to its source what a cloned collection or namespace has changed since it was created or last
     /// merged; or, with `update`, the other way. Readers see all changes or none. Waits until the merge has
     /// ended, however long that takes. `options` may be just an [`OnConflict`](crate::OnConflict).
@@ -296,7 +282,7 @@ impl Client {
         }
     }
 
-    async fn await_merge(
+    pub(super) async fn await_merge(
         &self,
         namespace: &Name,
         mut status: v1::MergeResponse,

@@ -4,6 +4,7 @@ mod common;
 mod error;
 mod failure;
 pub(crate) mod json;
+mod loads;
 mod reads;
 mod records;
 mod requests;
@@ -15,5 +16,6 @@ pub use common::{
 };
 pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};
+pub use loads::{loaded_from, loaded_to};
 pub use records::{bounds_from, keys_from};
 pub use requests::WriteRequest;

@@ -38,7 +38,7 @@ pub fn bounds_from(start: Bytes, end: Bytes) -> Result<KeyBounds, Failure> {
     Ok(KeyBounds { start, end })
 }
 
-fn expiry_from(message: Option<v1::Expiry>) -> Result<Expiry, DecodeError> {
+pub(super) fn expiry_from(message: Option<v1::Expiry>) -> Result<Expiry, DecodeError> {
     let Some(message) = message else { return Ok(Expiry::Never) };
     match message.kind {
         Some(v1::expiry::Kind::AfterMs(ms)) => Ok(Expiry::AfterMs(ms)),
@@ -47,7 +47,7 @@ fn expiry_from(message: Option<v1::Expiry>) -> Result<Expiry, DecodeError> {
     }
 }
 
-fn expiry_to(expiry: Expiry) -> Option<v1::Expiry> {
+pub(super) fn expiry_to(expiry: Expiry) -> Option<v1::Expiry> {
     let kind = match expiry {
         Expiry::Never => return None,
         Expiry::AfterMs(ms) => v1::expiry::Kind::AfterMs(ms),

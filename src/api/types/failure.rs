@@ -67,7 +67,7 @@ codes! {
     DepthExceeded = "depth_exceeded", Never;
     /// The collection has clones, which read its records.
     HasDependants = "has_dependants", Never;
-    /// The lease has ended, or never existed.
+    /// The lease has ended, or never existed. Also a load that was cancelled.
     LeaseExpired = "lease_expired", Never;
     /// The condition of a write is not met. Nothing was written.
     ConditionFailed = "condition_failed", Never;

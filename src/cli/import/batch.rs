@@ -3,16 +3,18 @@
 //! Order is kept, no record is dropped, and no batch exceeds the limits of a write.
 
 use ratoon_api::limits::{
-    BATCH_BYTES_MAX, BATCH_WRITES_MAX, IMPORT_BATCH_BYTES, IMPORT_BATCH_RECORDS,
+    BATCH_BYTES_MAX, BATCH_WRITES_MAX, IMPORT_BATCH_BYTES, IMPORT_BATCH_RECORDS, IMPORT_RUN_RECORDS,
 };
 use ratoon_api::types::Record;
 
 const _: () = assert!(IMPORT_BATCH_BYTES <= BATCH_BYTES_MAX);
 const _: () = assert!(IMPORT_BATCH_RECORDS <= BATCH_WRITES_MAX);
+const _: () = assert!(IMPORT_RUN_RECORDS <= BATCH_WRITES_MAX);
 
 /// Records of the next batch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Batcher {
+    records_max: usize,
     records: Vec<Record>,
     bytes: usize,
 }
@@ -24,12 +26,19 @@ fn record_bytes(record: &Record) -> usize {
 }
 
 impl Batcher {
+    pub fn for_batches() -> Batcher {
+        Batcher { records_max: IMPORT_BATCH_RECORDS, records: Vec::new(), bytes: 0 }
+    }
+
+    pub fn for_runs() -> Batcher {
+        Batcher { records_max: IMPORT_RUN_RECORDS, ..Batcher::for_batches() }
+    }
+
     /// Adds a record; returns the previous batch if the record no longer fits.
     pub fn push(&mut self, record: Record) -> Option<Vec<Record>> {
         let bytes = record_bytes(&record);
         let full = !self.records.is_empty()
-            && (self.bytes + bytes > IMPORT_BATCH_BYTES
-                || self.records.len() >= IMPORT_BATCH_RECORDS);
+            && (self.bytes + bytes > IMPORT_BATCH_BYTES || self.records.len() >= self.records_max);
         let batch = match full {
             true => self.finish(),
             false => None,
@@ -62,7 +71,7 @@ mod tests {
                 prop_oneof![0usize..2000, Just(IMPORT_BATCH_BYTES / 2), Just(4 << 20)], 0..40
             )
         ) {
-            let mut batcher = Batcher::default();
+            let mut batcher = Batcher::for_batches();
             let mut batches = Vec::new();
             for (at, size) in sizes.iter().enumerate() {
                 batches.extend(batcher.push(Record {
@@ -86,7 +95,7 @@ mod tests {
 
     #[test]
     fn batches_of_small_records_are_limited_by_count() {
-        let mut batcher = Batcher::default();
+        let mut batcher = Batcher::for_batches();
         let record = Record { key: "k".into(), ..Record::default() };
         let full = (0..=IMPORT_BATCH_RECORDS).find_map(|_| batcher.push(record.clone()));
         assert_eq!(full.unwrap().len(), IMPORT_BATCH_RECORDS);

@@ -4,11 +4,11 @@
 use ratoon_api::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
 use ratoon_api::types::validate_writes;
 use ratoon_api::types::{
-    Action, Code, CollectionName, Failure, Record, Retry, ScanOptions, ScanShow, Write, WriteBatch,
+    Action, Code, Failure, Record, Retry, ScanOptions, ScanShow, Write, WriteBatch,
 };
 use ratoon_client::Client;
 
-use super::write::write_in_parts;
+use super::write::Importer;
 use crate::failure::CliError;
 
 /// The writes of a replacement, as long as they may fit into one batch.
@@ -83,8 +83,7 @@ impl KeySet {
 
 /// The part of a collection that an import replaces.
 pub struct Replaced<'a> {
-    pub client: &'a Client,
-    pub collection: &'a CollectionName,
+    pub importer: &'a Importer,
     /// Only keys with this prefix are removed.
     pub prefix: &'a [u8],
     /// The keys that remain.
@@ -95,7 +94,7 @@ impl Replaced<'_> {
     /// Adds the deletion of every record that is gone from the input; returns their number.
     pub async fn add_deletions(&self, changes: &mut Changes) -> Result<u64, CliError> {
         let mut count = 0;
-        let mut pages = self.client.scan_pages(self.collection, self.options());
+        let mut pages = self.importer.client.scan_pages(&self.importer.collection, self.options());
         while let Some(page) = pages.next(u64::MAX).await? {
             for write in self.deletions(page.records) {
                 count += 1;
@@ -108,13 +107,13 @@ impl Replaced<'_> {
     /// Deletes every record that is gone from the input, in several steps; returns their number.
     pub async fn delete_in_steps(&self) -> Result<u64, CliError> {
         let mut count = 0;
-        let mut pages = self.client.scan_pages(self.collection, self.options());
+        let mut pages = self.importer.client.scan_pages(&self.importer.collection, self.options());
         while let Some(page) = pages.next(u64::MAX).await? {
             // A page has fewer keys and bytes than a batch may have.
             let writes: Vec<Write> = self.deletions(page.records).collect();
             if !writes.is_empty() {
                 count += writes.len() as u64;
-                write_in_parts(self.client, writes).await.map_err(explain)?;
+                self.importer.write_in_parts(writes).await.map_err(explain)?;
             }
         }
         Ok(count)
@@ -127,7 +126,9 @@ impl Replaced<'_> {
 
     fn deletions(&self, records: Vec<Record>) -> impl Iterator<Item = Write> {
         let gone = records.into_iter().filter(|record| !self.keys.contains(&record.key));
-        gone.map(|record| Write::delete(self.collection, record.key).if_version(record.version))
+        gone.map(|record| {
+            Write::delete(&self.importer.collection, record.key).if_version(record.version)
+        })
     }
 }
 
@@ -157,6 +158,8 @@ fn explain(failure: Failure) -> CliError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_api::types::CollectionName;
+
     use super::*;
 
     fn changes(count: usize, bytes: usize) -> Option<usize> {

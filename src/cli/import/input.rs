@@ -88,6 +88,14 @@ pub enum Item {
     Link(Bytes),
 }
 
+/// How far the check of an input has come.
+pub struct Seen<'a> {
+    /// Keys and values so far.
+    pub bytes: u64,
+    /// The last of them, if it is a document.
+    pub record: Option<&'a Record>,
+}
+
 /// The input as described on the command line.
 pub struct Wanted<'a> {
     /// At least one.
@@ -162,8 +170,8 @@ impl Input {
         })
     }
 
-    /// Checks the whole input, and reports the bytes checked so far to `seen`.
-    pub fn plan(&self, skip: Skip, seen: &mut dyn FnMut(u64)) -> Result<Plan, CliError> {
+    /// Checks the whole input, and reports each record to `seen`.
+    pub fn plan(&self, skip: Skip, seen: &mut dyn FnMut(Seen<'_>)) -> Result<Plan, CliError> {
         let plan = match self {
             Input::Tree(roots) => plan_tree(roots, skip, seen),
             Input::Documents { sources, prefix, key } => {
@@ -196,6 +204,12 @@ impl Input {
             ));
         }
         Ok(plan)
+    }
+
+    /// Whether it consists of documents whose files have not changed since their check began.
+    pub fn has_same_documents(&self, plan: &Plan) -> bool {
+        let Input::Documents { sources, .. } = self else { return false };
+        sources.iter().zip(&plan.files).all(|(source, before)| source.state() == *before)
     }
 
     /// Passes everything in the input to `each`, until it returns false. Returns what could not be
@@ -238,7 +252,7 @@ fn is_directory(path: &Path) -> Result<bool, CliError> {
 }
 
 /// What cannot be read here is reported when it is read for the import.
-fn plan_tree(roots: &[Root], skip: Skip, seen: &mut dyn FnMut(u64)) -> Plan {
+fn plan_tree(roots: &[Root], skip: Skip, seen: &mut dyn FnMut(Seen<'_>)) -> Plan {
     let mut plan = Plan::default();
     for entry in roots.iter().flat_map(tree::walk).flatten() {
         let name = || text::escape(entry.path.as_os_str().as_bytes());
@@ -248,7 +262,7 @@ fn plan_tree(roots: &[Root], skip: Skip, seen: &mut dyn FnMut(u64)) -> Plan {
             (TreeKind::File(bytes), None) => {
                 plan.records += 1;
                 plan.bytes += entry.key.len() as u64 + bytes;
-                seen(plan.bytes);
+                seen(Seen { bytes: plan.bytes, record: None });
             }
         }
     }
@@ -304,7 +318,7 @@ fn plan_documents(
     sources: &[Source],
     mapping: Mapping<'_>,
     skip: Skip,
-    seen: &mut dyn FnMut(u64),
+    seen: &mut dyn FnMut(Seen<'_>),
 ) -> Result<Plan, CliError> {
     let mut plan = Plan::default();
     let mut finder = DuplicateFinder::new();
@@ -320,7 +334,7 @@ fn plan_documents(
                     plan.records += 1;
                     plan.bytes += (record.key.len() + record.value.len()) as u64;
                     finder.add(&record.key, at).map_err(CliError::temporary)?;
-                    seen(plan.bytes);
+                    seen(Seen { bytes: plan.bytes, record: Some(&record) });
                 }
                 Ok(Document::TooLarge(_, problem)) => {
                     plan.too_large.push(|| format!("{} {problem}", shown(at)));

@@ -2,7 +2,7 @@
 //!
 //! The whole input is checked before anything is written. An interrupted import is resumed by
 //! running it again, whatever has changed since: records that the collection already contains are
-//! not written again. Only `--replace` deletes records.
+//! not written again. Large atomic imports are loads, and begin again. Only `--replace` deletes records.
 
 mod batch;
 mod changes;
@@ -12,7 +12,9 @@ pub(super) mod elements;
 mod files;
 mod input;
 pub(super) mod lines;
+mod load;
 mod rows;
+mod sorter;
 mod source;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -30,8 +32,9 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 
 use self::changes::Replaced;
-use self::input::{Input, Plan, Skip, Wanted};
+use self::input::{Input, Plan, Seen, Skip, Wanted};
 use self::lines::KeyPath;
+use self::sorter::Sorter;
 use self::write::{Checked, Clock, Counts, Importer};
 use super::address::{self, Address};
 use super::context::Context;
@@ -43,9 +46,8 @@ use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
 use super::{content, dry_run, parse, text};
-use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, MergeOptions, Note, OnConflict, Write,
-};
+use ratoon_api::limits::IMPORT_LOADED_BYTES_MAX;
+use ratoon_api::types::{Code, CollectionName, Failure, Index, Note, Write};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -64,6 +66,9 @@ The input is checked first. If a value is over 4 MiB, a line has no key, or two 
 key, all problems are listed and nothing is written. After an interruption or a failure, run the
 same command again: equal records are not written again. Expired records (--format jsonl) are
 skipped and counted.
+
+From 10,001 documents up to 1 GiB, an empty collection is filled in one atomic step. The documents
+are then sorted in a temporary file first, and an interrupted import leaves nothing.
 
 Other records of the collection remain, except with --replace. It writes all changes in one atomic
 step, so that no reader sees a part of them; only an empty collection is filled in several steps if
@@ -111,9 +116,9 @@ pub struct Arguments {
     /// that the collection has.
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::share)]
     max_removed: Option<Share>,
-    /// Let --replace write directly, in several steps, if the changes exceed one batch (10,000 records,
-    /// 8 MiB). Otherwise it merges a temporary clone, which takes space until then.
-    #[arg(long, requires = "replace")]
+    /// Write in several steps if the changes exceed one batch (10,000 records, 8 MiB). Readers then see a
+    /// part of them, but an interrupted import can be resumed.
+    #[arg(long)]
     non_atomic: bool,
     /// In directories, import what symbolic links lead to instead of skipping them.
     #[arg(long)]
@@ -151,7 +156,11 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         with_files: !arguments.values,
         value_bytes_max: settings.value_bytes_max,
     };
-    let checked = check(context, input, skip).await?;
+    // An inexact count may be 0 although the collection has records.
+    let is_empty = before.as_ref().is_none_or(|found| !found.inexact && found.records == 0);
+    let may_load = is_empty && !arguments.non_atomic;
+    let checked = check(context, input, skip, may_load && !context.global.dry_run).await?;
+    let is_load = may_load && load::suits_empty_collection(&checked.input, &checked.plan);
     if arguments.replace && checked.plan.records == 0 {
         return Err(empty_input(collection));
     }
@@ -164,20 +173,24 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let mut importer = Importer {
         client: context.patient(&client),
         collection: collection.clone(),
-        // An inexact count may be 0 although the collection has records.
-        compare: before.as_ref().is_some_and(|found| found.inexact || found.records > 0),
+        load: None,
+        compare: !is_empty,
         content_type: settings.content_type.unwrap_or_default(),
-        with_keys: arguments.replace,
+        with_keys: arguments.replace && (context.global.dry_run || !is_load),
         is_dry_run: context.global.dry_run,
         clock: Clock::new(now_unix_ms),
         progress: Progress::bytes(context.output, "importing", checked.plan.bytes),
         interruption: interrupted("").boxed().shared(),
     };
     let plan = checked.plan.clone();
-    let (counts, unread) = match context.global.dry_run || arguments.replace {
-        true => replace(context, &mut importer, checked, &prefix, &arguments).await?,
-        false => write(context, &importer, checked).await?,
+    let (mut counts, unread) = if is_load && !context.global.dry_run {
+        load::write(context, &mut importer, checked, None, note.clone()).await?
+    } else if arguments.replace || context.global.dry_run {
+        Box::pin(replace(context, &mut importer, checked, &prefix, &arguments)).await?
+    } else {
+        Box::pin(write(context, &importer, checked)).await?
     };
+    counts.is_atomic |= is_load;
     drop(importer);
     let report = Report {
         collection,
@@ -196,7 +209,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     require_all(collection, &unread)
 }
 
-/// Adds an import to the log, unless its merge has done so. `before` precedes its first write.
+/// Adds an import to the log, unless its load has done so. `before` precedes its first write.
 async fn log(
     client: &Client,
     collection: &CollectionName,
@@ -205,7 +218,7 @@ async fn log(
     before: Index,
 ) -> Result<(), Failure> {
     let changed = counts.written_records() + counts.removed_records;
-    if changed == 0 || counts.is_merged {
+    if changed == 0 || counts.is_loaded {
         return Ok(());
     }
     let undo_index = (changed > counts.new_records).then_some(before);
@@ -277,7 +290,7 @@ async fn replace(
 ) -> Result<(Counts, Listing), CliError> {
     let (mut counts, mut changes, found) = importer.compare(checked.clone()).await?;
     let Importer { client, collection, .. } = &*importer;
-    let replaced = Replaced { client, collection, prefix, keys: &found.keys };
+    let replaced = Replaced { importer, prefix, keys: &found.keys };
     if arguments.replace && found.keys.is_empty() && found.unread.count == 0 {
         // It has become empty since it was checked.
         return Err(empty_input(collection));
@@ -307,7 +320,7 @@ async fn replace(
     }
     let removed = removes.then_some(prefix);
     match needs_steps && !arguments.non_atomic {
-        true => write_by_merge(context, importer, checked, removed, arguments.note.note()?).await,
+        true => load::write(context, importer, checked, removed, arguments.note.note()?).await,
         false => write_in_steps(importer, checked, removed).await,
     }
 }
@@ -343,38 +356,6 @@ async fn refusal(
     dry_run::refusal_of_write(client, &Write::delete(&arguments.target.collection, "any")).await
 }
 
-/// Writes to a draft, and merges it.
-async fn write_by_merge(
-    context: &Context,
-    importer: &mut Importer,
-    checked: Checked,
-    removed: Option<&[u8]>,
-    note: Note,
-) -> Result<(Counts, Listing), CliError> {
-    importer.collection =
-        importer.client.create_draft(&importer.collection).await.map_err(|failure| {
-            if failure.code != Code::DepthExceeded {
-                return failure.into();
-            }
-            let message =
-                format!("the changes exceed one batch, and need a clone: {}", failure.message);
-            let hint =
-                "--non-atomic writes them in several steps, between which readers see a mixture";
-            CliError::refused("too_many_changes", message, hint)
-        })?;
-    let Importer { client, collection: clone, .. } = &*importer;
-    let merging = async {
-        let (counts, unread) = write_in_steps(importer, checked, removed).await?;
-        client.merge(clone, MergeOptions { note, ..OnConflict::Theirs.into() }).await?;
-        Ok((Counts { is_atomic: true, is_merged: true, ..counts }, unread))
-    };
-    let result = merging.await;
-    if let Err(failure) = client.drop_collection(clone).await {
-        context.output.note(&format!("the temporary clone {clone} remains: {}", failure.message));
-    }
-    result
-}
-
 /// `removed`: the prefix of the records that are removed unless the input has them.
 async fn write_in_steps(
     importer: &Importer,
@@ -385,8 +366,7 @@ async fn write_in_steps(
     // The input may have changed since the comparison. Then its new content decides.
     let found = ended?;
     if let Some(prefix) = removed.filter(|_| found.unread.count == 0) {
-        let Importer { client, collection, .. } = importer;
-        let replaced = Replaced { client, collection, prefix, keys: &found.keys };
+        let replaced = Replaced { importer, prefix, keys: &found.keys };
         counts.removed_records = importer.unless_interrupted(replaced.delete_in_steps()).await?;
     }
     Ok((counts, found.unread))
@@ -434,16 +414,34 @@ async fn create(client: &Client, collection: &CollectionName) -> Result<(), CliE
     }
 }
 
-/// Checks the whole input, and lists what will be skipped.
-async fn check(context: &Context, input: Input, skip: Skip) -> Result<Checked, CliError> {
-    let input = Arc::new(input);
+/// Checks the whole input, and lists what will be skipped. `sorts`: also sort it, if it suits a load.
+async fn check(
+    context: &Context,
+    input: Input,
+    skip: Skip,
+    sorts: bool,
+) -> Result<Checked, CliError> {
     let progress = Progress::unbounded(context.output, "checking the input");
-    let checking = tokio::task::spawn_blocking({
-        let input = input.clone();
-        move || input.plan(skip, &mut |bytes| progress.set(bytes))
+    let checking = tokio::task::spawn_blocking(move || {
+        // Sorting only saves time, so the import goes on without it if there is no temporary space.
+        let mut sorter = sorts.then(Sorter::new);
+        let plan = input.plan(skip, &mut |Seen { bytes, record }| {
+            progress.set(bytes);
+            if let Some(record) = record {
+                sorter.take_if(|sorter| {
+                    bytes > IMPORT_LOADED_BYTES_MAX || sorter.add(record).is_err()
+                });
+            }
+        })?;
+        let is_usable =
+            load::suits_empty_collection(&input, &plan) && input.has_same_documents(&plan);
+        let sorted = sorter.filter(|_| is_usable).and_then(|sorter| sorter.finish().ok());
+        let (input, plan, sorted) = (Arc::new(input), Arc::new(plan), sorted.map(Arc::new));
+        Ok::<_, CliError>(Checked { input, plan, skip, sorted })
     });
     // Checking writes nothing, so Ctrl-C may end the process.
-    let plan = checking.await.map_err(CliError::defect)??;
+    let checked = checking.await.map_err(CliError::defect)??;
+    let plan = &checked.plan;
     for (listing, what) in [
         (&plan.too_large, "over the limits"),
         (&plan.bad_lines, "bad lines"),
@@ -454,7 +452,7 @@ async fn check(context: &Context, input: Input, skip: Skip) -> Result<Checked, C
             context.output.note(&format!("skipped, {what}: {count}\n{names}"));
         }
     }
-    Ok(Checked { input, plan: Arc::new(plan), skip })
+    Ok(checked)
 }
 
 /// The result of an import.

@@ -2,6 +2,7 @@
 //!
 //! A comparison reads the hashes of a whole batch in one call, so a repeated import takes no longer
 //! than the first one. Batches are atomic and idempotent, so an import can stop at any point.
+//! As runs of a load, they take effect only together.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use super::batch::Batcher;
 use super::changes::{Changes, KeySet};
 use super::files;
 use super::input::{Input, Item, Plan, Skip};
+use super::sorter::Sorted;
 use crate::failure::CliError;
 use crate::progress::Progress;
 use crate::text::Listing;
@@ -24,8 +26,7 @@ use ratoon_api::limits::IMPORT_BATCHES_IN_FLIGHT;
 use ratoon_api::types::{
     Action, Code, CollectionName, Condition, Expiry, Failure, Moment, Record, Write,
 };
-use ratoon_client::Client;
-use ratoon_client::Upload;
+use ratoon_client::{Client, Load, Upload};
 
 /// Batches read ahead of those being written.
 const BATCHES_AHEAD: usize = 2;
@@ -51,8 +52,8 @@ pub struct Counts {
     pub expired_records: u64,
     /// Readers see all of the changes or none.
     pub is_atomic: bool,
-    /// They were written by the merge of a draft.
-    pub is_merged: bool,
+    /// They were written by a load, which the cluster adds to the log.
+    pub is_loaded: bool,
 }
 
 impl Counts {
@@ -77,6 +78,22 @@ pub struct Checked {
     pub input: Arc<Input>,
     pub plan: Arc<Plan>,
     pub skip: Skip,
+    /// A copy of its records, which is read instead of it.
+    pub sorted: Option<Arc<Sorted>>,
+}
+
+impl Checked {
+    /// See `Input::read`.
+    fn read(&self, each: &mut dyn FnMut(Item) -> bool) -> Listing {
+        let Some(sorted) = &self.sorted else {
+            return self.input.read(&self.plan, self.skip, each);
+        };
+        let mut unread = Listing::default();
+        if let Err(error) = sorted.read(&mut |record| each(Item::Record(record))) {
+            unread.push(|| CliError::temporary(error).to_string());
+        }
+        unread
+    }
 }
 
 /// The clock of the cluster, which decides what has expired. That of this machine may be wrong.
@@ -101,6 +118,8 @@ impl Clock {
 pub struct Importer {
     pub client: Client,
     pub collection: CollectionName,
+    /// It gets all writes, if there is one.
+    pub load: Option<Load>,
     /// Whether the collection may already contain some of the records.
     pub compare: bool,
     /// Content type of records without one.
@@ -128,7 +147,34 @@ impl Importer {
     pub async fn write(&self, checked: Checked) -> (Counts, Result<Found, CliError>) {
         let mut counts = Counts::default();
         let ended = self.run(checked, true, &mut |done, _| counts.add(done)).await;
-        (counts, ended.map_err(with_resume_hint))
+        match self.load {
+            Some(_) => (counts, ended),
+            None => (counts, ended.map_err(with_resume_hint)),
+        }
+    }
+
+    /// Writes a batch. Splits it if the cluster refuses it because it replaces too much at once.
+    pub async fn write_in_parts(&self, writes: Vec<Write>) -> Result<(), Failure> {
+        let mut waiting = vec![writes];
+        while let Some(mut part) = waiting.pop() {
+            match Box::pin(self.write_at_once(&part)).await {
+                Err(failure) if failure.code == Code::BatchTooLarge && part.len() > 1 => {
+                    let rest = part.split_off(part.len() / 2);
+                    waiting.extend([rest, part]);
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A load needs no conditions, because it leaves out the keys that others write meanwhile.
+    async fn write_at_once(&self, writes: &[Write]) -> Result<(), Failure> {
+        let Some(load) = &self.load else {
+            return self.client.write(writes.to_vec()).await.map(drop);
+        };
+        load.write(writes.iter().map(|write| (write.key.clone(), write.action.clone())).collect())
+            .await
     }
 
     /// Compares the whole input with the collection and writes nothing.
@@ -158,12 +204,10 @@ impl Importer {
         } else {
             self.client.upload(&self.collection.namespace)
         };
+        let batcher =
+            if self.load.is_some() { Batcher::for_runs() } else { Batcher::for_batches() };
         let reading = tokio::task::spawn_blocking(move || {
-            read(
-                &checked,
-                with_keys.then_some(now_unix_ms),
-                Feeder { upload, sender, batcher: Batcher::default() },
-            )
+            read(&checked, with_keys.then_some(now_unix_ms), Feeder { upload, sender, batcher })
         });
         let handled = self.unless_interrupted(async {
             let mut batches = ReceiverStream::new(receiver)
@@ -203,7 +247,7 @@ impl Importer {
         }
         // The input also replaces what other clients have written since the comparison.
         writes.iter_mut().for_each(|write| write.condition = Condition::Always);
-        write_in_parts(&self.client, writes).await?;
+        self.write_in_parts(writes).await?;
         Ok((counts, Vec::new()))
     }
 
@@ -261,23 +305,6 @@ impl Importer {
             && existing.expires_unix_ms == record.expires_unix_ms
             && existing.value == blake3::hash(&record.value).as_bytes()[..]
     }
-}
-
-/// Writes a batch. Splits it if the cluster refuses it because it replaces too much at once.
-pub async fn write_in_parts(client: &Client, writes: Vec<Write>) -> Result<(), Failure> {
-    let mut waiting = vec![writes];
-    while let Some(mut part) = waiting.pop() {
-        match client.write(part.clone()).await {
-            Err(failure) if failure.code == Code::BatchTooLarge && part.len() > 1 => {
-                let rest = part.split_off(part.len() / 2);
-                waiting.extend([rest, part]);
-            }
-            written => {
-                written?;
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Whether a record has expired, or is about to.
@@ -349,9 +376,8 @@ fn read(
     keys_at_unix_ms: Option<u64>,
     mut feeder: Feeder,
 ) -> Result<Found, Failure> {
-    let Checked { input, plan, skip } = checked;
     let (mut keys, mut unread_files, mut result) = (KeySet::default(), Vec::new(), Ok(()));
-    let mut unread = input.read(plan, *skip, &mut |item| {
+    let mut unread = checked.read(&mut |item| {
         if let Some(now_unix_ms) = keys_at_unix_ms {
             match &item {
                 // An expired record is gone from the input.

@@ -12,8 +12,8 @@ use crate::proto::internal::v1 as wire;
 use crate::proto::{client_from, session_from};
 use crate::types::{Code, Failure, Principal, Reply, Request};
 
-const WRITE_FIELD: u32 = 6;
-const WRITES_FIELD: u32 = 1;
+/// The field numbers of the commands with a list of writes, and of that list: a batch, and a run of a load.
+const WRITE_LISTS: [(u32, u32); 2] = [(6, 1), (68, 3)];
 
 /// Returns the bytes of a `wire::Request`. That type would own a copy of the command, so the fields
 /// before and after the command are encoded separately.
@@ -43,13 +43,15 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
     }
     // Writes are counted before they are decoded: an empty one takes two bytes encoded, and two
     // hundred decoded.
-    let writes = count_nested(&bytes, &[WRITE_FIELD], WRITES_FIELD, BATCH_WRITES_MAX)
-        .map_err(|problem| DecodeError::malformed("request", problem))?;
-    if writes > BATCH_WRITES_MAX {
-        return Err(DecodeError::Refused(Failure::new(
-            Code::BatchTooLarge,
-            format!("the batch has more than {BATCH_WRITES_MAX} writes"),
-        )));
+    for (command, list) in WRITE_LISTS {
+        let writes = count_nested(&bytes, &[command], list, BATCH_WRITES_MAX)
+            .map_err(|problem| DecodeError::malformed("request", problem))?;
+        if writes > BATCH_WRITES_MAX {
+            return Err(DecodeError::Refused(Failure::new(
+                Code::BatchTooLarge,
+                format!("the batch has more than {BATCH_WRITES_MAX} writes"),
+            )));
+        }
     }
     let message = decode_message::<wire::Request>("request", bytes)?;
     // A command that only a newer release knows decodes as None.

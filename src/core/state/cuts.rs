@@ -136,7 +136,7 @@ pub fn require_thawed(name: &CollectionName, layer: &Layer) -> Result<(), Failur
 /// Fails if the layer is frozen, or the target of a running merge. That permits only writes of single keys.
 pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
     if layer.staging.is_some() {
-        let message = format!("{name} is the target of a running merge or reset");
+        let message = format!("{name} is the target of a running merge, reset or load");
         return Err(Failure::new(Code::CollectionBusy, message));
     }
     require_thawed(name, layer)

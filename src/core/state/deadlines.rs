@@ -1,5 +1,5 @@
-//! Things that end by themselves: clones with a time to live, what the log of a collection retains, and the
-//! outcomes of merges.
+//! Things that end by themselves: clones with a time to live, what the log of a collection retains, the
+//! outcomes of merges, and loads whose client has fallen silent.
 //!
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
@@ -83,6 +83,7 @@ impl Execution<'_> {
                 Ok(Some((&name).into()))
             }
             Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
+            Expiring::Load(index) => Ok(self.expire_load(*index).map(|()| None)?),
             Expiring::MergeOutcome(index) => {
                 self.transaction.delete(&Key::MergeOutcome(*index));
                 Ok(self.set_deadline(owner.clone(), None).map(|()| None)?)

@@ -230,6 +230,8 @@ pub enum Expiring {
     /// What an entry in the log of a collection retains.
     Undo(CollectionId, Index),
     MergeOutcome(Index),
+    /// A load that waits for its next run.
+    Load(Index),
 }
 
 impl Expiring {
@@ -239,6 +241,7 @@ impl Expiring {
             Expiring::Collection(id) => tagged(COLLECTION, &[&id.to_be_bytes()]),
             Expiring::Undo(id, index) => tagged(LOG, &[&id.to_be_bytes(), &index.to_be_bytes()]),
             Expiring::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
+            Expiring::Load(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -249,6 +252,7 @@ impl Expiring {
             COLLECTION => number(rest).map(Expiring::Collection),
             NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
             MERGE_OUTCOME => number(rest).map(Expiring::MergeOutcome),
+            MERGE => number(rest).map(Expiring::Load),
             LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
             _ => None,
         }

@@ -70,6 +70,7 @@ fn any_key() -> impl Strategy<Value = Key> {
         number().prop_map(Key::MergeBase),
         number().prop_map(Key::MergeOutcome),
         number().prop_map(|index| Key::Deadline(Expiring::MergeOutcome(index))),
+        number().prop_map(|index| Key::Deadline(Expiring::Load(index))),
         number().prop_map(Key::Session),
         number().prop_map(Key::PackChange),
         (collection_name(), number()).prop_map(|(name, key)| Key::KeyedAnswer(name.name, key)),

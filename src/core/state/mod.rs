@@ -79,7 +79,6 @@ use crate::types::{
     Reply, Term,
 };
 
-pub use collections::draft_name;
 pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};

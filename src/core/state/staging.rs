@@ -108,33 +108,57 @@ impl Execution<'_> {
     }
 
     /// Writes values where readers do not see them yet, and counts them. Leaves out the keys that a client
-    /// has written in the window. Each key may be passed once.
+    /// has written in the window. Each key may be passed once. Fails as `write_values` does.
     pub fn stage(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
-        values: Values,
+        mut values: Values,
+        read_bytes_max: u64,
     ) -> Result<u64, RequestError> {
         let version = staging_of(layer)?.version;
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
         let has_writers =
             rows::changes_from(id, version + 1, Bytes::new()).first(&self.transaction)?.is_some();
-        let (mut lookup, mut unwritten) = (Lookup::new(&self.transaction), Values::new());
-        for (key, value) in values {
-            let is_written = has_writers
-                && lookup.own_version(&newest, &key)?.is_some_and(|(own, _)| own > version);
-            if !is_written {
-                unwritten.insert(key, value);
+        if has_writers {
+            let mut lookup = Lookup::new(&self.transaction);
+            for (key, value) in std::mem::take(&mut values) {
+                if lookup.own_version(&newest, &key)?.is_none_or(|(own, _)| own <= version) {
+                    values.insert(key, value);
+                }
             }
         }
-        drop(lookup);
         let published = layer.counts;
-        let written = self.write_values(id, layer, &unwritten, u64::MAX)?;
+        let written = self.write_values(id, layer, &values, read_bytes_max)?;
         let merged = std::mem::replace(&mut layer.counts, published);
         let staging = staging_of(layer)?;
         staging.records += merged.records.cast_signed() - published.records.cast_signed();
         staging.bytes += merged.bytes.cast_signed() - published.bytes.cast_signed();
         Ok(written.rows as u64)
+    }
+
+    /// The first of these keys that has a staged row.
+    pub fn first_staged<'v>(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        values: &'v Values,
+    ) -> Result<Option<&'v Bytes>, StateError> {
+        let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
+        let Some((first, last)) = values.keys().next().zip(values.keys().next_back()) else {
+            return Ok(None);
+        };
+        let next = rows::changes_from(id, version, first.clone()).first(&self.transaction)?;
+        if next.is_none_or(|((index, key), _)| index > version || key > *last) {
+            return Ok(None);
+        }
+        for key in values.keys() {
+            let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
+            if self.transaction.get(Family::Records, &row)?.is_some() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
     }
 
     /// Deletes the staged row of a key. False: it has none.

@@ -275,7 +275,9 @@ impl Execution<'_> {
                 ),
             }
             // A clone may be in a namespace in which the client has fewer rights.
-            self.require_may_finish(&name, &name.namespace)?;
+            if let Some(client) = &self.client {
+                client.require(&name.namespace, Right::Own)?;
+            }
             require_idle(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;
         }

@@ -9,7 +9,6 @@
 
 mod clones;
 mod disposal;
-mod drafts;
 mod log;
 mod materialize;
 mod retention;
@@ -37,7 +36,6 @@ use super::rows;
 use super::write::change_bytes;
 
 pub use disposal::Disposal;
-pub use drafts::{draft_name, right_to_finish};
 pub use materialize::next_step;
 
 impl Execution<'_> {

@@ -1,18 +1,19 @@
-//! Commands on slots and merges. `changes.proto` explains their fields.
+//! Commands on slots, merges and loads. `changes.proto` explains their fields.
 
 use super::records::shown_range;
 use super::{Plan, Rules};
-use crate::limits::SLOT_BYTES_DEFAULT;
+use crate::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
 use crate::proto::internal::v1 as internal;
 use crate::proto::v1::log_entry::Kind;
 use crate::proto::{
-    DecodeError, bounds_from, collection_from, moment_from, namespace_from, note_from, rules_from,
-    v1,
+    DecodeError, bounds_from, collection_from, invalid, loaded_from, moment_from, namespace_from,
+    note_from, rules_from, v1,
 };
 use crate::state::audit::Audit;
-use crate::state::collections::right_to_finish;
 use crate::state::read::branch::Direction;
-use crate::types::{CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot};
+use crate::types::{
+    CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot, validate_content_type,
+};
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
@@ -35,13 +36,36 @@ pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.drop_slot(CollectionName { namespace, name })))
 }
 
-pub fn create_draft(request: v1::CreateDraftRequest) -> Result<Plan, DecodeError> {
-    let source = collection_from(request.collection)?;
-    Ok(Rules::needs(Right::Write, &source.namespace)
+pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
+    let (collection, note) = (collection_from(request.collection)?, note_from(request.note)?);
+    let v1::BeginLoadRequest { idle_ms, step_rows, .. } = request;
+    if !(1..=LOAD_IDLE_MS_MAX).contains(&idle_ms) {
+        return Err(invalid(format!("idle_ms must be from 1 to {LOAD_IDLE_MS_MAX}")).into());
+    }
+    Ok(Rules::needs(Right::Write, &collection.namespace)
         .stores_data()
         .metered()
-        .audit(Audit::new_clone("create draft", &source))
-        .call(move |execution| execution.create_draft(&source)))
+        .audit(Audit::data("begin load", &collection))
+        .call(move |execution| execution.begin_load(&collection, note, idle_ms, step_rows)))
+}
+
+pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
+    let v1::LoadRequest { namespace, began_index, records, content_type, session: _ } = request;
+    let (namespace, writes) = (namespace_from(&namespace)?, loaded_from(records)?);
+    validate_content_type(&content_type)?;
+    Ok(Rules::needs(Right::Write, &namespace)
+        .stores_data_if(!writes.is_empty())
+        .metered()
+        .call(move |execution| execution.load(&namespace, began_index, writes, &content_type)))
+}
+
+pub fn end_load(request: v1::EndLoadRequest) -> Result<Plan, DecodeError> {
+    let v1::EndLoadRequest { namespace, began_index, records, cancel, session: _ } = request;
+    let namespace = namespace_from(&namespace)?;
+    Ok(Rules::needs(Right::Write, &namespace).call(move |execution| match cancel {
+        true => execution.cancel_load(&namespace, began_index),
+        false => execution.publish_load(&namespace, began_index, records),
+    }))
 }
 
 pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
@@ -56,7 +80,7 @@ pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
     ))
 }
 
-/// The effect checks the right in the source, and whose draft the clone is.
+/// The effect checks the right in the source.
 pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
     let clone: Scope = request.clone.parse()?;
     let if_unchanged_since = request.if_unchanged_since.map(|moment| moment_from(Some(moment)));
@@ -69,12 +93,11 @@ pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
         note: note_from(request.note)?,
     };
     Direction::of(options.update, &options.moment)?;
-    let (right, audit) = match (options.update, clone.collection()) {
-        (true, _) => (Right::Own, Audit::data("update clone", &clone).within(clone.clone())),
-        (false, Some(name)) => (right_to_finish(&name), Audit::data("merge clone", &clone)),
-        (false, None) => (Right::Own, Audit::data("merge clone", &clone)),
+    let audit = match options.update {
+        true => Audit::data("update clone", &clone).within(clone.clone()),
+        false => Audit::data("merge clone", &clone),
     };
-    Ok(Rules::needs(right, &clone.namespace)
+    Ok(Rules::needs(Right::Own, &clone.namespace)
         .stores_data()
         .metered()
         .audit(audit)

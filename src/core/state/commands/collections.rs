@@ -8,7 +8,7 @@ use crate::proto::{
     DecodeError, collection_from, invalid, moment_from, namespace_from, settings_from, v1,
 };
 use crate::state::audit::Audit;
-use crate::state::collections::{Disposal, right_to_finish};
+use crate::state::collections::Disposal;
 use crate::types::{
     CloneCollection, Dependants, Failure, Name, Right, Scope, SettingsChange, ShownDuration,
     ShownSize,
@@ -133,9 +133,7 @@ pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, Decod
         true => ("purge collection", Disposal::Purge),
         false => ("drop collection", Disposal::Keep),
     };
-    // Only an owner decides what happens to clones. The effect checks whose draft it is.
-    let right = if dependants == Dependants::Refuse { right_to_finish(&name) } else { Right::Own };
-    Ok(Rules::needs(right, &name.namespace)
+    Ok(Rules::needs(Right::Own, &name.namespace)
         .stores_data_if(dependants == Dependants::Materialize)
         .audit(Audit::data(action, &name).within(&name))
         .call(move |execution| execution.drop_collection(&name, dependants, disposal)))

@@ -77,7 +77,9 @@ commands! {
 
     SetSlot(internal::SetSlot) => changes::set_slot;
     DropSlot(v1::DropSlotRequest) => changes::drop_slot;
-    CreateDraft(v1::CreateDraftRequest) => changes::create_draft;
+    BeginLoad(v1::BeginLoadRequest) => changes::begin_load;
+    Load(v1::LoadRequest) => changes::load;
+    EndLoad(v1::EndLoadRequest) => changes::end_load;
     LogImport(v1::LogImportRequest) => changes::log_import;
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
@@ -156,6 +158,7 @@ pub fn stores_data(command: &Command) -> bool {
     match command {
         // Writes are too frequent to copy and parse them for this question.
         Command::Write(batch) => records::stores_values(batch),
+        Command::Load(run) => !run.records.is_empty(),
         other => Plan::of(other.clone()).is_ok_and(|plan| plan.stores_data()),
     }
 }

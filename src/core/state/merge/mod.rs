@@ -17,8 +17,10 @@
 //! |---|---|
 //! | this one | checks a command, and writes a small difference in the entry of that command |
 //! | `steps.rs` | stages a larger difference in many entries, beside the writers of the target |
-//! | `publish.rs` | the last entry of either: it makes all parts visible, and logs them |
+//! | `load.rs` | a variant in which a client sends the records to stage |
+//! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
 
+mod load;
 mod publish;
 mod steps;
 
@@ -26,7 +28,7 @@ use bytes::Bytes;
 
 use crate::codec::stored::{Commit, Layer};
 use crate::kv::View;
-use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart};
+use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
     Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note, Reply,
@@ -34,7 +36,6 @@ use crate::types::{
 };
 
 use super::apply::Execution;
-use super::collections::right_to_finish;
 use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
@@ -49,7 +50,7 @@ use super::{epochs, rows};
 /// The work charged for each row that a merge reads, so that a writer cannot occupy the applier.
 const ROW_COST_BYTES: usize = 1_024;
 
-/// The status of a merge or reset that has taken several entries. Its request has named `namespace`.
+/// The status of a merge, reset or load that has taken several entries. Its request has named `namespace`.
 pub fn describe_merge(
     view: &dyn View,
     namespace: &Name,
@@ -66,6 +67,18 @@ pub fn describe_merge(
     Err(Failure::new(Code::InvalidArgument, message).into())
 }
 
+/// The first merge from an index on that the leader must advance. A load that receives runs is advanced by
+/// its client.
+pub fn first_to_advance(view: &dyn View, from: Index) -> Result<Option<Index>, StateError> {
+    for row in rows::merges().starting_at(&Key::Merge(from)).rows(view) {
+        let (began_index, row) = row?;
+        if rows::decode_message::<Merge>(row)?.phase() != Phase::Receiving {
+            return Ok(Some(began_index));
+        }
+    }
+    Ok(None)
+}
+
 impl Merge {
     fn status_mut(&mut self) -> &mut v1::MergeResponse {
         self.status.get_or_insert_default()
@@ -77,6 +90,10 @@ impl Merge {
 
     fn kind(&self) -> Kind {
         self.entry.as_ref().map_or(Kind::Unspecified, v1::LogEntry::kind)
+    }
+
+    fn is_load(&self) -> bool {
+        self.kind() == Kind::Import
     }
 
     fn budget(&self) -> ScanBudget {
@@ -122,16 +139,26 @@ impl MergePart {
                 format!("{} was changed in the clone and in its source", self.shown(&key));
             return Err(Failure::new(Code::MergeConflict, message).hint(""));
         }
+        self.require_size(target, &key, theirs.as_ref())?;
+        Ok((key, theirs))
+    }
+
+    fn require_size(
+        &self,
+        target: &Layer,
+        key: &[u8],
+        value: Option<&Value>,
+    ) -> Result<(), Failure> {
         let limit = target.settings.value_bytes_max;
-        if theirs.as_ref().is_some_and(|value| value.bytes.len() as u64 > limit) {
+        if value.is_some_and(|value| value.bytes.len() as u64 > limit) {
             let message = format!(
                 "{} has a value over the collection's limit of {limit} bytes",
-                self.shown(&key)
+                self.shown(key)
             );
             let hint = "`ratoon collection set --value-bytes-max` raises the limit";
             return Err(Failure::new(Code::ValueTooLarge, message).hint(hint));
         }
-        Ok((key, theirs))
+        Ok(())
     }
 }
 
@@ -153,28 +180,19 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let direction = Direction::of(options.update, &options.moment)?;
         let source = source_of(&self.transaction, clone)?;
-        self.require_rights_for(clone, &source, direction)?;
+        if let Some(client) = &self.client {
+            let right = if direction == Direction::Update { Right::Read } else { Right::Own };
+            client.require(&source.namespace, right)?;
+        }
         let [target, from] = direction.sides(clone, &source);
         let unchanged_since = self.check_conditions(target, &options)?;
         let from_index = self.moment_index(from, &options.moment)?;
-        // An owner's merge may overdraw the quota once it has begun. A writer could abuse that.
-        let is_draft = clone.collection().is_some_and(|name| right_to_finish(&name) < Right::Own);
-        if is_draft && !options.rules.resolutions.is_empty() {
-            // Every step stores them again.
-            return Err(Failure::new(
-                Code::InvalidArgument,
-                "the merge of a draft takes no resolutions",
-            )
-            .into());
-        }
         let kind = match direction {
             Direction::Update => Kind::Update,
-            Direction::Merge if is_draft => Kind::Import,
             Direction::Merge => Kind::Merge,
         };
         let mut merge = Merge {
             rules: Some(options.rules),
-            is_bound_by_quota: is_draft,
             unchanged_since,
             step_rows,
             ..self.new_merge(
@@ -242,23 +260,6 @@ impl Execution<'_> {
             status: Some(status),
             entry: Some(entry),
             ..Merge::default()
-        }
-    }
-
-    fn require_rights_for(
-        &self,
-        clone: &Scope,
-        source: &Scope,
-        direction: Direction,
-    ) -> Result<(), Failure> {
-        let Some(client) = &self.client else { return Ok(()) };
-        match (direction, clone.collection()) {
-            (Direction::Update, _) => client.require(&source.namespace, Right::Read),
-            (Direction::Merge, None) => client.require(&source.namespace, Right::Own),
-            (Direction::Merge, Some(name)) => {
-                self.require_may_finish(&name, &clone.namespace)?;
-                self.require_may_finish(&name, &source.namespace)
-            }
         }
     }
 
@@ -351,7 +352,8 @@ impl Execution<'_> {
         for (_, row) in rows::merges().all(&self.transaction)? {
             let parts = rows::decode_message::<Merge>(row)?.parts;
             if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
-                && self.layer(part.theirs.unwrap_or_default().layer)?.collection_id == target.id
+                && let Some(theirs) = part.theirs
+                && self.layer(theirs.layer)?.collection_id == target.id
             {
                 require_idle(&from.name, &layer)?;
             }

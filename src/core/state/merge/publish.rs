@@ -18,15 +18,11 @@ impl Merge {
     fn entry_for(
         &self,
         from: &Option<v1::CollectionName>,
-        theirs: LayerAt,
+        theirs: Option<LayerAt>,
         changed: u64,
     ) -> LogEntry {
-        let entry = LogEntry { changed, ..self.entry.clone().unwrap_or_default() };
-        match self.kind() {
-            // The name of a draft tells nothing.
-            Kind::Import => entry,
-            _ => LogEntry { from: from.clone(), from_index: Some(theirs.index), ..entry },
-        }
+        let (from, from_index) = (from.clone(), theirs.map(|theirs| theirs.index));
+        LogEntry { changed, from, from_index, ..self.entry.clone().unwrap_or_default() }
     }
 }
 
@@ -60,8 +56,11 @@ impl Execution<'_> {
         part: &MergePart,
         values: &Values,
     ) -> Result<u64, RequestError> {
-        let (id, theirs) = (part.target_layer, part.theirs.unwrap_or_default());
+        let id = part.target_layer;
         let mut layer = self.layer(id)?;
+        // Nothing is lost by an import that only adds records, so it retains nothing.
+        let added = layer.staging.map(|staging| staging.records);
+        let only_adds = merge.is_load() && added == Some(part.changed.cast_signed());
         // This entry has not replaced that row yet.
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
         let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
@@ -69,12 +68,14 @@ impl Execution<'_> {
         let changed =
             part.changed + self.write_values(id, &mut layer, values, u64::MAX)?.rows as u64;
         self.put_layer(id, &layer)?;
-        self.move_base(merge, layer.collection_id, theirs)?;
+        if let Some(theirs) = part.theirs {
+            self.move_base(merge, layer.collection_id, theirs)?;
+        }
         if changed > 0 {
             self.append_to_log(
                 layer.collection_id,
-                merge.entry_for(&part.from, theirs, changed),
-                Some(before),
+                merge.entry_for(&part.from, part.theirs, changed),
+                (!only_adds).then_some(before),
             )?;
         }
         Ok(changed)
@@ -95,7 +96,7 @@ impl Execution<'_> {
         let id = self.adopt(from, read_view, &name, is_clone)?;
         self.move_base(merge, id, theirs)?;
         let records = layer.published_counts().records;
-        self.append_to_log(id, merge.entry_for(&addition.from, theirs, records), None)?;
+        self.append_to_log(id, merge.entry_for(&addition.from, Some(theirs), records), None)?;
         Ok(records)
     }
 
@@ -157,12 +158,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_names_the_other_side_unless_it_is_a_draft() {
-        let from_index = |kind: Kind| {
-            let entry = Some(LogEntry { kind: kind.into(), ..LogEntry::default() });
-            let merge = Merge { entry, ..Merge::default() };
-            merge.entry_for(&None, LayerAt { layer: 1, index: 7 }, 1).from_index
-        };
-        assert_eq!([Kind::Merge, Kind::Import].map(from_index), [Some(7), None]);
+    fn the_log_names_the_other_side_if_there_is_one() {
+        let from_index = |theirs| Merge::default().entry_for(&None, theirs, 1).from_index;
+        assert_eq!([Some(LayerAt { layer: 1, index: 7 }), None].map(from_index), [Some(7), None]);
     }
 }

@@ -5,10 +5,12 @@
 //! 2. Steps *catch up*: they compare again each key that a client has written since the merge began, and take
 //!    its staged row back. If the merge must still write the key, it is *deferred* to the last entry.
 //! 3. The step that catches up with the log publishes the merge. So it has the result of a merge that runs
-//!    entirely in that entry. Only a reset differs: it leaves those keys as the clients have written them.
+//!    entirely in that entry. Only resets and loads differ: they leave those keys as the clients have written them.
 //!
 //! | phase | event | next |
 //! |---|---|---|
+//! | receiving (only a load) | its client ends it | staging, with nothing left to stage |
+//! | receiving | it is cancelled, or its client is silent | failing |
 //! | staging | it has caught up | the merge is published |
 //! | staging | the catch-up takes too many steps | staging, and writers wait |
 //! | staging | the deferred keys exceed one entry | restarting |
@@ -55,6 +57,11 @@ impl Merge {
         self.parts.iter_mut().for_each(|part| part.next_key = Some(Bytes::new()));
     }
 
+    pub(super) fn fail(&mut self, failure: &Failure) {
+        self.status_mut().failure = Some(failure_to_proto(failure));
+        self.begin_discarding(Phase::Failing);
+    }
+
     fn defers_too_much(&self) -> bool {
         let keys: usize = self.parts.iter().map(|part| part.deferred.len()).sum();
         keys > self.budget().rows || self.deferred_bytes > self.budget().bytes
@@ -93,6 +100,7 @@ impl Execution<'_> {
             return Ok(());
         };
         let progress = match merge.phase() {
+            Phase::Receiving => return Ok(()),
             Phase::Staging => self.stage_or_fail(&mut merge, step.is_disk_full)?,
             Phase::Restarting | Phase::Failing => self.discard_step(&mut merge)?,
         };
@@ -126,8 +134,7 @@ impl Execution<'_> {
                 Ok(progress)
             }
             Err(failure) => {
-                merge.status_mut().failure = Some(failure_to_proto(&failure));
-                merge.begin_discarding(Phase::Failing);
+                merge.fail(&failure);
                 Ok(Progress::Continues)
             }
         }
@@ -150,9 +157,6 @@ impl Execution<'_> {
             self.publish_merge(merge, deferred)?;
             progress = Progress::Ended;
         }
-        if merge.is_bound_by_quota {
-            self.charge_growth(false)?;
-        }
         Ok(progress)
     }
 
@@ -171,7 +175,7 @@ impl Execution<'_> {
             let (values, next_key) = self.compare_page(merge, part, from, budget)?;
             let part = &mut merge.parts[number];
             let mut layer = self.layer(part.target_layer)?;
-            part.changed += self.stage(part.target_layer, &mut layer, values)?;
+            part.changed += self.stage(part.target_layer, &mut layer, values, u64::MAX)?;
             self.put_layer(part.target_layer, &layer)?;
             part.next_key = next_key;
             if part.next_key.is_some() {
@@ -240,8 +244,13 @@ impl Execution<'_> {
         layer: &Layer,
         budget: &mut ScanBudget,
     ) -> Result<(Vec<Written>, bool), RequestError> {
-        let comparison = self.comparison(merge, part, layer)?;
-        let (mut lookup, mut written) = (comparison.lookup(&self.transaction), Vec::new());
+        let keeps_written = matches!(merge.kind(), Kind::Reset | Kind::Import);
+        let comparison =
+            (!keeps_written).then(|| self.comparison(merge, part, layer)).transpose()?;
+        let mut comparing = comparison
+            .as_ref()
+            .map(|comparison| (comparison, comparison.lookup(&self.transaction)));
+        let mut written = Vec::new();
         let unseen =
             rows::changes_from(part.target_layer, part.unseen_index, part.unseen_key.clone());
         for row in unseen.rows(&self.transaction) {
@@ -254,9 +263,9 @@ impl Execution<'_> {
                 return Ok((written, false));
             }
             let work_bytes = Cell::new(0);
-            let difference = match merge.kind() {
-                Kind::Reset => None,
-                _ => comparison.at(&mut lookup, &key, &work_bytes)?,
+            let difference = match &mut comparing {
+                Some((comparison, lookup)) => comparison.at(lookup, &key, &work_bytes)?,
+                None => None,
             };
             let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
             *budget = budget.minus(ScanBudget { rows: 1, bytes: work_bytes.get() as u64 });
@@ -267,6 +276,9 @@ impl Execution<'_> {
     }
 
     fn deferred_values(&self, merge: &Merge, part: &MergePart) -> Result<Values, RequestError> {
+        if part.deferred.is_empty() {
+            return Ok(Values::new());
+        }
         let layer = self.layer(part.target_layer)?;
         let comparison = self.comparison(merge, part, &layer)?;
         let (mut lookup, mut values) = (comparison.lookup(&self.transaction), Values::new());
@@ -304,6 +316,11 @@ impl Execution<'_> {
     pub fn restart_merges_after(&mut self, committed: Index) -> Result<(), StateError> {
         for (began_index, row) in rows::merges().all(&self.transaction)? {
             let mut merge: Merge = rows::decode_message(row)?;
+            if merge.is_load() && merge.phase() != Phase::Failing {
+                // Only its client has the records to begin again.
+                self.fail_load(merge, "the cluster was recovered during the load")?;
+                continue;
+            }
             let Some(part) = merge.parts.first().filter(|_| merge.phase() == Phase::Staging) else {
                 continue;
             };

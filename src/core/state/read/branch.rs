@@ -117,7 +117,7 @@ fn source_id(view: &dyn View, clone: CollectionId) -> Result<Option<CollectionId
     })
 }
 
-/// The collections of a scope that existed at an index, and still do. Drafts and unfinished uploads are no
+/// The collections of a scope that existed at an index, and still do. Temporary ones and unfinished uploads are no
 /// content.
 pub fn members(
     view: &dyn View,

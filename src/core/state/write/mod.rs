@@ -24,17 +24,21 @@ use crate::types::{
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
-use super::key::{Key, version_row, versions_of};
+use super::key::{Key, after_prefix, version_row, versions_of};
 use super::quotas::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
+use super::rows::KeyRange;
 use crate::types::{at_write, batch_too_large, validate_writes};
 use increment::add_to;
 use patch::merge_patch;
 
 /// Content type of a record that a patch or an increment creates, unless the collection has a default.
 const JSON: &str = "application/json";
+
+/// A seek without bloom filters costs about as much as this many lookups.
+const KEYS_SOUGHT_TOGETHER_MIN: usize = 4;
 
 /// What keys are to have; None: no value.
 pub type Values = BTreeMap<Bytes, Option<Value>>;
@@ -187,7 +191,7 @@ impl Execution<'_> {
         Ok(CheckedWrite { old, effect, sum })
     }
 
-    fn deadline(&self, expiry: Expiry) -> Result<Option<RunningTime>, Failure> {
+    pub(super) fn deadline(&self, expiry: Expiry) -> Result<Option<RunningTime>, Failure> {
         let now = self.time();
         let ttl_ms = match expiry {
             Expiry::Never => return Ok(None),
@@ -217,16 +221,18 @@ impl Execution<'_> {
         read_bytes_max: u64,
     ) -> Result<ScanBudget, RequestError> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
-        let (mut lookup, mut checked) = (Lookup::new(&self.transaction), Vec::new());
-        let mut written = ScanBudget::default();
+        let are_all_new = self.has_no_rows_among(&newest, values)?;
+        let mut lookup = Lookup::new(&self.transaction);
+        let (mut checked, mut written) = (Vec::with_capacity(values.len()), ScanBudget::default());
         for (key, new) in values {
             let is_equal = Cell::new(false);
-            let old = lookup.find(&newest, key, |content_type, value| {
+            let take = |content_type: &str, value: &[u8]| {
                 let is_new = |new: &Value| new.bytes == value && new.content_type == content_type;
                 is_equal.set(new.as_ref().is_some_and(is_new));
                 self.work_bytes.update(|bytes| bytes + value.len());
                 OldValue { bytes: value.len(), document: None }
-            })?;
+            };
+            let old = if are_all_new { None } else { lookup.find(&newest, key, take)? };
             if self.work_bytes.get() as u64 > read_bytes_max {
                 let message = format!("the replaced records exceed {read_bytes_max} bytes");
                 return Err(batch_too_large(message).into());
@@ -251,6 +257,24 @@ impl Execution<'_> {
             self.store(id, layer, key, version, checked)?;
         }
         Ok(written)
+    }
+
+    /// Whether one seek in each layer shows that none has a row from the first to the last of these keys. A
+    /// first copy or a load then needs no lookup for each key.
+    fn has_no_rows_among(&self, read_view: &ReadView, values: &Values) -> Result<bool, StateError> {
+        let bounds = values.keys().next().zip(values.keys().next_back());
+        let Some((first, last)) = bounds.filter(|_| values.len() >= KEYS_SOUGHT_TOGETHER_MIN)
+        else {
+            return Ok(false);
+        };
+        for layer in read_view.layers.iter().map(|reference| reference.layer) {
+            let (start, end) = (versions_of(layer, first), after_prefix(&versions_of(layer, last)));
+            let range = KeyRange { family: Family::Records, start, end };
+            if range.map(&self.transaction, |_, _| Ok(())).next().transpose()?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Writes the present value of a key again, if its version is above `after`.

@@ -10,7 +10,7 @@ use ratoon_core::proto::{
     moment_from, namespace_from, rules_from,
 };
 use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
-use ratoon_core::state::{admit, draft_name, rehearse};
+use ratoon_core::state::{admit, rehearse};
 use ratoon_core::types::{self, Command, Failure, Index, RegisteredClient, Reply, Right, Scope};
 use tonic::{Request, Response, Status};
 
@@ -123,6 +123,9 @@ impl Changes for ChangesService {
     commands! {
         drop_slot: DropSlotRequest => DropSlotResponse;
         log_import: LogImportRequest => LogImportResponse;
+        begin_load: BeginLoadRequest => BeginLoadResponse;
+        load: LoadRequest => LoadResponse;
+        end_load: EndLoadRequest => EndLoadResponse;
     }
 
     async fn watch(
@@ -188,22 +191,6 @@ impl Changes for ChangesService {
                 Ok(LogResponse { index: state.index, ..page })
             })
             .await
-    }
-
-    async fn create_draft(
-        &self,
-        request: Request<CreateDraftRequest>,
-    ) -> Result<Response<CreateDraftResponse>, Status> {
-        let client = client_of(&request)?;
-        let source = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
-        execute(&self.handle, request, |index, reply| match reply {
-            Reply::CollectionCreated { collection_id, .. } => {
-                let draft = draft_name(&source, client.name.as_str(), collection_id);
-                Ok(CreateDraftResponse { draft: Some((&draft).into()), index })
-            }
-            other => Err(other),
-        })
-        .await
     }
 
     async fn merge(

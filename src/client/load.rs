@@ -1,0 +1,137 @@
+//! Loads: more changes than fit a batch, which readers see all at once.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ratoon_api::proto::{loaded_to, v1};
+use ratoon_api::types::{Action, CollectionName, Failure, Index, Name, Note, Retry};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Client;
+use super::call::{changes, method};
+
+/// A load stays alive if this many signs of life in a row get lost, less one.
+const SIGNS_OF_LIFE: u32 = 6;
+
+/// Any number of puts and deletions in one collection, which readers see all at once or not at all.
+///
+/// Other clients can write keys meanwhile, and such a key keeps their value. Other changes of the collection
+/// wait. A load that is dropped is cancelled by the cluster, after its idle time.
+///
+/// ```no_run
+/// # async fn example(client: ratoon_client::Client) -> Result<(), ratoon_client::Failure> {
+/// use ratoon_client::{Action, Expiry, Note};
+///
+/// let idle = std::time::Duration::from_secs(60);
+/// let load = client.begin_load(&"shop/prices".parse()?, Note::default(), idle).await?;
+/// let price = Action::Put { value: "12".into(), content_type: String::new(), expiry: Expiry::Never };
+/// load.write(vec![("apple".into(), price), ("pear".into(), Action::Delete)]).await?;
+/// println!("{} records changed", load.publish().await?.changed);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Load {
+    target: Target,
+    /// The records of all runs that the cluster has accepted.
+    records: AtomicU64,
+    _keeping_alive: AbortOnDropHandle<()>,
+}
+
+#[derive(Clone, Debug)]
+struct Target {
+    client: Client,
+    namespace: Name,
+    began_index: Index,
+}
+
+impl Client {
+    /// Begins a [`Load`]. It needs only the right `write`. The cluster cancels it if it does not hear from
+    /// this client for the time `idle`, at most 10 minutes; a task of the load reports in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::CollectionBusy`](crate::Code::CollectionBusy) if another load or a merge into the collection
+    /// outlasts the timeout. [`Code::LimitReached`](crate::Code::LimitReached) if this client has 16 loads.
+    pub async fn begin_load(
+        &self,
+        collection: &CollectionName,
+        note: Note,
+        idle: Duration,
+    ) -> Result<Load, Failure> {
+        let request = v1::BeginLoadRequest {
+            collection: Some(collection.into()),
+            note: Some(note),
+            idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
+            ..v1::BeginLoadRequest::default()
+        };
+        let began_index = self.write_in_session(request, method!(changes.begin_load)).await?.index;
+        let namespace = collection.namespace.clone();
+        let target = Target { client: self.clone(), namespace, began_index };
+        let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / SIGNS_OF_LIFE));
+        let _keeping_alive = AbortOnDropHandle::new(keeping_alive);
+        Ok(Load { target, records: AtomicU64::new(0), _keeping_alive })
+    }
+}
+
+impl Load {
+    /// Adds a *run*: puts and deletions within the limits of a batch, in any order. No key may be in two
+    /// runs. Several calls may run at once. They are fastest if the keys of each run follow one another in
+    /// the whole collection, so sort a large input first.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::write`]. The load goes on without the run.
+    /// [`Code::LeaseExpired`](crate::Code::LeaseExpired) if the cluster has cancelled the load.
+    pub async fn write(&self, writes: Vec<(Bytes, Action)>) -> Result<(), Failure> {
+        let count = writes.len() as u64;
+        self.target.send(loaded_to(writes)?).await?;
+        self.records.fetch_add(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Shows all runs to readers, and adds an import to the log of the collection.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ConditionFailed`](crate::Code::ConditionFailed) if the cluster has accepted a run whose call
+    /// has not succeeded. [`Code::LeaseExpired`](crate::Code::LeaseExpired) if it has cancelled the load.
+    pub async fn publish(self) -> Result<v1::MergeResponse, Failure> {
+        let records = self.records.into_inner();
+        self.target.end(v1::EndLoadRequest { records, ..v1::EndLoadRequest::default() }).await?;
+        let Target { client, namespace, began_index } = self.target;
+        let status = v1::MergeResponse { began_index, ..v1::MergeResponse::default() };
+        client.await_merge(&namespace, status).await
+    }
+
+    /// Discards all runs. The collection is busy until the cluster has deleted them.
+    pub async fn cancel(self) -> Result<(), Failure> {
+        self.target.end(v1::EndLoadRequest { cancel: true, ..v1::EndLoadRequest::default() }).await
+    }
+}
+
+impl Target {
+    async fn send(&self, run: v1::LoadRequest) -> Result<(), Failure> {
+        let (namespace, began_index) = (self.namespace.to_string(), self.began_index);
+        let request = v1::LoadRequest { namespace, began_index, ..run };
+        self.client.write_in_session(request, method!(changes.load)).await.map(drop)
+    }
+
+    async fn end(&self, end: v1::EndLoadRequest) -> Result<(), Failure> {
+        let (namespace, began_index) = (self.namespace.to_string(), self.began_index);
+        let request = v1::EndLoadRequest { namespace, began_index, ..end };
+        self.client.write_in_session(request, method!(changes.end_load)).await.map(drop)
+    }
+
+    /// Sends empty runs until the load has ended.
+    async fn keep_alive(self, pause: Duration) {
+        loop {
+            tokio::time::sleep(pause).await;
+            let sent = self.send(v1::LoadRequest::default()).await;
+            if sent.is_err_and(|failure| failure.retry == Retry::Never) {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! A *load* is a merge whose records come from a client, in sorted *runs*. So a writer can change any
+//! number of records at once, and the records need no second place.
+//!
+//! Each run is staged by the entry that contains it. Once the client ends the load, it is a merge with
+//! nothing left to stage: it takes back the keys that other clients have written, and is published.
+//!
+//! A load gives its client no power beyond `write`, except that the collection is busy meanwhile. Each run
+//! counts for the quota, and a load without runs ends at a deadline.
+
+use bytes::Bytes;
+
+use crate::codec::stored::Layer;
+use crate::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
+use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
+use crate::proto::v1::log_entry::Kind;
+use crate::proto::{collection_from, failure_from_proto};
+use crate::types::{
+    Action, Code, CollectionName, Failure, Index, Name, Note, Reply, ShownDuration,
+};
+
+use super::{ROW_COST_BYTES, describe_merge};
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Expiring, Key};
+use crate::state::read::lookup::Value;
+use crate::state::rows;
+use crate::state::write::Values;
+
+impl Merge {
+    fn receives_from(&self, client: &str) -> bool {
+        let is_of_client = self.entry.as_ref().is_some_and(|entry| entry.client == client);
+        self.phase() == Phase::Receiving && is_of_client
+    }
+}
+
+impl Execution<'_> {
+    /// The index of this entry identifies the load. It is cancelled after `idle_ms` without a run.
+    pub fn begin_load(
+        &mut self,
+        name: &CollectionName,
+        note: Note,
+        idle_ms: u64,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let target_layer = self.writable_layer(name)?;
+        self.require_load_capacity()?;
+        let part = MergePart { target_layer, target: Some(name.into()), ..MergePart::default() };
+        let entry = self.log_entry(Kind::Import, note);
+        let mut load = Merge {
+            parts: vec![part],
+            idle_ms,
+            step_rows,
+            ..self.new_merge(&name.namespace, &name.into(), 0, entry)
+        };
+        self.begin_attempt(&mut load, false)?;
+        load.set_phase(Phase::Receiving);
+        self.await_run(&load)?;
+        Ok(Reply::Started)
+    }
+
+    /// Stages a run. `content_type` is for its puts without one.
+    pub fn load(
+        &mut self,
+        namespace: &Name,
+        began_index: Index,
+        writes: Vec<(Bytes, Action)>,
+        content_type: &str,
+    ) -> Result<Reply, RequestError> {
+        let mut load = self.receiving_load(namespace, began_index)?;
+        load.received += writes.len() as u64;
+        // An empty run must keep the load alive even while writers have to wait for a mirror.
+        if let Some(part) = load.parts.first_mut().filter(|_| !writes.is_empty()) {
+            self.stage_run(part, writes, content_type)?;
+        }
+        self.await_run(&load)?;
+        Ok(Reply::Done)
+    }
+
+    /// Publishes a load that has received this many records: in this entry, unless other clients have
+    /// written much to its collection.
+    pub fn publish_load(
+        &mut self,
+        namespace: &Name,
+        began_index: Index,
+        records: u64,
+    ) -> Result<Reply, RequestError> {
+        let mut load = self.receiving_load(namespace, began_index)?;
+        if load.received != records {
+            let message = format!("the load has received {} records, not {records}", load.received);
+            let hint = "wait for the answers to all runs, or cancel the load";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        }
+        load.set_phase(Phase::Staging);
+        load.parts.iter_mut().for_each(|part| part.next_key = None);
+        self.stop_receiving(&load)?;
+        self.advance_merge(&AdvanceMerge { began_index, is_disk_full: false })?;
+        Ok(Reply::Done)
+    }
+
+    pub fn cancel_load(
+        &mut self,
+        namespace: &Name,
+        began_index: Index,
+    ) -> Result<Reply, RequestError> {
+        let load = self.receiving_load(namespace, began_index)?;
+        self.fail_load(load, "the load was cancelled")?;
+        Ok(Reply::Done)
+    }
+
+    pub fn expire_load(&mut self, began_index: Index) -> Result<(), StateError> {
+        let load = rows::message::<Merge>(&self.transaction, &Key::Merge(began_index))?
+            .ok_or_else(|| StateError::corrupt("a load that has ended has a deadline"))?;
+        let reason = format!("the load has received nothing for {}", ShownDuration(load.idle_ms));
+        self.fail_load(load, &reason)
+    }
+
+    /// The leader's steps then delete the staged rows.
+    pub(super) fn fail_load(&mut self, mut load: Merge, reason: &str) -> Result<(), StateError> {
+        load.fail(
+            &Failure::new(Code::LeaseExpired, reason).hint("nothing was changed; begin again"),
+        );
+        self.stop_receiving(&load)
+    }
+
+    /// Stores a load, and sets the deadline for its next run.
+    fn await_run(&mut self, load: &Merge) -> Result<(), StateError> {
+        self.transaction.put_message(&Key::Merge(load.began_index()), load);
+        self.set_deadline(Expiring::Load(load.began_index()), Some(load.idle_ms))
+    }
+
+    /// Stores a load, and removes its deadline.
+    fn stop_receiving(&mut self, load: &Merge) -> Result<(), StateError> {
+        self.transaction.put_message(&Key::Merge(load.began_index()), load);
+        self.set_deadline(Expiring::Load(load.began_index()), None)
+    }
+
+    /// A load of this client that takes runs. If it has failed, its failure.
+    fn receiving_load(&self, namespace: &Name, began_index: Index) -> Result<Merge, RequestError> {
+        if let Some(load) = rows::message::<Merge>(&self.transaction, &Key::Merge(began_index))?
+            && load.namespace == namespace.as_str()
+            && load.receives_from(self.client_name())
+        {
+            return Ok(load);
+        }
+        let failure = match describe_merge(&self.transaction, namespace, began_index) {
+            Ok(status) => status.failure.map(failure_from_proto),
+            Err(RequestError::State(error)) => return Err(error.into()),
+            Err(_unknown) => None,
+        };
+        let has_failed_as_load = |failure: &Failure| failure.code == Code::LeaseExpired;
+        let failure = failure.filter(has_failed_as_load).unwrap_or_else(|| {
+            let message = format!("this client has no open load {began_index} in {namespace}");
+            Failure::new(Code::InvalidArgument, message)
+        });
+        Err(failure.into())
+    }
+
+    fn require_load_capacity(&self) -> Result<(), RequestError> {
+        let mut open = 0;
+        for row in rows::merges().rows(&self.transaction) {
+            let (_, row) = row?;
+            self.work_bytes.update(|bytes| bytes + ROW_COST_BYTES + row.0.len());
+            if rows::decode_message::<Merge>(row)?.receives_from(self.client_name()) {
+                open += 1;
+            }
+        }
+        if open >= LOADS_OF_CLIENT_MAX {
+            let message = format!("the client has its limit of {LOADS_OF_CLIENT_MAX} loads");
+            let hint = "wait until one has ended";
+            return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+        }
+        Ok(())
+    }
+
+    fn stage_run(
+        &mut self,
+        part: &mut MergePart,
+        writes: Vec<(Bytes, Action)>,
+        content_type: &str,
+    ) -> Result<(), RequestError> {
+        let (id, mut layer) = (part.target_layer, self.layer(part.target_layer)?);
+        self.require_writable(&collection_from(part.target.clone())?, &layer)?;
+        let values = writes.into_iter().map(|(key, action)| {
+            let value = self.loaded_value(&layer, action, content_type)?;
+            part.require_size(&layer, &key, value.as_ref())?;
+            Ok((key, value))
+        });
+        let values: Values = values.collect::<Result<_, RequestError>>()?;
+        if let Some(key) = self.first_staged(id, &layer, &values)? {
+            let message = format!("an earlier run has the {}", part.shown(key));
+            return Err(Failure::new(Code::DuplicateKey, message).into());
+        }
+        let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
+        part.changed += self.stage(id, &mut layer, values, work_bytes_max)?;
+        Ok(self.put_layer(id, &layer)?)
+    }
+
+    /// None: a deletion.
+    fn loaded_value(
+        &self,
+        layer: &Layer,
+        action: Action,
+        type_of_run: &str,
+    ) -> Result<Option<Value>, RequestError> {
+        let Action::Put { value: bytes, mut content_type, expiry } = action else {
+            return Ok(None);
+        };
+        for default in [type_of_run, &layer.settings.content_type] {
+            if content_type.is_empty() {
+                content_type.push_str(default);
+            }
+        }
+        self.require_content(&content_type, &bytes)?;
+        Ok(Some(Value { version: 0, expires: self.deadline(expiry)?, content_type, bytes }))
+    }
+}
