@@ -79,7 +79,7 @@ fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys(
 }
 
 #[test]
-fn a_writer_replaces_more_than_a_batch_atomically_and_leaves_no_draft() {
+fn a_writer_replaces_more_than_a_batch_atomically() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["client", "create", "app", "--grant", "default=write"]);
     let steps = "
@@ -87,7 +87,22 @@ fn a_writer_replaces_more_than_a_batch_atomically_and_leaves_no_draft() {
         ratoon import new default/c --key id --replace --profile app --json; expect new";
     let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
     assert!(printed.contains(r#""atomic":true"#), "{printed}");
-    assert_eq!(cluster.ok(&["collection", "list"])["collections"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn an_import_into_an_empty_collection_writes_all_of_its_documents_or_none() {
+    let cluster = Cluster::of_one(&[]);
+    let run = |steps: &str| script(&cluster, &format!("{FUNCTIONS}{steps}"));
+    let refused = run("
+        lines new 1 1 30000 | shuf >new; ratoon collection create c
+        ratoon namespace quota default 500KiB; write c new 2>&1 || ratoon scan c --count");
+    for line in ["\nnothing was written\n", "of its quota", "\n0 records"] {
+        assert!(refused.contains(line), "{refused}");
+    }
+    let log = run("
+        ratoon namespace quota default 1GiB; lines again 5 1 5 | cat new - >twice
+        write c twice --skip-bad-lines; expect new; ratoon log c --json");
+    assert_eq!(log.matches(r#""changed":30000"#).count(), 1, "{log}");
 }
 
 #[test]

@@ -4,13 +4,15 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ratoon_harness::TcpProxy;
+use ratoon_core::limits::MIB;
+use ratoon_harness::{TcpProxy, measure};
 use serde::Serialize;
 use support::Failed;
 use support::arguments::Common;
@@ -29,10 +31,27 @@ struct Flags {
     delay_ms: u64,
     #[arg(long, default_value_t = 3)]
     nodes: usize,
+    /// Measure only the first import, and only on loopback.
+    #[arg(long)]
+    first_only: bool,
 }
 
-const COLUMNS: &[&str] =
-    &["what", "where", "seconds", "written records", "removed records", "seconds / first import"];
+const COLUMNS: &[&str] = &[
+    "what",
+    "where",
+    "seconds",
+    "input records/s",
+    "client memory, MiB",
+    "written records",
+    "removed records",
+    "seconds / first import",
+];
+/// The name of each import, whether it reads the changed file, and its flags.
+const IMPORTS: [(&str, bool, &[&str]); 3] = [
+    ("first import", false, &[]),
+    ("the same again", false, &[]),
+    ("replacement", true, &["--replace"]),
+];
 /// Changes and deletions of the replacement.
 const CHANGED: u64 = 100;
 const REMOVED: u64 = 10;
@@ -47,6 +66,8 @@ struct Row {
     what: &'static str,
     place: String,
     seconds: Option<Spread>,
+    records_per_second: Option<Spread>,
+    client_mib: Option<Spread>,
     written: u64,
     removed: u64,
     ratio: Option<Spread>,
@@ -55,19 +76,23 @@ struct Row {
 /// One import.
 struct Import {
     seconds: f64,
+    peak_bytes: u64,
     written: u64,
     removed: u64,
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
-    let Flags { common, records, delay_ms, nodes } = flags;
+    let Flags { common, records, delay_ms, nodes, first_only } = flags;
+    let imports = &IMPORTS[..if first_only { 1 } else { IMPORTS.len() }];
     let directory = common.directory()?;
     let machine = Machine::inspect(directory.path());
     machine.lines().iter().for_each(report::progress);
     let (first, second) =
         (directory.path().join("first.jsonl"), directory.path().join("second.jsonl"));
-    std::fs::write(&first, lines(records, false))?;
-    std::fs::write(&second, lines(records, true))?;
+    write_lines(&first, records, false)?;
+    if !first_only {
+        write_lines(&second, records, true)?;
+    }
 
     report::progress(format!("starting {nodes} nodes"));
     let cluster = cluster::start(&common.program, directory.path(), nodes).await?;
@@ -80,29 +105,31 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         (format!("{delay_ms} ms of delay"), delayed.endpoints[0].clone()),
     ];
     let mut rows = Vec::new();
-    for (place, endpoint) in places {
-        let mut runs: Vec<[Import; 3]> = Vec::new();
+    for (place, endpoint) in places.into_iter().take(if first_only { 1 } else { 2 }) {
+        let mut runs: Vec<Vec<Import>> = Vec::new();
         for run in 1..=common.runs {
             let collection =
                 format!("bench/{}-{run}", if rows.is_empty() { "near" } else { "far" });
-            let import =
-                |file: &Path, flags: &[&str]| import(&cluster, &endpoint, file, &collection, flags);
-            let run =
-                [import(&first, &[])?, import(&first, &[])?, import(&second, &["--replace"])?];
-            report::progress(format!(
-                "{place}: first {:.2} s, again {:.2} s, replaced {:.2} s",
-                run[0].seconds, run[1].seconds, run[2].seconds
-            ));
+            let mut run = Vec::new();
+            for (what, is_changed, flags) in imports {
+                let file = if *is_changed { &second } else { &first };
+                let done = import(&cluster, &endpoint, file, &collection, flags)?;
+                report::progress(format!("{place}: {what} in {:.2} s", done.seconds));
+                run.push(done);
+            }
             runs.push(run);
         }
-        for (index, what) in
-            ["first import", "the same again", "replacement"].into_iter().enumerate()
-        {
+        for (index, &(what, ..)) in imports.iter().enumerate() {
+            let spread = |figure: &dyn Fn(&Import) -> f64| {
+                Spread::of(runs.iter().map(|run| figure(&run[index])))
+            };
             let last = &runs.last().ok_or("at least one run is needed")?[index];
             rows.push(Row {
                 what,
                 place: place.clone(),
-                seconds: Spread::of(runs.iter().map(|run| run[index].seconds)),
+                seconds: spread(&|done| done.seconds),
+                records_per_second: spread(&|done| records as f64 / done.seconds),
+                client_mib: spread(&|done| done.peak_bytes as f64 / MIB as f64),
                 written: last.written,
                 removed: last.removed,
                 ratio: Spread::of(runs.iter().map(|run| run[index].seconds / run[0].seconds)),
@@ -112,7 +139,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let table = rows.iter().map(|row| {
         let (written, removed) = (row.written.to_string(), row.removed.to_string());
         let (seconds, ratio) = (shown(row.seconds), shown(row.ratio));
-        vec![row.what.to_owned(), row.place.clone(), seconds, written, removed, ratio]
+        let (rate, memory) = (shown(row.records_per_second), shown(row.client_mib));
+        vec![row.what.to_owned(), row.place.clone(), seconds, rate, memory, written, removed, ratio]
     });
     let notes = [format!("the replacement has {CHANGED} changed and {REMOVED} missing records")];
     report::result(&machine.lines(), COLUMNS, table.collect(), &notes);
@@ -123,19 +151,21 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     Ok(())
 }
 
-/// JSON lines. The changed ones have other values, and lack the last records.
-fn lines(records: u64, is_changed: bool) -> String {
+/// JSON lines of about 70 bytes, in an order that looks random. The changed ones have other values, and
+/// lack the last records.
+fn write_lines(path: &Path, records: u64, is_changed: bool) -> io::Result<()> {
     let (records, changed) = if is_changed { (records - REMOVED, CHANGED) } else { (records, 0) };
-    let mut lines = String::new();
+    let mut file = BufWriter::new(File::create(path)?);
     for number in 0..records {
+        // An odd factor maps different numbers to different ones.
+        let id = (number as u32).wrapping_mul(0x9e37_79b1);
         let price = if number < changed { 2 } else { 1 };
-        // Writing to a String cannot fail.
-        let _ = writeln!(
-            lines,
-            r#"{{"id":"article-{number:08}","name":"An article of the catalogue","price":{price},"stock":{number}}}"#
-        );
+        writeln!(
+            file,
+            r#"{{"id":"article-{id:08x}","name":"An article","price":{price},"stock":{number}}}"#
+        )?;
     }
-    lines
+    file.flush()
 }
 
 fn import(
@@ -149,10 +179,25 @@ fn import(
     let arguments =
         ["import", file, collection, "--key", "id", "--create", "--json", "--endpoint", endpoint];
     let started = Instant::now();
-    let outcome = cluster.launcher.run(&[&arguments, flags].concat(), &[])?;
+    let mut command = cluster.launcher.command();
+    let mut client = command.args(arguments).args(flags).stdout(Stdio::piped()).spawn()?;
+    let mut peak_bytes = 0;
+    while client.try_wait()?.is_none() {
+        // A process that has just ended has no memory.
+        peak_bytes = measure::memory(client.id()).map_or(peak_bytes, |memory| memory.peak_bytes);
+        std::thread::sleep(Duration::from_millis(5));
+    }
     let seconds = started.elapsed().as_secs_f64();
-    let document =
-        outcome.document().ok_or_else(|| format!("`import` failed: {}", outcome.stderr))?;
+    let output = client.wait_with_output()?;
+    if !output.status.success() {
+        return Err(format!("`import` failed: {}", String::from_utf8_lossy(&output.stdout)).into());
+    }
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let count = |name: &str| document[name].as_u64().unwrap_or(0);
-    Ok(Import { seconds, written: count("written_records"), removed: count("removed_records") })
+    Ok(Import {
+        seconds,
+        peak_bytes,
+        written: count("written_records"),
+        removed: count("removed_records"),
+    })
 }

@@ -76,9 +76,9 @@ def test_the_patch_of_a_file_compares_its_lines(admin, items):
 def test_an_import_is_in_the_log_and_can_be_undone_beyond_the_history(ratoon_cluster, db, tmp_path):
     name, path = f"{db.namespace}/{unique('c')}", tmp_path / "input"
     db[name].create(history=0)
-    for count, message in [(3, "first"), (2, "one batch"), (12_000, "a draft")]:
+    for count, message in [(3, "first"), (2, "one batch"), (12_000, "a load")]:
         path.write_text("".join(f'{{"id": {number}, "of": {count}}}\n' for number in range(count)))
         command(ratoon_cluster, "import", str(path), name, "--key=id", "--replace", "-m", message)
     entries = list(db[name].log())
-    assert [(entry.kind, entry.message) for entry in entries] == [("import", text) for text in ("a draft", "one batch", "first")]
+    assert [(entry.kind, entry.message) for entry in entries] == [("import", text) for text in ("a load", "one batch", "first")]
     assert [db[name].at(entry.undo_index).count() for entry in entries[:2]] == [2, 3]

@@ -74,7 +74,9 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
             Log(Read): LogRequest { scope: scope(), ..Default::default() };
             LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
-            CreateDraft(Write): CreateDraftRequest { collection: of("none"), session: None };
+            BeginLoad(Write): BeginLoadRequest { collection: of("none"), idle_ms: 1, ..Default::default() };
+            Load(Write): LoadRequest { namespace: text.clone(), ..Default::default() };
+            EndLoad(Write): EndLoadRequest { namespace: text.clone(), ..Default::default() };
             Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
@@ -266,6 +268,8 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CancelTransfer(Operate): CancelTransferRequest { receiver: 99 };
             LimitTransfers(Operate): LimitTransfersRequest::default();
         }
+        // The requests on the stream need grants of their own: see tests/multiplexing.rs.
+        "Multiplexer": { Multiplex(Nothing): MultiplexRequest::default(); }
         "Enrollment": { Join(Nothing): JoinRequest::default(); AnnounceTakeOver(Nothing): AnnounceTakeOverRequest::default(); }
     }
     all

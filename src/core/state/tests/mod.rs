@@ -23,6 +23,7 @@ mod history;
 mod idempotency;
 mod keyring;
 mod links;
+mod loads;
 mod log;
 mod materialize;
 mod membership;
