@@ -78,6 +78,7 @@ figures! {
     Usual overruled "nodes overruled",
     Usual quota_refusals "refusals by a quota",
     Usual namespace_merges "merges of namespaces",
+    Usual loads "loads published",
     Usual expired_clones "expired clones",
     /// The next ones are counted only for links.
     Usual publications "publications",

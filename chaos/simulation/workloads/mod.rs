@@ -6,6 +6,7 @@ mod branches;
 mod features;
 mod files;
 mod links;
+mod loads;
 mod quotas;
 mod take_over;
 mod three_way;
@@ -68,11 +69,13 @@ impl Workloads {
         let mut all: Vec<Box<dyn Workload>> = Vec::new();
         if features.links {
             all.push(Box::new(links::Links::new(world)));
+            all.push(Box::new(loads::Loads::new(&[links::NAMESPACE], 12, 15)));
         }
         if features.files {
             all.push(Box::new(files::Files::new(features, contents.clone())));
             all.push(Box::new(quotas::Quotas));
             all.push(Box::new(branches::Branches::default()));
+            all.push(Box::new(branches::loads()));
         }
         if features.backups {
             all.push(Box::new(backups::Backups::new(world, contents)));

@@ -1,5 +1,5 @@
-//! A namespace and a clone of it, beside the other workloads. Clients write to both, also during merges and
-//! updates. The clone is purged, or expires, and is created anew.
+//! A namespace and a clone of it, beside the other workloads. Clients write to both, also during merges,
+//! updates and loads. The clone is purged, or expires, and is created anew.
 
 mod model;
 
@@ -14,6 +14,7 @@ use ratoon_core::types::{
 };
 
 use self::model::Model;
+use super::loads::Loads;
 use super::{Stage, Workload};
 use crate::cluster::Entry;
 use crate::random::Random;
@@ -27,6 +28,10 @@ const KEYS: u64 = 12;
 #[derive(Default)]
 pub struct Branches {
     model: Model,
+}
+
+pub fn loads() -> Loads {
+    Loads::new(&[SOURCE, CLONE], KEYS, 40)
 }
 
 fn name(text: &str) -> Name {

@@ -1,6 +1,6 @@
 //! Computes from whole maps what both namespaces must contain after each entry, and what their logs keep.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
@@ -32,6 +32,16 @@ pub struct Model {
     cloned_at: Index,
     may_expire: bool,
     running: Vec<Merge>,
+    /// By the index at which they began.
+    loads: BTreeMap<Index, Load>,
+}
+
+struct Load {
+    target: CollectionName,
+    /// None: a deletion.
+    values: BTreeMap<Bytes, Option<Bytes>>,
+    /// The keys that other clients have changed since it began.
+    written: BTreeSet<Bytes>,
 }
 
 struct Merge {
@@ -101,7 +111,7 @@ impl Model {
     }
 
     pub fn is_merging(&self) -> bool {
-        !self.running.is_empty()
+        !self.running.is_empty() || !self.loads.is_empty()
     }
 
     fn at(&self, index: Index, namespace: &str) -> Namespace {
@@ -118,6 +128,7 @@ impl Model {
             Some(command) if entry.reply.is_ok() => self.apply(entry.index, command),
             _ => {}
         }
+        self.end_loads(view)?;
         for mut merge in std::mem::take(&mut self.running) {
             merge.has_seen_conflict |= merge.result(&self.now[merge.target()]).is_none();
             let status = read::describe_merge(view, &name(CLONE), merge.began_index)?;
@@ -163,21 +174,63 @@ impl Model {
                     collections.insert(name.to_string(), Records::new());
                 }
             }
+            Command::BeginLoad(begin) => {
+                let target = collection_in(&begin.collection);
+                if self.now.contains_key(target.namespace.as_str()) {
+                    let (values, written) = (BTreeMap::new(), BTreeSet::new());
+                    self.loads.insert(index, Load { target, values, written });
+                }
+            }
+            Command::Load(run) => {
+                let Some(load) = self.loads.get_mut(&run.began_index) else { return };
+                load.values.extend(run.records.iter().map(|record| match &record.action {
+                    Some(v1::loaded_record::Action::Put(put)) => {
+                        (record.key.clone(), Some(put.value.clone()))
+                    }
+                    _ => (record.key.clone(), None),
+                }));
+            }
             Command::Write(batch) => batch.writes.iter().for_each(|write| self.write(write)),
             _ => {}
         }
     }
 
     fn write(&mut self, write: &v1::Write) {
-        let CollectionName { namespace, name } = collection_in(&write.collection);
-        let collections = self.now.get_mut(namespace.as_str());
-        let Some(records) = collections.and_then(|all| all.get_mut(name.as_str())) else { return };
-        match &write.action {
+        let target = collection_in(&write.collection);
+        let Some(records) = self.records(&target) else { return };
+        let has_changed = match &write.action {
             Some(v1::write::Action::Put(put)) => {
-                records.insert(write.key.clone(), put.value.clone())
+                records.insert(write.key.clone(), put.value.clone());
+                true
             }
-            _ => records.remove(&write.key),
+            _ => records.remove(&write.key).is_some(),
         };
+        for load in self.loads.values_mut().filter(|load| has_changed && load.target == target) {
+            load.written.insert(write.key.clone());
+        }
+    }
+
+    fn records(&mut self, of: &CollectionName) -> Option<&mut Records> {
+        self.now.get_mut(of.namespace.as_str())?.get_mut(of.name.as_str())
+    }
+
+    fn end_loads(&mut self, view: &dyn View) -> Result<()> {
+        for (began_index, load) in std::mem::take(&mut self.loads) {
+            let status = read::describe_merge(view, &load.target.namespace, began_index)?;
+            if status.index == 0 {
+                self.loads.insert(began_index, load);
+            } else if status.failure.is_none() {
+                let records = self.records(&load.target).context("a load has lost its target")?;
+                for (key, value) in load.values {
+                    match value {
+                        _ if load.written.contains(&key) => None,
+                        Some(value) => records.insert(key, value),
+                        None => records.remove(&key),
+                    };
+                }
+            }
+        }
+        Ok(())
     }
 
     fn begin(
@@ -234,7 +287,8 @@ impl Model {
     /// The content before and after a merge is readable for as long as the log says.
     fn check_log(&self, view: &dyn View) -> Result<()> {
         for namespace in self.now.keys() {
-            for entry in read::log(view, &(&name(namespace)).into(), 0)?.entries.into_iter().take(4)
+            for entry in
+                read::log(view, &(&name(namespace)).into(), Index::MAX)?.entries.into_iter().take(4)
             {
                 let name = collection_from(entry.collection)?;
                 for index in entry.undo_index.into_iter().flat_map(|before| [before, entry.index]) {

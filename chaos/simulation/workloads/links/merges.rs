@@ -28,6 +28,8 @@ pub enum Kind {
         on_conflict: OnConflict,
     },
     Reset,
+    /// The workload of branches checks what a load ends with. Here, only its atomicity is checked.
+    Load,
 }
 
 /// By key. None: it is a conflict.
@@ -42,6 +44,7 @@ impl Merge {
     pub fn observe(&mut self, ours: &Records, written: &BTreeSet<Bytes>) {
         let base = match &self.kind {
             Kind::Merge { base, .. } => base.as_ref(),
+            Kind::Load => return,
             Kind::Reset => {
                 self.unknown.extend(written.iter().cloned());
                 Some(ours)
@@ -56,7 +59,7 @@ impl Merge {
 
     fn expected(&self, ours: &Records) -> Expected {
         let (base, side) = match &self.kind {
-            Kind::Merge { base: None, .. } => return Expected::new(),
+            Kind::Merge { base: None, .. } | Kind::Load => return Expected::new(),
             Kind::Merge { base: Some(base), on_conflict, .. } => (base, *on_conflict),
             Kind::Reset => (ours, OnConflict::Theirs),
         };
@@ -86,7 +89,7 @@ impl Merge {
         }
         Ok(match self.kind {
             Kind::Merge { clone, .. } => Some((clone, self.theirs)),
-            Kind::Reset => None,
+            Kind::Reset | Kind::Load => None,
         })
     }
 }

@@ -349,7 +349,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The merge or reset that an entry requests, with the name of its target.
+    /// The merge, reset or load that an entry requests, with the name of its target.
     fn plan_merge(
         &mut self,
         at: usize,
@@ -380,6 +380,9 @@ impl Oracle {
                 let target = collection_in(&reset.collection);
                 let theirs = scan(view, &target, moment_in(&reset.moment)).ok()?.0;
                 (target, theirs, Kind::Reset)
+            }
+            Command::BeginLoad(load) => {
+                (collection_in(&load.collection), Records::new(), Kind::Load)
             }
             _ => return None,
         };
@@ -491,6 +494,7 @@ fn own_command(entry: &Entry) -> Option<&Command> {
             Command::CloneCollection(clone) => &clone.target,
             Command::Merge(merge) => return merge.clone.split('/').next() == Some(NAMESPACE),
             Command::Reset(reset) => &reset.collection,
+            Command::BeginLoad(load) => &load.collection,
             _ => return true,
         };
         collection_in(subject).namespace.as_str() == NAMESPACE
