@@ -283,10 +283,14 @@ fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator
     }
     // An attempt may first fail for lack of a leader. That failure ends with the next attempt.
     cluster.wait_for("the alarm", |cluster| {
-        let status = cluster.script("ratoon status").stdout;
-        let mut alarms = status.lines().filter(|line| line.contains("CRITICAL repair_failing"));
-        alarms.any(|line| line.contains("no majority agrees")).then_some(())
+        let status = cluster.status()?;
+        let is_alarm = |condition: &Value| {
+            let message = condition["message"].as_str().unwrap_or_default();
+            condition["code"] == "repair_failing" && message.contains("no majority agrees")
+        };
+        status["conditions"].as_array()?.iter().any(is_alarm).then_some(())
     });
+    assert!(cluster.script("ratoon status").stdout.contains("CRITICAL repair_failing"));
     assert_eq!(cluster.ok(&["status"])["nodes"].as_array().unwrap().len(), 3);
     assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());
     cluster.ok(&["collection", "create", "lab/meanwhile"]);
