@@ -108,8 +108,9 @@ impl Run {
         while world.steps() < 15_000 {
             workloads.step(&mut world).unwrap();
         }
+        // Each second of the watch ends with the first event after it, which is late if all nodes are down.
         let (now_us, length_us) =
-            (world.now_us(), (SETTLE_SECONDS + STALL_SECONDS + 1) * 1_000_000);
+            (world.now_us(), 2 * (SETTLE_SECONDS + STALL_SECONDS) * 1_000_000);
         world.clusters.iter_mut().for_each(|cluster| cluster.freeze_faults(length_us));
         // These two faults are too short to be met by chance.
         let (is_cut, is_unmounted) = (world.random.chance(400), world.random.chance(400));
