@@ -35,6 +35,19 @@ use super::{cuts, rows};
 /// From the staged version to the index that has published it. That of a running merge has no end.
 pub type Window = Range<Index>;
 
+/// The sizes of a staged value, and of the value that it will replace. None: there is no such value.
+pub struct StagedRow {
+    value_bytes: Option<usize>,
+    replaced_bytes: Option<usize>,
+}
+
+impl StagedRow {
+    /// What `unstage` reads for this row.
+    pub fn read_bytes(&self) -> usize {
+        self.value_bytes.unwrap_or(0) + self.replaced_bytes.unwrap_or(0)
+    }
+}
+
 /// The first window whose rows were published at `from` or later.
 pub fn next_window(
     view: &dyn View,
@@ -161,6 +174,25 @@ impl Execution<'_> {
         Ok(None)
     }
 
+    /// None: the key has no staged row.
+    pub fn staged_row(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        key: &Bytes,
+    ) -> Result<Option<StagedRow>, StateError> {
+        let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
+        let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
+        let Some(stored) = self.transaction.get(Family::Records, &row)? else { return Ok(None) };
+        let value_bytes = match rows::decode_record(&stored)? {
+            Record::Tombstone => None,
+            Record::Value { value, .. } => Some(value.len()),
+        };
+        let before = ReadView::of_layer(id, layer, version - 1, BEFORE_EXPIRY);
+        let replaced = Lookup::new(&self.transaction).find(&before, key, |_, value| value.len())?;
+        Ok(Some(StagedRow { value_bytes, replaced_bytes: replaced.map(|old| old.taken) }))
+    }
+
     /// Deletes the staged row of a key. False: it has none.
     pub fn unstage(
         &mut self,
@@ -168,22 +200,15 @@ impl Execution<'_> {
         layer: &mut Layer,
         key: &Bytes,
     ) -> Result<bool, StateError> {
-        let version = staging_of(layer)?.version;
-        let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
-        let Some(stored) = self.transaction.get(Family::Records, &row)? else { return Ok(false) };
-        let staged_bytes = match rows::decode_record(&stored)? {
-            Record::Tombstone => None,
-            Record::Value { value, .. } => Some(value.len()),
-        };
-        let before = ReadView::of_layer(id, layer, version - 1, BEFORE_EXPIRY);
-        let replaced = Lookup::new(&self.transaction).find(&before, key, |_, value| value.len())?;
+        let Some(row) = self.staged_row(id, layer, key)? else { return Ok(false) };
         let staging = staging_of(layer)?;
-        for (value_bytes, sign) in [(staged_bytes, -1), (replaced.map(|old| old.taken), 1)] {
+        for (value_bytes, sign) in [(row.value_bytes, -1), (row.replaced_bytes, 1)] {
             if let Some(value_bytes) = value_bytes {
                 staging.records += sign;
                 staging.bytes += sign * (key.len() + value_bytes) as i64;
             }
         }
+        let version = staging.version;
         self.delete_staged(id, layer, key.clone(), version)?;
         Ok(true)
     }

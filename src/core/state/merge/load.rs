@@ -15,7 +15,7 @@ use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
 use crate::proto::v1::log_entry::Kind;
 use crate::proto::{collection_from, failure_from_proto};
 use crate::types::{
-    Action, Code, CollectionName, Failure, Index, Name, Note, Reply, ShownDuration,
+    Action, Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration,
 };
 
 use super::{ROW_COST_BYTES, describe_merge};
@@ -44,6 +44,10 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let target_layer = self.writable_layer(name)?;
         self.require_load_capacity()?;
+        // Small steps would let a writer cause millions of entries, and keep other writers waiting.
+        let is_owner =
+            self.client.as_ref().is_none_or(|client| client.has(&name.namespace, Right::Own));
+        let step_rows = if is_owner { step_rows } else { 0 };
         let part = MergePart { target_layer, target: Some(name.into()), ..MergePart::default() };
         let entry = self.log_entry(Kind::Import, note);
         let mut load = Merge {

@@ -58,8 +58,9 @@ impl Execution<'_> {
     ) -> Result<u64, RequestError> {
         let id = part.target_layer;
         let mut layer = self.layer(id)?;
-        // Nothing is lost by an import that only adds records, so it retains nothing.
-        let added = layer.staging.map(|staging| staging.records);
+        // Nothing is lost by an import that only adds records, so it retains nothing. Only exact counts
+        // can show that.
+        let added = layer.staging.filter(|_| !layer.counts.inexact).map(|staging| staging.records);
         let only_adds = merge.is_load() && added == Some(part.changed.cast_signed());
         // This entry has not replaced that row yet.
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;

@@ -268,7 +268,9 @@ impl Execution<'_> {
                 None => None,
             };
             let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
-            *budget = budget.minus(ScanBudget { rows: 1, bytes: work_bytes.get() as u64 });
+            let staged = self.staged_row(part.target_layer, layer, &key)?;
+            let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
+            *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
             written.push((key, value.map(|_| work_bytes.get())));
         }
         (part.unseen_index, part.unseen_key) = (self.index(), Bytes::new());
