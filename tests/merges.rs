@@ -90,6 +90,17 @@ fn a_writer_replaces_more_than_a_batch_atomically() {
 }
 
 #[test]
+fn of_two_replacements_of_an_empty_collection_only_one_remains() {
+    let cluster = Cluster::of_one(&[]);
+    // Usually both find the collection empty, and one then waits for the load of the other.
+    let steps = "
+        lines one 1 1 30000 >one; lines two 50001 1 80000 >two; ratoon collection create c
+        write c one --replace & write c two --replace & wait; ratoon scan c --count";
+    let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
+    assert!(printed.contains("\n30000 records"), "{printed}");
+}
+
+#[test]
 fn an_import_into_an_empty_collection_writes_all_of_its_documents_or_none() {
     let cluster = Cluster::of_one(&[]);
     let run = |steps: &str| script(&cluster, &format!("{FUNCTIONS}{steps}"));

@@ -68,8 +68,9 @@ impl DuplicateFinder {
                 }
             }
             // Entries sort by hash, file and line, so equal keys are adjacent, with the first
-            // occurrence first.
-            entries.sort_unstable();
+            // occurrence first. The first word decides nearly all comparisons, and is the cheapest.
+            let word = |entry: &[u8; ENTRY_BYTES]| u64::from_be_bytes(field(entry, 0));
+            entries.sort_unstable_by(|a, b| word(a).cmp(&word(b)).then_with(|| a.cmp(b)));
             for same in entries.chunk_by(|a, b| a[..16] == b[..16]) {
                 for later in &same[1..] {
                     found(line_number(&same[0]), line_number(later));

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use ratoon_api::limits::{BATCH_WRITES_MAX, IMPORT_LOADED_BYTES_MAX, LOAD_IDLE_MS_MAX};
-use ratoon_api::types::{Code, Note};
+use ratoon_api::types::{Code, Failure, Note};
 
 use super::input::{Input, Plan};
 use super::write::{Checked, Counts, Importer};
-use super::write_in_steps;
+use super::{is_empty, write_in_steps};
 use crate::context::Context;
 use crate::failure::CliError;
 use crate::text::Listing;
@@ -25,25 +25,38 @@ pub fn suits_empty_collection(input: &Input, plan: &Plan) -> bool {
         && plan.bytes <= IMPORT_LOADED_BYTES_MAX
 }
 
+/// What a load does with the records that are not in the input.
+#[derive(Clone, Copy)]
+pub enum Others<'a> {
+    Keep,
+    /// Remove those with this prefix.
+    Remove(&'a [u8]),
+    /// The input replaces a collection that was empty. The load fails if it no longer is.
+    Forbid,
+}
+
 /// Like `write_in_steps`, in one load.
 pub async fn write(
     context: &Context,
     importer: &mut Importer,
     checked: Checked,
-    removed: Option<&[u8]>,
+    others: Others<'_>,
     note: Note,
 ) -> Result<(Counts, Listing), CliError> {
     let idle = idle_time(context.global.timeout);
     let beginning =
         async { Ok(importer.client.begin_load(&importer.collection, note, idle).await?) };
     importer.load = Some(importer.unless_interrupted(Box::pin(beginning)).await?);
-    let written = Box::pin(write_in_steps(importer, checked, removed)).await;
+    let sent = Box::pin(send(importer, checked, others)).await;
     let load = importer.load.take().expect("it was just begun");
-    match written {
+    match sent {
         Ok((counts, unread)) => {
             let publishing = async { Ok(load.publish().await?) };
-            importer.unless_interrupted(Box::pin(publishing)).await.map_err(with_hint)?;
-            Ok((Counts { is_atomic: true, is_loaded: true, ..counts }, unread))
+            let published =
+                importer.unless_interrupted(Box::pin(publishing)).await.map_err(with_hint)?;
+            let superseded_records = (counts.written_records() + counts.removed_records)
+                .saturating_sub(published.changed);
+            Ok((Counts { superseded_records, is_atomic: true, is_loaded: true, ..counts }, unread))
         }
         Err(error) => {
             // If this fails, the cluster cancels the load after its idle time.
@@ -52,6 +65,38 @@ pub async fn write(
             Err(with_hint(error))
         }
     }
+}
+
+/// Sends all runs of a load that has begun.
+async fn send(
+    importer: &mut Importer,
+    checked: Checked,
+    others: Others<'_>,
+) -> Result<(Counts, Listing), CliError> {
+    if !importer.compare {
+        // This load may have waited for another one.
+        let describing =
+            async { Ok(importer.client.describe_collection(&importer.collection).await?) };
+        let found = importer.unless_interrupted(Box::pin(describing)).await?;
+        importer.compare = !is_empty(found.collection.as_ref());
+    }
+    let removed = match others {
+        Others::Forbid if importer.compare => {
+            let message = format!("{} was filled while the input was checked", importer.collection);
+            let hint = "run it again to replace these records";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        }
+        Others::Remove(prefix) => Some(prefix),
+        Others::Keep | Others::Forbid => None,
+    };
+    let has_documents = matches!(*checked.input, Input::Documents { .. });
+    let (counts, unread) = write_in_steps(importer, checked, removed).await?;
+    // The files of a tree are independent of each other, but documents are imported as a whole.
+    if has_documents && unread.count > 0 {
+        let message = format!("could not read the whole input:\n{}", unread.text());
+        return Err(CliError::refused("file", message, "run it again when the input can be read"));
+    }
+    Ok((counts, unread))
 }
 
 /// A load survives an outage of the time that `--timeout` gives.

@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 use self::changes::Replaced;
 use self::input::{Input, Plan, Seen, Skip, Wanted};
 use self::lines::KeyPath;
+use self::load::Others;
 use self::sorter::Sorter;
 use self::write::{Checked, Clock, Counts, Importer};
 use super::address::{self, Address};
@@ -156,8 +157,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         with_files: !arguments.values,
         value_bytes_max: settings.value_bytes_max,
     };
-    // An inexact count may be 0 although the collection has records.
-    let is_empty = before.as_ref().is_none_or(|found| !found.inexact && found.records == 0);
+    let is_empty = is_empty(before.as_ref());
     let may_load = is_empty && !arguments.non_atomic;
     let checked = check(context, input, skip, may_load && !context.global.dry_run).await?;
     let is_load = may_load && load::suits_empty_collection(&checked.input, &checked.plan);
@@ -184,7 +184,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     };
     let plan = checked.plan.clone();
     let (mut counts, unread) = if is_load && !context.global.dry_run {
-        load::write(context, &mut importer, checked, None, note.clone()).await?
+        let others = if arguments.replace { Others::Forbid } else { Others::Keep };
+        load::write(context, &mut importer, checked, others, note.clone()).await?
     } else if arguments.replace || context.global.dry_run {
         Box::pin(replace(context, &mut importer, checked, &prefix, &arguments)).await?
     } else {
@@ -320,7 +321,10 @@ async fn replace(
     }
     let removed = removes.then_some(prefix);
     match needs_steps && !arguments.non_atomic {
-        true => load::write(context, importer, checked, removed, arguments.note.note()?).await,
+        true => {
+            let others = removed.map_or(Others::Keep, Others::Remove);
+            load::write(context, importer, checked, others, arguments.note.note()?).await
+        }
         false => write_in_steps(importer, checked, removed).await,
     }
 }
@@ -394,6 +398,11 @@ async fn describe(
             Err(failure.hint("--create creates the namespace and the collection").into())
         }
     }
+}
+
+/// None: it does not exist. An inexact count may be 0 although the collection has records.
+fn is_empty(collection: Option<&v1::Collection>) -> bool {
+    collection.is_none_or(|found| !found.inexact && found.records == 0)
 }
 
 fn is_missing(failure: &Failure) -> bool {
@@ -480,6 +489,7 @@ impl Report<'_> {
             "unchanged_records": counts.unchanged_records,
             "unchanged_bytes": counts.unchanged_bytes,
             "removed_records": counts.removed_records,
+            "superseded_records": counts.superseded_records,
             "skipped_expired_records": counts.expired_records,
             "skipped_too_large_records": plan.too_large.count,
             "skipped_too_large": plan.too_large.names,
@@ -509,6 +519,10 @@ impl Report<'_> {
         }
         if counts.removed_records > 0 {
             text.push_str(&format!("; {} removed", counts.removed_records));
+        }
+        if counts.superseded_records > 0 {
+            let kept = counts.superseded_records;
+            text.push_str(&format!("; {kept} keep what other clients have written meanwhile"));
         }
         self.add_skipped(text)
     }

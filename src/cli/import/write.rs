@@ -50,6 +50,8 @@ pub struct Counts {
     pub removed_records: u64,
     /// Records skipped because they had expired or were about to expire.
     pub expired_records: u64,
+    /// Changes of a load that were left out, because other clients have written their keys meanwhile.
+    pub superseded_records: u64,
     /// Readers see all of the changes or none.
     pub is_atomic: bool,
     /// They were written by a load, which the cluster adds to the log.
@@ -245,7 +247,7 @@ impl Importer {
         if !write || writes.is_empty() {
             return Ok((counts, writes));
         }
-        // The input also replaces what other clients have written since the comparison.
+        // In steps, the input also replaces what other clients have written since the comparison.
         writes.iter_mut().for_each(|write| write.condition = Condition::Always);
         self.write_in_parts(writes).await?;
         Ok((counts, Vec::new()))
