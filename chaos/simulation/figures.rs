@@ -202,6 +202,9 @@ figures! {
     Rare redials "dialled an old address",
     /// Calls in which a node has forwarded several commands.
     Rare forwarded_groups "forwarded groups",
+    /// Writes to a multiplexed stream with the requests of several clients.
+    Rare multiplexed_groups "multiplexed groups",
+    Rare streams_broken "broken streams",
     /// Messages dropped by a full link.
     Rare congestion_drops "dropped by full links",
     /// Clusters that reached seven members.

@@ -148,6 +148,8 @@ pub struct LoadSettings {
     pub think_ms: u64,
     /// Share of clients with a session, permille.
     pub sessions: u64,
+    /// All clients share a multiplexed stream.
+    pub multiplexes: bool,
     /// Share of reads, permille.
     pub reads: u64,
     /// Mean pause between two random commands; 0: none are sent.
@@ -284,6 +286,7 @@ impl Settings {
             // A single node, which has no other clock to compare its own with.
             (settings.members_wanted, settings.members_max) = (1, 1);
         }
+        settings.load.multiplexes = rare.chance(250);
         settings
     }
 
@@ -362,6 +365,7 @@ impl LoadSettings {
             value_bytes_max: r.magnitude(8, 2_000),
             think_ms: r.magnitude(1, 200),
             sessions: *r.pick(&[0, 500, 1000]),
+            multiplexes: false,
             reads: *r.pick(&[100, 300, 600]),
             experiments_ms: if r.chance(750) { r.magnitude(20, 1_000) } else { 0 },
             patience_ms: r.magnitude(200, 8_000),

@@ -161,7 +161,10 @@ impl Cluster {
         let ask = state.doing.as_ref().expect("the client has an operation").ask.clone();
         let patience = self.settings.load.patience_ms * 1000;
         self.push(patience, Event::Client(client, ClientEvent::Impatient(attempt)));
-        self.ask(caller, attempt, node, ask);
+        match self.settings.load.multiplexes {
+            true => self.multiplex(client, attempt, ask),
+            false => self.ask(caller, attempt, node, ask),
+        }
     }
 
     /// Sends an external request to a node.

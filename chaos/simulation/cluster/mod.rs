@@ -27,6 +27,7 @@ mod runtime;
 mod snapshots;
 mod staging;
 mod stop;
+mod stream;
 mod succession;
 mod tasks;
 mod workers;
@@ -102,6 +103,8 @@ enum Event {
     Link(u64, LinkEvent),
     /// The next step of a client.
     Client(usize, ClientEvent),
+    /// The multiplexed stream takes the requests that wait.
+    StreamWritable,
     /// The next step of the operator.
     Operator,
     /// The next random command.
@@ -139,6 +142,7 @@ pub struct Cluster {
     /// See `Settings::builds_together`.
     builds_end_us: u64,
     clients: Vec<Client>,
+    streams: stream::Streams,
     operator: Operator,
     /// Random commands without an answer: time of the request, and the request.
     experiments: BTreeMap<u64, (u64, Bytes)>,
@@ -177,6 +181,7 @@ impl Cluster {
             .collect();
         Cluster {
             network: Network::new(settings.network.clone()),
+            streams: stream::Streams::default(),
             operator: Operator::default(),
             experiments: BTreeMap::new(),
             figures: Figures::default(),
@@ -263,6 +268,10 @@ impl Cluster {
             }
             Event::Link(name, event) => self.link_event(name, event),
             Event::Client(client, event) => self.client_event(client, event),
+            Event::StreamWritable => {
+                self.write_to_stream();
+                Ok(())
+            }
             Event::Rot => self.rot(),
             Event::Operator => self.operate(),
             Event::Experiment => self.experiment(),
