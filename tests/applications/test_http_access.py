@@ -100,6 +100,14 @@ def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, grant):
             assert (db.namespace.encode() in answer.body) == bool(LISTED_FOR[name] & PERMITS[grant]), name
 
 
+def test_the_owner_of_a_namespace_and_its_clone_can_merge_them(ratoon_cluster, db, items):
+    clone = db.clone(unique("clone"))
+    clone["items"]["k"] = 1
+    _, owner = new_client(ratoon_cluster, f"{db.namespace}=own", f"{clone.namespace}=own")
+    owner.ok(f"POST /v1/merge/{clone.namespace}")
+    assert items["k"] == 1
+
+
 @pytest.mark.parametrize("end", ["none", "forged", "revoked", "expired", "disabled", "dropped"])
 def test_no_route_and_no_open_watch_accepts_a_token_that_has_ended(ratoon_cluster, db, items, end):
     name, caller = new_client(ratoon_cluster, "admin")

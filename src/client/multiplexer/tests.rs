@@ -102,6 +102,17 @@ async fn a_write_on_a_broken_stream_is_repeated_in_its_session_and_may_have_run(
 }
 
 #[tokio::test]
+async fn the_timeout_includes_the_wait_for_a_place_on_a_full_stream() {
+    let (client, _opened) = busy_client().await;
+    let endpoint = client.endpoints.choose().unwrap();
+    let _all =
+        endpoint.multiplexer.in_progress.try_acquire_many(IN_PROGRESS_MAX as u32 - 1).unwrap();
+    let waiting = get(&client.with_timeout(Duration::from_millis(100)), "a");
+    let ended = tokio::time::timeout(Duration::from_secs(30), waiting).await;
+    assert!(ended.expect("it waits for ever").unwrap().is_err());
+}
+
+#[tokio::test]
 async fn a_large_write_is_a_call_of_its_own() {
     let (client, opened) = busy_client().await;
     client.put(&users(), "k", vec![0; MULTIPLEXED_BYTES_MAX]).await.unwrap();
