@@ -253,7 +253,8 @@ impl Core {
         self.keep_time();
         // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
         // leader cannot date an entry before it knows the clock of the state.
-        if self.cx.has_time() && !self.writes.is_busy() {
+        let is_held = self.proposals.pace(&self.cx) || self.writes.is_busy();
+        if self.cx.has_time() && !is_held {
             self.propose_parked();
         }
         loop {

@@ -24,6 +24,7 @@ mod log_view;
 mod log_writes;
 mod membership;
 mod message_validation;
+mod pacing;
 mod proposals;
 mod reads;
 mod ready;

@@ -4,13 +4,14 @@
 //! Each gets exactly one answer: its result, a refusal, or "outcome unknown".
 //!
 //! Commands that wait together travel together: to the leader in one call, and to each follower in one
-//! append. Each is still an entry of its own, and succeeds or fails alone. No command waits for others.
+//! append. Each is still an entry of its own, and succeeds or fails alone.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::context::{Context, check_size, outcome_unknown, unavailable};
+use super::pacing::Pacing;
 use super::{Answer, AppliedReply, ClientRequest, Output, RequestId};
 use crate::limits::{
     APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, PROPOSALS_WAITING_MAX,
@@ -33,6 +34,9 @@ pub(super) struct Proposals {
     parked: Vec<Parked>,
     /// Bytes of forwarded and parked requests. They are kept even if their clients disconnect.
     waiting_bytes: usize,
+    pacing: Pacing,
+    /// The last index of the group whose commit is being timed, and when it was proposed.
+    timed: Option<(Index, u64)>,
 }
 
 struct Proposed {
@@ -107,6 +111,18 @@ impl Proposals {
         self.propose_group(cx, group);
     }
 
+    /// Whether the parked commands wait for the commit of earlier entries, to become a larger group. Call
+    /// it after every input, because it times these commits.
+    pub fn pace(&mut self, cx: &Context) -> bool {
+        let now_ms = cx.now.monotonic_ms;
+        if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
+            self.pacing.note_round(begun_ms, now_ms);
+        }
+        let uncommitted = cx.raw.raft.raft_log.last_index().saturating_sub(cx.committed());
+        self.waiting_bytes < APPEND_BYTES_MAX as usize
+            && self.pacing.holds(now_ms, self.parked.len(), uncommitted as usize)
+    }
+
     fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
         if self.proposed.len() + group.commands.len() >= PROPOSALS_WAITING_MAX {
             return Err(Failure::new(Code::Overloaded, "too many commands are in progress"));
@@ -120,6 +136,7 @@ impl Proposals {
         }
         match cx.propose_all(&group.commands) {
             Ok(indexes) => {
+                self.timed.get_or_insert((*indexes.end(), cx.now.monotonic_ms));
                 for (request_id, index) in group.request_ids.into_iter().zip(indexes) {
                     self.await_applied(cx, request_id, index);
                 }

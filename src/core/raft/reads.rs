@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use raft::ReadState;
 
 use super::context::{Context, unavailable};
+use super::pacing::Pacing;
 use super::{Output, RequestId};
 use crate::limits::READS_WAITING_MAX;
 use crate::types::{Code, Failure, Index};
@@ -34,6 +35,7 @@ pub(super) struct Reads {
     caught_up_ms: Option<u64>,
     /// The next value of `caught_up_ms`, which holds once this index is applied.
     catching_up: Option<(Index, u64)>,
+    pacing: Pacing,
 }
 
 struct Read {
@@ -84,6 +86,10 @@ impl Reads {
         if (self.queued.is_empty() && !is_probe_due) || self.issued.len() >= BATCHES_MAX {
             return;
         }
+        let under_way = self.issued.iter().map(|batch| batch.reads.len()).sum();
+        if self.pacing.holds(now_ms, self.queued.len(), under_way) {
+            return;
+        }
         self.next_probe_ms = now_ms + PROBE_MS;
         let reads = std::mem::take(&mut self.queued);
         let probe_ends_ms = if reads.is_empty() { cx.refusal_deadline_ms() } else { 0 };
@@ -109,6 +115,7 @@ impl Reads {
         for state in states {
             let is_confirmed = |batch: &mut Batch| batch.attempts.contains(&state.request_ctx);
             for batch in self.issued.extract_if(.., is_confirmed) {
+                self.pacing.note_round(batch.begun_ms, cx.now.monotonic_ms);
                 self.catching_up.get_or_insert((state.index, batch.begun_ms));
                 self.confirmed.entry(state.index).or_default().extend(batch.reads);
             }

@@ -4,7 +4,8 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::{ELECTION_TICKS, Tester, boot, entry, message};
 use crate::limits::{
-    FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX, REQUESTS_WAITING_BYTES_MAX,
+    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX,
+    REQUESTS_WAITING_BYTES_MAX,
 };
 use crate::raft::{Answer, ClientRequest, Core, HardState, Input, LogWrite, Output, RequestId};
 use crate::storage::LogStorage as _;
@@ -235,6 +236,22 @@ fn commands_that_fill_several_appends_are_sent_without_waiting_for_answers() {
     node.peers.clear();
     node.together([400, 400, 400, 400, 2_000, 1].map(|kib| command(kib * KIB)));
     assert_eq!(node.take_appends(), [2, 2, 1, 1]);
+}
+
+#[test]
+fn a_small_group_waits_for_the_commit_of_a_larger_one() {
+    let mut node = Tester::leader();
+    node.request(command(10));
+    node.outputs.clear();
+    node.peers.clear();
+    node.together(vec![command(10); 3]);
+    node.together(vec![command(10); 2]);
+    assert_eq!(node.take_appends(), [3]);
+    node.request(command(10));
+    node.request(command(10));
+    assert_eq!(node.take_appends(), [3]);
+    node.request(command(APPEND_BYTES_MAX as usize));
+    assert_eq!(node.take_appends(), [1, 1]);
 }
 
 #[test]
