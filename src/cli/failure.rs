@@ -85,9 +85,8 @@ impl CliError {
     }
 
     /// For `map_err`: `attempted` names the path and its purpose, for example "could not read the
-    /// value from FILE".
-    pub fn file(attempted: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        let attempted = attempted.into();
+    /// value from FILE". With `format_args!`, this costs nothing unless there is an error.
+    pub fn file(attempted: impl std::fmt::Display) -> impl FnOnce(io::Error) -> Self {
         move |cause| {
             let hint = match (cause.kind(), std::env::current_dir()) {
                 (io::ErrorKind::NotFound, Ok(directory)) => {

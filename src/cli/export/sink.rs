@@ -141,9 +141,9 @@ impl Sink {
                 }
             }
             Sink::File(file, path, format) => {
-                let failed = CliError::file(format!("could not write {}", path.display()));
-                let line = line(record, *format)?;
-                file.write_all(&line).map_err(failed).map(|()| true)
+                file.write_all(&line(record, *format)?)
+                    .map_err(CliError::file(format_args!("could not write {}", path.display())))?;
+                Ok(true)
             }
             Sink::Stream(stream, format) => {
                 let line = line(record, *format)?;

@@ -121,7 +121,7 @@ impl<'a> Documents<'a> {
             Reader::Elements(elements) => elements.next_element(),
             Reader::Rows(rows) => rows.next_row(),
         };
-        let line = line.map_err(CliError::file(format!("could not read {}", self.source)))?;
+        let line = line.map_err(CliError::file(format_args!("could not read {}", self.source)))?;
         let line = match line {
             Some(Line::Broken(problem)) => {
                 let line = self.position(0).line;
