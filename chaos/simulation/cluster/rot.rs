@@ -19,6 +19,7 @@ use ratoon_core::storage::{Generations, StateStorage, Storage};
 use ratoon_core::types::{Command, Committed, Index, NodeId, Payload};
 
 use super::boot::FOUNDER;
+use super::faults::Fault;
 use super::machine::{Disk, Machine};
 use super::{Ask, Cluster, Event, Reference};
 
@@ -154,6 +155,10 @@ impl Cluster {
         if plan == Plan::Both {
             (settings.log_bytes_soft, settings.log_bytes_hard) = (1 << 40, 1 << 40);
             (settings.faults.maintenance_ms, settings.faults.absence_ms) = (0, 0);
+            // The first fault of each kind is already planned.
+            self.queue.retain(|_, event| {
+                !matches!(event, Event::Fault(Fault::Maintenance | Fault::Absence))
+            });
         }
         self.push(1_000, Event::Rot);
         Ok(())
