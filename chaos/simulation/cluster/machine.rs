@@ -161,6 +161,8 @@ pub enum CallFor {
 pub enum MachineEvent {
     Tick,
     Wake,
+    /// The time of `Core::timeout_ms` has come, unless the core has changed it.
+    Timeout(u64),
     Step(Worker),
     Task(Task),
     BuildSnapshot,

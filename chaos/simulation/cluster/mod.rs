@@ -283,6 +283,7 @@ impl Cluster {
         match event {
             MachineEvent::Tick => self.tick(node),
             MachineEvent::Wake => self.wake(node),
+            MachineEvent::Timeout(due_ms) => self.time_out(node, due_ms),
             MachineEvent::Step(worker) => self.step_worker(node, worker),
             MachineEvent::Task(task) => self.finish_task(node, &task),
             MachineEvent::Helped(request) => self.helped(node, request),

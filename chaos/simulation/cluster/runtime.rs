@@ -37,7 +37,15 @@ impl Cluster {
         self.run_core(node, false)
     }
 
+    pub(super) fn time_out(&mut self, node: NodeId, due_ms: u64) -> Result<()> {
+        match self.machine_mut(node).alive().core.timeout_ms() == Some(due_ms) {
+            true => self.run_core(node, false),
+            false => Ok(()),
+        }
+    }
+
     fn run_core(&mut self, node: NodeId, tick: bool) -> Result<()> {
+        let scheduled_ms = self.machine_mut(node).alive().core.timeout_ms();
         let at_once = match self.random.chance(500) {
             true => 1 + self.random.below(3) as usize,
             false => INPUTS_PER_CYCLE_MAX,
@@ -65,6 +73,12 @@ impl Cluster {
         if more {
             let delay = self.random.interval(self.settings.disk.wake_us);
             self.push_machine(node, delay, MachineEvent::Wake);
+        }
+        let timeout_ms = self.machine_mut(node).alive().core.timeout_ms();
+        if let Some(due_ms) = timeout_ms.filter(|_| timeout_ms != scheduled_ms) {
+            // The server's timer rounds up to the next millisecond.
+            let delay_us = (due_ms + 1 - now.monotonic_ms) * 1000;
+            self.push_machine(node, delay_us, MachineEvent::Timeout(due_ms));
         }
         self.dispatch_outputs(node)
     }

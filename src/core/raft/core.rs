@@ -13,6 +13,7 @@ use slog::Logger;
 
 use super::applying::Applying;
 use super::clock::StateClock;
+use super::commit_notice::CommitNotice;
 use super::compaction::{Compaction, Needed};
 use super::config::{check_boot, raft_config, raft_error};
 use super::context::{Context, unavailable};
@@ -51,6 +52,7 @@ pub struct Core {
     pub(super) progress: SnapshotProgress,
     pub(super) build: SnapshotBuild,
     install: Install,
+    notice: CommitNotice,
     pub(super) status: RaftStatus,
 }
 
@@ -91,6 +93,7 @@ impl Core {
             progress: SnapshotProgress::default(),
             build: SnapshotBuild::default(),
             install: Install::default(),
+            notice: CommitNotice::default(),
             status: RaftStatus {
                 role: Role::Enrolled,
                 term: 0,
@@ -117,7 +120,7 @@ impl Core {
         self.cx.now = now;
         // Parked proposals soon become entries. The messages with these entries also contain the
         // commit index, so raft-rs need not send it separately.
-        self.cx.raw.skip_bcast_commit(self.proposals.has_parked());
+        self.cx.raw.skip_bcast_commit(self.proposals.has_parked() || self.notice.is_deferred());
         unless_the_log_fails(|| self.route(input))
     }
 
@@ -126,6 +129,12 @@ impl Core {
     pub fn advance(&mut self, now: Now) -> Result<(), Halt> {
         self.cx.now = now;
         unless_the_log_fails(|| self.run())
+    }
+
+    /// When `advance` must be called even without an input, by the monotonic clock. None: not before the
+    /// next tick.
+    pub fn timeout_ms(&self) -> Option<u64> {
+        self.notice.due_ms().filter(|_| self.cx.leads() && self.install.is_idle())
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {
@@ -251,11 +260,15 @@ impl Core {
         }
         self.draw_election_timeout();
         self.keep_time();
+        self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
         // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
         // leader cannot date an entry before it knows the clock of the state.
         let is_held = self.proposals.pace(&self.cx) || self.writes.is_busy();
         if self.cx.has_time() && !is_held {
             self.propose_parked();
+        }
+        if self.notice.take_due(self.cx.now.monotonic_ms) && self.cx.leads() {
+            self.cx.raw.raft.bcast_append();
         }
         loop {
             self.reads.issue(&mut self.cx);
@@ -386,7 +399,9 @@ impl Core {
     /// Proposes all commands that have arrived since the last write to the log began.
     fn propose_parked(&mut self) {
         let mut commands = Vec::new();
-        for Parked { request_id, request, forwarded, .. } in self.proposals.take_parked() {
+        let parked = self.proposals.take_parked();
+        let has_forwarded = parked.iter().any(|request| request.forwarded);
+        for Parked { request_id, request, forwarded, .. } in parked {
             match self.refuse_or_forward(request_id, request, forwarded) {
                 None => {}
                 Some(ClientRequest::Propose(command)) => commands.push((request_id, command)),
@@ -399,7 +414,11 @@ impl Core {
                 Some(other) => self.execute(request_id, other, forwarded),
             }
         }
+        let last_index = self.cx.raw.raft.raft_log.last_index();
         self.proposals.propose(&mut self.cx, commands);
+        if self.cx.raw.raft.raft_log.last_index() > last_index {
+            self.notice.note_proposal(self.cx.now.monotonic_ms, has_forwarded);
+        }
     }
 
     pub(super) fn retry_parked(&mut self) {

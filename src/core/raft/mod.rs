@@ -9,6 +9,7 @@
 
 mod applying;
 mod clock;
+mod commit_notice;
 mod compaction;
 mod config;
 mod context;

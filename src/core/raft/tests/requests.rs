@@ -276,3 +276,24 @@ fn only_small_commands_share_a_call_to_the_leader() {
     });
     assert_eq!(calls.collect::<Vec<_>>(), [2, 1, 1, 1, FORWARDED_COMMANDS_MAX, 1]);
 }
+
+#[test]
+fn a_series_of_writes_sends_its_commit_index_alone_only_after_the_last() {
+    let mut node = Tester::leader();
+    node.request(command(10));
+    node.outputs.clear();
+    let before = node.core.commit_index();
+    // The number of entries and the commit index of each append.
+    let appends = |node: &mut Tester| -> Vec<_> {
+        let sent = node.take_sent(MessageType::MsgAppend).into_iter();
+        let sent = sent.filter(|append| append.to == 2);
+        sent.map(|append| (append.entries.len(), append.commit)).collect()
+    };
+    node.request(command(10));
+    node.request(command(10));
+    assert_eq!(appends(&mut node), [(1, before), (1, before + 1)]);
+    node.now.monotonic_ms = node.core.timeout_ms().unwrap();
+    node.core.advance(node.now).unwrap();
+    node.outputs.extend(std::iter::from_fn(|| node.core.poll_output()));
+    assert_eq!((appends(&mut node), node.core.timeout_ms()), (vec![(0, before + 2)], None));
+}
