@@ -20,7 +20,6 @@ use ratoon_core::proto::internal::v1::{
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::calls::{self, Call, Forwarding};
-use ratoon_core::replica::shutting_down;
 use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 
 /// Time limit for a peer's status.
@@ -95,20 +94,16 @@ pub(super) async fn ask_core(
     request: ClientRequest,
     forwarded: bool,
 ) -> Result<Answer, Failure> {
-    let ((request_id, outcome), began) = (shared.pending.add(), Instant::now());
+    let began = Instant::now();
     let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
-    if !shared.inbox.put(Input::Client { request_id, request, forwarded }).await {
-        return Err(shutting_down());
-    }
-    match outcome.await {
-        Ok(Outcome::Answer(result)) => {
+    match shared.submit(|request_id| Input::Client { request_id, request, forwarded }).await? {
+        Outcome::Answer(result) => {
             if is_write {
                 measure_write(shared, &result, began);
             }
             result.map_err(|failure| shared.channels.explain(failure))
         }
-        Ok(Outcome::ReadReady) => unreachable!("a request is not answered like a read"),
-        Err(_) => Err(shutting_down()),
+        Outcome::ReadReady => unreachable!("a request is not answered like a read"),
     }
 }
 

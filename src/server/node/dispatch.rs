@@ -20,6 +20,9 @@ use super::pending::Outcome;
 use super::shared::{Published, Shared};
 use crate::meters::Milestone;
 
+/// From this many outcomes on, a task beside their requests delivers them. That wakes its thread once.
+const DELIVERED_TOGETHER_MIN: usize = 10;
+
 /// The server's runtime, as the raft thread uses it.
 pub(super) struct ServerRuntime {
     shared: Arc<Shared>,
@@ -27,11 +30,22 @@ pub(super) struct ServerRuntime {
     apply: Sender<ApplyJob>,
     /// The core's status has changed since it was published.
     is_changed: bool,
+    /// Those of the running cycle.
+    outcomes: Vec<(RequestId, Outcome)>,
 }
 
 impl ServerRuntime {
     pub fn new(shared: Arc<Shared>, log: Sender<LogJob>, apply: Sender<ApplyJob>) -> Self {
-        ServerRuntime { shared, log, apply, is_changed: false }
+        ServerRuntime { shared, log, apply, is_changed: false, outcomes: Vec::new() }
+    }
+
+    /// Completes the requests that this cycle has answered.
+    pub fn deliver_outcomes(&mut self) {
+        if self.outcomes.len() < DELIVERED_TOGETHER_MIN {
+            return self.shared.pending.finish(self.outcomes.drain(..));
+        }
+        let (shared, outcomes) = (self.shared.clone(), std::mem::take(&mut self.outcomes));
+        self.shared.runtime.spawn(async move { shared.pending.finish(outcomes) });
     }
 
     /// Publishes the core's status if it or the applied index has changed, or if `always`.
@@ -112,7 +126,7 @@ impl Runtime for ServerRuntime {
     }
 
     fn forward(&mut self, forwarding: Forwarding) -> Result<(), Infallible> {
-        self.shared.runtime.spawn(calls::forward(self.shared.clone(), forwarding));
+        tokio::spawn(calls::forward(self.shared.clone(), forwarding));
         Ok(())
     }
 
@@ -121,12 +135,12 @@ impl Runtime for ServerRuntime {
         request_id: RequestId,
         result: Result<Answer, Failure>,
     ) -> Result<(), Infallible> {
-        self.shared.pending.finish(request_id, Outcome::Answer(result));
+        self.outcomes.push((request_id, Outcome::Answer(result)));
         Ok(())
     }
 
     fn serve_read(&mut self, request_id: RequestId, _index: Index) -> Result<(), Infallible> {
-        self.shared.pending.finish(request_id, Outcome::ReadReady);
+        self.outcomes.push((request_id, Outcome::ReadReady));
         Ok(())
     }
 

@@ -125,17 +125,13 @@ impl Handle {
     }
 
     async fn await_read_index(&self) -> Result<(), Failure> {
-        let ((request_id, outcome), began) = (self.shared.pending.add(), Instant::now());
-        if !self.shared.inbox.put(Input::Read { request_id }).await {
-            return Err(shutting_down());
-        }
-        let outcome = outcome.await;
+        let began = Instant::now();
+        let outcome = self.shared.submit(|request_id| Input::Read { request_id }).await?;
         self.shared.timeline.note_wait(Stage::ReadIndex, began);
         match outcome {
-            Ok(Outcome::ReadReady) => Ok(()),
-            Ok(Outcome::Answer(Err(failure))) => Err(self.shared.channels.explain(failure)),
-            Ok(Outcome::Answer(Ok(_))) => unreachable!("a read is not answered like a request"),
-            Err(_) => Err(shutting_down()),
+            Outcome::ReadReady => Ok(()),
+            Outcome::Answer(Err(failure)) => Err(self.shared.channels.explain(failure)),
+            Outcome::Answer(Ok(_)) => unreachable!("a read is not answered like a request"),
         }
     }
 

@@ -18,7 +18,7 @@ use ratoon_core::types::NodeId;
 /// Concurrent calls from peers.
 const CALLS_MAX: usize = 4096;
 
-/// Runs until the peer transport closes.
+/// Runs on the raft thread until the peer transport closes. Calls are answered on other threads.
 pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound>) {
     let calls = Arc::new(Semaphore::new(CALLS_MAX));
     while let Some(next) = inbound.recv().await {
@@ -44,8 +44,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                     shared.peers.learn_address(from, address);
                 }
                 let Ok(permit) = calls.clone().acquire_owned().await else { return };
-                let shared = shared.clone();
-                tokio::spawn(async move {
+                let (runtime, shared) = (&shared.runtime, shared.clone());
+                runtime.spawn(async move {
                     let _permit = permit;
                     let mut respond = respond;
                     let answer = tokio::select! {

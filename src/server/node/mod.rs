@@ -45,7 +45,7 @@ pub use peers::{CallError, Class, Inbound, Peers};
 pub use process::LOST_LOG_LINES;
 pub use ratoon_core::replica::StateView;
 pub use remote::{ClientRemote, announce};
-pub use runtimes::spawn;
+pub use runtimes::{ChannelRuntimes, spawn};
 pub use snapshots::Options as SnapshotOptions;
 pub use start::{
     Node, NodeError, Options, RaftOptions, create_first, create_joiner, make_first, read_state,

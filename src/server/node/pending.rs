@@ -36,12 +36,19 @@ impl PendingRequests {
         self.next.load(Ordering::Relaxed)
     }
 
-    /// Completes a request.
-    pub fn finish(&self, request_id: RequestId, outcome: Outcome) {
-        if let Some(sender) = self.lock().remove(&request_id)
-            && sender.send(outcome).is_err()
-        {
-            // The client disconnected; the outcome stands.
+    /// Whether more than one request waits.
+    pub fn are_several(&self) -> bool {
+        self.lock().len() > 1
+    }
+
+    /// Completes requests.
+    pub fn finish(&self, outcomes: impl IntoIterator<Item = (RequestId, Outcome)>) {
+        for (request_id, outcome) in outcomes {
+            // A thread that wakes up must not find the lock taken.
+            let sender = self.lock().remove(&request_id);
+            if sender.is_some_and(|sender| sender.send(outcome).is_err()) {
+                // The client disconnected; the outcome stands.
+            }
         }
     }
 

@@ -1,16 +1,20 @@
-//! The thread that owns the core: takes queued inputs, advances the core once, and dispatches its
+//! The task that owns the core: takes queued inputs, advances the core once, and dispatches its
 //! outputs.
+//!
+//! It shares the *raft thread* with the raft endpoint, including its handshakes and forwarded commands. So
+//! a message goes from the socket to the core and back without waking another thread.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::ServerRuntime;
-use super::inbox::{Clock, Item};
+use super::inbox::{Clock, InboxReceiver, Item};
 use super::storage::NodeStorage;
 use crate::snapshot_store::DiskSnapshotStore;
 use ratoon_core::raft::{Core, Halt, Input};
 use ratoon_core::replica::Dispatcher;
-use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 
 pub(super) struct RaftThread {
     pub core: Core,
@@ -22,23 +26,28 @@ pub(super) struct RaftThread {
 
 impl RaftThread {
     /// Runs until it is told to stop, or until the node must halt.
-    pub fn run(mut self, inbox: &Receiver<Item>) -> Result<(), Halt> {
+    pub async fn run(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
         let mut next_tick = Instant::now() + self.tick;
+        let (mut timer, mut cycle) = (pin!(sleep_until(next_tick)), Vec::new());
         self.dispatch_all();
         loop {
-            let mut stop = false;
-            let wait = next_tick.saturating_duration_since(Instant::now());
-            let mut first = match inbox.recv_timeout(wait) {
-                Ok(item) => Some(item),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            };
-            let now = self.clock.now();
-            for _ in 0..INPUTS_PER_CYCLE_MAX {
-                match first.take().or_else(|| inbox.try_recv().ok()) {
-                    Some(Item::Input(input, _permit)) => self.core.handle(now, input)?,
-                    Some(Item::Stop) => stop = true,
-                    None => break,
+            let deadline = self.timeout().map_or(next_tick, |timeout| timeout.min(next_tick));
+            if timer.deadline() != deadline {
+                timer.as_mut().reset(deadline);
+            }
+            tokio::select! {
+                biased;
+                () = inbox.ready() => {}
+                () = &mut timer => {}
+            }
+            let (now, mut stop) = (self.clock.now(), false);
+            inbox.take(&mut cycle);
+            for item in cycle.drain(..) {
+                match item {
+                    Item::External(input) | Item::Completion(input) => {
+                        self.core.handle(now, input)?
+                    }
+                    Item::Stop => stop = true,
                 }
             }
             let is_tick = Instant::now() >= next_tick;
@@ -51,10 +60,16 @@ impl RaftThread {
             self.core.advance(now)?;
             self.dispatch_all();
             self.runtime.publish(&self.core, is_tick);
+            self.runtime.deliver_outcomes();
             if stop {
                 return Ok(());
             }
         }
+    }
+
+    fn timeout(&self) -> Option<Instant> {
+        let left_ms = self.core.timeout_ms()?.saturating_sub(self.clock.now().monotonic_ms);
+        Some(Instant::now() + Duration::from_millis(left_ms))
     }
 
     fn dispatch_all(&mut self) {

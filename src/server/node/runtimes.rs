@@ -1,4 +1,4 @@
-//! The threads of work that blocks, which must not be those of raft messages or the API.
+//! The runtimes beside that of the API: one for each channel between nodes, and two for work that blocks.
 
 use std::sync::LazyLock;
 
@@ -25,6 +25,28 @@ pub(super) static LOW: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     build(builder.worker_threads(2).thread_name("background").on_thread_start(lower))
 });
+
+/// The runtimes of one run of a node.
+pub struct ChannelRuntimes {
+    /// One thread for the raft core and the raft endpoint.
+    pub(super) raft: Runtime,
+    pub(super) bulk: Runtime,
+}
+
+impl ChannelRuntimes {
+    pub fn start() -> ChannelRuntimes {
+        ChannelRuntimes {
+            raft: build(Builder::new_multi_thread().worker_threads(1).thread_name("raft")),
+            bulk: build(Builder::new_multi_thread().worker_threads(2).thread_name("bulk")),
+        }
+    }
+
+    /// Ends the tasks of a node that has stopped or failed. It does not wait for reads or writes of chunks.
+    pub fn stop(self) {
+        self.raft.shutdown_background();
+        self.bulk.shutdown_background();
+    }
+}
 
 fn build(builder: &mut Builder) -> Runtime {
     builder.enable_all().build().expect("the node could start its other threads")

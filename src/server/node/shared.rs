@@ -9,7 +9,7 @@ use super::channels::Channels;
 use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
 use super::peers::Peers;
-use super::pending::PendingRequests;
+use super::pending::{Outcome, PendingRequests};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
@@ -19,8 +19,8 @@ use crate::net::{ApiCertificate, Identity, ServedCertificate};
 use crate::storage::{self, StateDb};
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
-use ratoon_core::raft::{Core, RaftStatus};
-use ratoon_core::replica::{AddressBook, CommitClock, Live, Task};
+use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
+use ratoon_core::replica::{AddressBook, CommitClock, Live, Task, shutting_down};
 use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
 
 pub(super) use ratoon_core::replica::not_ready;
@@ -113,6 +113,19 @@ impl Shared {
     /// Fails if a peer was removed. Its connections are closed, but its messages may still be queued.
     pub fn refuse_removed(&self, peer: NodeId) -> Result<(), Failure> {
         self.keyring.borrow().refuse_removed(peer)
+    }
+
+    /// Passes a request to the core, and waits for its outcome.
+    pub async fn submit(&self, input: impl FnOnce(RequestId) -> Input) -> Result<Outcome, Failure> {
+        let (request_id, outcome) = self.pending.add();
+        let is_queued = match self.pending.are_several() {
+            true => self.inbox.put_with_others(input(request_id)).await,
+            false => self.inbox.put(input(request_id)).await,
+        };
+        if !is_queued {
+            return Err(shutting_down());
+        }
+        outcome.await.map_err(|_| shutting_down())
     }
 
     /// Runs a task for the core and reports its result. Blocks.

@@ -18,10 +18,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::digests::Digests;
 use super::dispatch::ServerRuntime;
 use super::handle::Handle;
-use super::inbox::{Clock, Inbox};
+use super::inbox::{Clock, Inbox, InboxReceiver};
 use super::peers::{Inbound, Peers};
 use super::pending::PendingRequests;
 use super::raft_thread::RaftThread;
+use super::runtimes::ChannelRuntimes;
 use super::shared::{Published, Shared};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
@@ -258,30 +259,29 @@ pub fn create_joiner(
 pub struct Node {
     handle: Handle,
     failures: mpsc::UnboundedReceiver<NodeError>,
+    raft: Option<tokio::task::JoinHandle<()>>,
     threads: Vec<(&'static str, JoinHandle<()>)>,
     stop: CancellationToken,
 }
 
 impl Node {
-    /// Starts the node in `options.data`. `bulk_runtime` drives the bulk endpoint, the calling
-    /// runtime everything else.
+    /// Starts the node in `options.data`. The calling runtime drives all that `runtimes` do not.
     pub async fn start(
         options: Options,
         data: Arc<DataDir>,
         identity: Identity,
-        bulk_runtime: &tokio::runtime::Handle,
+        runtimes: &ChannelRuntimes,
         logger: Logger,
     ) -> Result<Node, NodeError> {
         let disk = open_disk(&options, data, &logger)?;
         let (live, storage) = (disk.opened.live.clone(), disk.storage.clone());
         let keyring = watch::Sender::new(own_keyring(&live.register(), &identity)?);
-        let bind =
-            |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
-        let raft_endpoint = bind(Channel::Raft, options.listen_raft)?;
-        let bulk_endpoint = {
-            let _inside = bulk_runtime.enter();
-            bind(Channel::Bulk, options.listen_bulk)?
+        let bind = |channel, at, runtime: &tokio::runtime::Runtime| {
+            let _inside = runtime.enter();
+            Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger)
         };
+        let raft_endpoint = bind(Channel::Raft, options.listen_raft, &runtimes.raft)?;
+        let bulk_endpoint = bind(Channel::Bulk, options.listen_bulk, &runtimes.bulk)?;
         let (failures, failures_receiver) = mpsc::unbounded_channel();
         let (inbox, inbox_receiver) = Inbox::new();
         let (inbound_sender, inbound_receiver) = mpsc::channel::<Inbound>(INBOUND_MAX);
@@ -292,9 +292,12 @@ impl Node {
             "api" => &own.api);
         let addresses = Arc::new(AddressBook::new(identity.node(), own.clone(), known));
         let options = Options { addresses: own, ..options };
-        let peers = Peers::start(raft_endpoint, logger.clone(), inbound_sender);
+        let peers = {
+            let _inside = runtimes.raft.enter();
+            Peers::start(raft_endpoint, logger.clone(), inbound_sender)
+        };
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
-        let inside = bulk_runtime.enter();
+        let inside = runtimes.bulk.enter();
         let rate = options.snapshots.bytes_per_second;
         let bulk = Transport::new(identity.node(), bulk_endpoint, addresses.clone(), rate);
         let (snapshots, offer) =
@@ -337,14 +340,14 @@ impl Node {
             runtime: tokio::runtime::Handle::current(),
         });
         let mut node = Node::without_threads(&shared, failures_receiver);
-        node.start_threads(&shared, disk, core, inbox_receiver, clock)?;
-        node.start_tasks(&shared, inbound_receiver, bulk_runtime);
+        node.start_threads(&shared, disk, core, inbox_receiver, runtimes)?;
+        node.start_tasks(&shared, inbound_receiver, runtimes);
         Ok(node)
     }
 
     fn without_threads(shared: &Arc<Shared>, failures: mpsc::UnboundedReceiver<NodeError>) -> Node {
         let (handle, stop) = (Handle { shared: shared.clone() }, CancellationToken::new());
-        Node { handle, failures, threads: Vec::new(), stop }
+        Node { handle, failures, raft: None, threads: Vec::new(), stop }
     }
 
     /// Handle for the API and HTTP servers.
@@ -364,10 +367,12 @@ impl Node {
         self.stop.cancel();
         shared.databases.stop_waiting();
         shared.inbox.stop();
+        // Raft, log and apply end in this order, because each one sends jobs to those after it.
+        if let Some(raft) = self.raft.take() {
+            raft.await.map_err(|error| NodeError::Thread("raft", error.to_string()))?;
+        }
         let threads = std::mem::take(&mut self.threads);
         let joined = tokio::task::spawn_blocking(move || {
-            // The threads are joined in the order raft, log, apply, because each one sends jobs to
-            // those after it.
             for (name, thread) in threads {
                 if thread.join().is_err() {
                     return Err(NodeError::Thread(name, "it panicked".into()));
@@ -402,8 +407,8 @@ impl Node {
         shared: &Arc<Shared>,
         disk: Disk,
         core: Core,
-        inbox: std::sync::mpsc::Receiver<super::inbox::Item>,
-        clock: Clock,
+        inbox: InboxReceiver,
+        runtimes: &ChannelRuntimes,
     ) -> Result<(), NodeError> {
         let (log_jobs, log_receiver) = channel();
         let (apply_jobs, apply_receiver) = channel();
@@ -412,16 +417,10 @@ impl Node {
             core,
             dispatcher: Dispatcher::new(shared.snapshots.replica.clone(), shared.addresses.clone()),
             runtime: ServerRuntime::new(shared.clone(), log_jobs, apply_jobs.clone()),
-            clock,
+            clock: shared.clock,
             tick,
         };
-        self.spawn("raft", shared, move |shared| {
-            let ended = raft.run(&inbox);
-            if let Err(halt @ Halt::LogLost { .. }) = &ended {
-                remember_loss(shared, halt);
-            }
-            ended.map_err(NodeError::from)
-        })?;
+        self.raft = Some(runtimes.raft.spawn(run_raft(shared.clone(), raft, inbox)));
         let mut writer = LogWriter::new(shared.storage.log.clone());
         self.spawn("log", shared, move |shared| {
             worker::run(&log_receiver, |jobs| {
@@ -471,7 +470,7 @@ impl Node {
         &self,
         shared: &Arc<Shared>,
         inbound: mpsc::Receiver<Inbound>,
-        bulk_runtime: &tokio::runtime::Handle,
+        runtimes: &ChannelRuntimes,
     ) {
         let stop = self.stop.clone();
         let until_stopped = |task: futures::future::BoxFuture<'static, ()>| {
@@ -483,7 +482,8 @@ impl Node {
                 }
             });
         };
-        until_stopped(Box::pin(inbound::run(shared.clone(), inbound)));
+        let receiving = inbound::run(shared.clone(), inbound);
+        runtimes.raft.spawn(stop.clone().run_until_cancelled_owned(receiving));
         until_stopped(Box::pin(disk::measure(shared.clone())));
         until_stopped(Box::pin(super::snapshots::run(shared.clone())));
         until_stopped(Box::pin(watch_membership(shared.clone())));
@@ -491,7 +491,7 @@ impl Node {
         until_stopped(Box::pin(administrators::register(shared.clone())));
         let serving =
             shared.bulk.clone().serve(shared.snapshots.sender.clone(), Arc::new(self.handle()));
-        let serving = AbortOnDropHandle::new(bulk_runtime.spawn(serving));
+        let serving = AbortOnDropHandle::new(runtimes.bulk.spawn(serving));
         // It ends only together with the node.
         until_stopped(Box::pin(async { drop(serving.await) }));
         until_stopped(Box::pin(channels::watch(shared.clone())));
@@ -502,6 +502,14 @@ impl Node {
         // It ends only together with the node.
         until_stopped(Box::pin(jobs.map(drop)));
     }
+}
+
+async fn run_raft(shared: Arc<Shared>, raft: RaftThread, inbox: InboxReceiver) {
+    let Err(halt) = raft.run(inbox).await else { return };
+    if matches!(halt, Halt::LogLost { .. }) {
+        remember_loss(&shared, &halt);
+    }
+    shared.fail(halt);
 }
 
 /// One step of the log writer, and its measurement.

@@ -34,7 +34,8 @@ use crate::net::{
     encryption_key, probe_ca,
 };
 use crate::node::{
-    Handle, Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first, create_joiner,
+    ChannelRuntimes, Handle, Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first,
+    create_joiner,
 };
 use crate::storage::{self, DataDir};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -336,21 +337,13 @@ pub async fn start(
              hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)";
             "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
     }
-    let bulk_runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .thread_name("bulk")
-        .enable_all()
-        .build()
-        .map_err(|e| Failure::new(Code::Internal, format!("the bulk runtime: {e}")))?;
     let options = Options { peers, ..node_options(&config, &data)? };
-    let node = Node::start(options, data, identity, bulk_runtime.handle(), logger.clone()).await;
-    let result = match node {
+    let runtimes = ChannelRuntimes::start();
+    let result = match Node::start(options, data, identity, &runtimes, logger.clone()).await {
         Ok(node) => serve(node, &config, &logger, shutdown).await,
         Err(error) => Err(of_node(error)),
     };
-    // The node's tasks have ended. There is no need to wait for chunk reads or writes still in
-    // progress.
-    bulk_runtime.shutdown_background();
+    runtimes.stop();
     result
 }
 
