@@ -8,6 +8,7 @@
 //! which takes all requests for `STREAM_LIFE`, and ends once they are answered.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
@@ -214,6 +215,22 @@ impl Drop for Multiplexer {
     }
 }
 
+impl Stream {
+    /// The next request for the transport. None: the stream is closed, and all are sent.
+    async fn next_unsent(&self) -> Option<MultiplexRequest> {
+        loop {
+            if let Some((id, body)) = self.0.lock().unsent.pop_first() {
+                return Some(MultiplexRequest { id, request: Some(body) });
+            }
+            if !poll_fn(|context| self.0.lock().poll_unsent(context)).await {
+                return None;
+            }
+            // The runtime runs a woken task next, so the transport would send each request alone.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
 impl StreamState {
     fn push(&mut self, body: Body) -> (u64, oneshot::Receiver<Reply>) {
         let (sender, reply) = oneshot::channel();
@@ -235,16 +252,13 @@ impl StreamState {
         }
     }
 
-    /// The next request for the transport. None: the stream is closed, and all are sent.
-    fn poll_unsent(&mut self, context: &Context<'_>) -> Poll<Option<MultiplexRequest>> {
-        match self.unsent.pop_first() {
-            Some((id, body)) => Poll::Ready(Some(MultiplexRequest { id, request: Some(body) })),
-            None if self.is_closed => Poll::Ready(None),
-            None => {
-                self.transport = Some(context.waker().clone());
-                Poll::Pending
-            }
+    /// Waits for an unsent request. False: there will be none.
+    fn poll_unsent(&mut self, context: &Context<'_>) -> Poll<bool> {
+        if self.unsent.is_empty() && !self.is_closed {
+            self.transport = Some(context.waker().clone());
+            return Poll::Pending;
         }
+        Poll::Ready(!self.unsent.is_empty())
     }
 
     /// Closes the stream, and ends all its requests.
@@ -280,8 +294,9 @@ impl Running {
 
     async fn exchange(&self, channel: Channel) {
         let (stream, state) = (self.0.clone(), &self.0.0);
-        let requests =
-            futures::stream::poll_fn(move |context| stream.0.lock().poll_unsent(context));
+        let requests = futures::stream::unfold(stream, |stream| async move {
+            stream.next_unsent().await.map(|request| (request, stream))
+        });
         let (mut headers, mut responses, _) = match multiplexer(channel).multiplex(requests).await {
             Ok(accepted) => accepted.into_parts(),
             Err(status) if is_refusal(&status) => return state.lock().end(|| Reply::Refused),

@@ -109,7 +109,8 @@ async fn the_timeout_includes_the_wait_for_a_place_on_a_full_stream() {
         endpoint.multiplexer.in_progress.try_acquire_many(IN_PROGRESS_MAX as u32 - 1).unwrap();
     let waiting = get(&client.with_timeout(Duration::from_millis(100)), "a");
     let ended = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-    assert!(ended.expect("it waits for ever").unwrap().is_err());
+    let failure = ended.expect("it waits for ever").unwrap().unwrap_err();
+    assert!(failure.message.contains("did not answer within"), "{failure}");
 }
 
 #[tokio::test]
@@ -140,14 +141,9 @@ fn a_request_that_is_given_up_before_the_transport_takes_it_is_never_sent() {
     };
     let (given_up, kept) = (ticket(), ticket());
     drop(given_up);
-    let next = || {
-        stream
-            .0
-            .lock()
-            .poll_unsent(&Context::from_waker(Waker::noop()))
-            .map(|sent| sent.unwrap().id)
-    };
-    assert_eq!([next(), next()], [Poll::Ready(kept.id), Poll::Pending]);
+    let next =
+        || futures::FutureExt::now_or_never(stream.next_unsent()).map(|sent| sent.unwrap().id);
+    assert_eq!([next(), next()], [Some(kept.id), None]);
     drop(kept);
     assert!(stream.0.lock().waiting.is_empty());
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::budget::Deadlines;
+use super::coalescing::Coalescer;
 use super::methods::Access;
 use super::middleware::Middleware;
 use super::shares::{Resource, Units};
@@ -185,9 +186,11 @@ impl Listener {
             ),
             None => (limits::ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW_BYTES, ANONYMOUS_WINDOW_BYTES),
         };
-        let (middleware, info) = (self.middleware.clone(), info.clone());
-        let service = service_fn(move |request| {
-            middleware.clone().answer(info.clone(), request).map(Ok::<_, Infallible>)
+        let coalescer = Coalescer::default();
+        let service = service_fn(|request| {
+            // The HTTP library and the runtime move this large future several times.
+            let answering = Box::pin(self.middleware.clone().answer(info.clone(), request));
+            coalescer.count(answering).map(Ok::<_, Infallible>)
         });
         let connection = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -201,7 +204,7 @@ impl Listener {
             .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         // An error of the connection concerns only the peer, which sees it, too.
-        if drain.run_until_cancelled(connection.as_mut()).await.is_none() {
+        if drain.run_until_cancelled(coalescer.drive(connection.as_mut())).await.is_none() {
             connection.as_mut().graceful_shutdown();
             let _ended = connection.await;
         }

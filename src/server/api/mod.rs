@@ -5,6 +5,7 @@
 
 mod authorization;
 mod budget;
+mod coalescing;
 mod codec;
 mod endpoints;
 mod health;
