@@ -199,7 +199,7 @@ pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFa
     let mut descriptors: Vec<_> = Family::ALL
         .iter()
         .map(|family| {
-            let mut settings = state_family(options, shared);
+            let mut settings = state_family(options, shared, Filter::of(*family));
             if *family == Family::Records {
                 settings.set_prefix_extractor(all_but_version());
             }
@@ -208,9 +208,29 @@ pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFa
         .collect();
     descriptors.push(ColumnFamilyDescriptor::new(
         DEFAULT_COLUMN_FAMILY_NAME,
-        state_family(options, shared),
+        state_family(options, shared, Filter::None),
     ));
     descriptors
+}
+
+/// What the bloom filters of table files contain. Every flush and compaction builds them anew.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Filter {
+    /// For rows that are read by ranges, where a filter does not help.
+    None,
+    Keys,
+    /// See `all_but_version`.
+    Prefixes,
+}
+
+impl Filter {
+    fn of(family: Family) -> Filter {
+        match family {
+            Family::Meta => Filter::Keys,
+            Family::Records => Filter::Prefixes,
+            Family::Ranges | Family::Changes | Family::Times => Filter::None,
+        }
+    }
 }
 
 /// A file is compacted when half of the entries in a window of this length are deletions. This
@@ -229,13 +249,13 @@ fn all_but_version() -> SliceTransform {
     )
 }
 
-fn state_family(options: &Options, shared: &Shared) -> rocksdb::Options {
+fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::Options {
     let mut family = rocksdb::Options::default();
     // The shared write buffer manager triggers flushes before this size is reached, so that one
     // family may use most of the budget.
     family.set_write_buffer_size(options.memtable_bytes.max(MIB));
     family.set_max_write_buffer_number(4);
-    family.set_block_based_table_factory(&tables(shared, true));
+    family.set_block_based_table_factory(&tables(shared, filter));
     // Compact a file with many deletions as soon as it is written, down to the last level. The
     // level sizes alone would never trigger that in a state that does not grow.
     family.add_compact_on_deletion_collector_factory(
@@ -276,7 +296,7 @@ pub(super) fn raft_database(
     // once the memtable with its entries is flushed.
     database.set_write_buffer_size(options.raft_memtable_bytes.clamp(MIB, RAFT_MEMTABLE_BYTES_MAX));
     database.set_max_write_buffer_number(4);
-    database.set_block_based_table_factory(&tables(shared, false));
+    database.set_block_based_table_factory(&tables(shared, Filter::None));
     database.set_target_file_size_base(64 * MIB as u64);
     database.set_level_compaction_dynamic_level_bytes(true);
     database.set_compression_type(DBCompressionType::None);
@@ -310,7 +330,7 @@ fn common(options: &Options, create: bool) -> Result<rocksdb::Options, StorageEr
     Ok(database)
 }
 
-fn tables(shared: &Shared, filters: bool) -> BlockBasedOptions {
+fn tables(shared: &Shared, filter: Filter) -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(&shared.inner.block_cache);
     tables.set_block_size(16 * KIB);
@@ -322,10 +342,10 @@ fn tables(shared: &Shared, filters: bool) -> BlockBasedOptions {
     tables.set_cache_index_and_filter_blocks(true);
     tables.set_cache_index_and_filter_blocks_with_high_priority(true);
     tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    if filters {
+    if filter != Filter::None {
         tables.set_bloom_filter(10.0, false);
         tables.set_partition_filters(true);
-        tables.set_whole_key_filtering(true);
+        tables.set_whole_key_filtering(filter == Filter::Keys);
     }
     tables
 }
