@@ -18,6 +18,7 @@ mod reserve;
 mod rocksdb_error;
 mod salvage;
 pub mod set_aside;
+mod shared_view;
 mod state_db;
 mod state_view;
 mod wal_check;

@@ -22,6 +22,7 @@ use rocksdb::{
 
 use super::owned_snapshot::HoldsDatabase;
 use super::rocksdb_error::table_number;
+use super::shared_view::SharedView;
 use super::state_view::{LatestView, Purpose, SnapshotView};
 use super::{Options, Shared, durable_file, options, rocksdb_error};
 use ratoon_core::fault::{self, Point};
@@ -57,6 +58,9 @@ pub struct MemoryUse {
 #[derive(Clone)]
 pub struct StateDb {
     inner: Arc<Inner>,
+    /// The views own `inner`, so they cannot be a part of it.
+    serving: Arc<SharedView<SnapshotView>>,
+    cached: Arc<SharedView<SnapshotView>>,
 }
 
 pub(super) struct Inner {
@@ -188,6 +192,8 @@ impl StateDb {
                 misread,
                 damaged_files,
             }),
+            serving: Arc::default(),
+            cached: Arc::default(),
         }
     }
 
@@ -264,7 +270,16 @@ impl StateDb {
 
     /// A view whose reads never wait for the disk: what is not in memory is an error.
     pub fn cached_view(&self) -> Arc<dyn View> {
-        Arc::new(SnapshotView::new(self.inner.clone(), Purpose::Cached))
+        self.share(&self.cached, Purpose::Cached)
+    }
+
+    fn share(&self, shared: &SharedView<SnapshotView>, purpose: Purpose) -> Arc<dyn View> {
+        let create = || SnapshotView::new(self.inner.clone(), purpose);
+        match self.inner.check() {
+            Ok(()) => shared.at(self.inner.database.latest_sequence_number(), create),
+            // All its reads return the error, whereas the shared view may remember rows.
+            Err(_) => Arc::new(create()),
+        }
     }
 
     /// Creates a checkpoint of the state in the new directory `directory`, with hard links. It
@@ -340,8 +355,8 @@ impl StateDb {
         &self.inner.database
     }
 
-    /// Flushes and stops all background work. Other clones and views return errors from now on;
-    /// files are closed when the last of them is dropped.
+    /// Flushes and stops all background work. Other clones and views return errors from now on, except
+    /// for rows that a view has already read. Files are closed when the last of them is dropped.
     pub fn close(self) -> Result<(), KvError> {
         let flushed = self.flush();
         self.discard();
@@ -364,7 +379,7 @@ impl StateDb {
 impl StateStorage for StateDb {
     /// A point-in-time view for serving reads.
     fn view(&self) -> Arc<dyn View> {
-        Arc::new(SnapshotView::new(self.inner.clone(), Purpose::Serving))
+        self.share(&self.serving, Purpose::Serving)
     }
 
     /// A view for full scans, which do not fill the block cache.
@@ -390,6 +405,8 @@ impl StateStorage for StateDb {
         self.pass(Point::StateBatchBegun, attempted)?;
         let database = &self.inner.database;
         self.inner.write(attempted, || database.write_opt(self.writes_of(batch), &options))?;
+        self.serving.release();
+        self.cached.release();
         fault::point(Point::StateBatchWritten);
         Ok(())
     }
