@@ -120,7 +120,7 @@ codes! {
     ReadOnly = "read_only", Never;
     /// A mirror is further behind than a read or its source permits.
     MirrorBehind = "mirror_behind", Later;
-    /// A large merge or its rollback is writing to the collection.
+    /// A large merge, a reset, a load, or the rollback of one is writing to the collection.
     CollectionBusy = "collection_busy", Later;
     /// A clone and its source have changed the same record. Nothing was merged.
     MergeConflict = "merge_conflict", Never;
