@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use futures::future::BoxFuture;
-use ratoon_core::types::Failure;
+use ratoon_core::types::{Code, Failure};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -34,10 +34,21 @@ pub struct ChannelRuntimes {
 }
 
 impl ChannelRuntimes {
-    pub fn start() -> ChannelRuntimes {
-        ChannelRuntimes {
-            raft: build(Builder::new_multi_thread().worker_threads(1).thread_name("raft")),
-            bulk: build(Builder::new_multi_thread().worker_threads(2).thread_name("bulk")),
+    pub fn start() -> Result<ChannelRuntimes, Failure> {
+        let start = |name: &str, threads| {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(threads).thread_name(name).enable_all();
+            let failed = |error| Failure::new(Code::Internal, format!("runtime {name}: {error}"));
+            builder.build().map_err(failed)
+        };
+        let raft = start("raft", 1)?;
+        match start("bulk", 2) {
+            Ok(bulk) => Ok(ChannelRuntimes { raft, bulk }),
+            Err(failure) => {
+                // Dropping a runtime within another one would panic.
+                raft.shutdown_background();
+                Err(failure)
+            }
         }
     }
 

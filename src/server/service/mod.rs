@@ -338,7 +338,7 @@ pub async fn start(
             "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
     }
     let options = Options { peers, ..node_options(&config, &data)? };
-    let runtimes = ChannelRuntimes::start();
+    let runtimes = ChannelRuntimes::start()?;
     let result = match Node::start(options, data, identity, &runtimes, logger.clone()).await {
         Ok(node) => serve(node, &config, &logger, shutdown).await,
         Err(error) => Err(of_node(error)),
