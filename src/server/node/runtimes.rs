@@ -59,6 +59,12 @@ impl ChannelRuntimes {
     }
 }
 
+/// The sockets and tasks that `start` creates belong to `runtime`.
+pub(super) fn within<T>(runtime: &Runtime, start: impl FnOnce() -> T) -> T {
+    let _inside = runtime.enter();
+    start()
+}
+
 fn build(builder: &mut Builder) -> Runtime {
     builder.enable_all().build().expect("the node could start its other threads")
 }

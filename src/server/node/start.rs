@@ -22,7 +22,7 @@ use super::inbox::{Clock, Inbox, InboxReceiver};
 use super::peers::{Inbound, Peers};
 use super::pending::PendingRequests;
 use super::raft_thread::RaftThread;
-use super::runtimes::ChannelRuntimes;
+use super::runtimes::{ChannelRuntimes, within};
 use super::shared::{Published, Shared};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
@@ -276,12 +276,10 @@ impl Node {
         let disk = open_disk(&options, data, &logger)?;
         let (live, storage) = (disk.opened.live.clone(), disk.storage.clone());
         let keyring = watch::Sender::new(own_keyring(&live.register(), &identity)?);
-        let bind = |channel, at, runtime: &tokio::runtime::Runtime| {
-            let _inside = runtime.enter();
-            Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger)
-        };
-        let raft_endpoint = bind(Channel::Raft, options.listen_raft, &runtimes.raft)?;
-        let bulk_endpoint = bind(Channel::Bulk, options.listen_bulk, &runtimes.bulk)?;
+        let bind =
+            |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
+        let raft_endpoint = within(&runtimes.raft, || bind(Channel::Raft, options.listen_raft))?;
+        let bulk_endpoint = within(&runtimes.bulk, || bind(Channel::Bulk, options.listen_bulk))?;
         let (failures, failures_receiver) = mpsc::unbounded_channel();
         let (inbox, inbox_receiver) = Inbox::new();
         let (inbound_sender, inbound_receiver) = mpsc::channel::<Inbound>(INBOUND_MAX);
@@ -292,10 +290,8 @@ impl Node {
             "api" => &own.api);
         let addresses = Arc::new(AddressBook::new(identity.node(), own.clone(), known));
         let options = Options { addresses: own, ..options };
-        let peers = {
-            let _inside = runtimes.raft.enter();
-            Peers::start(raft_endpoint, logger.clone(), inbound_sender)
-        };
+        let start_peers = || Peers::start(raft_endpoint, logger.clone(), inbound_sender);
+        let peers = within(&runtimes.raft, start_peers);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
         let inside = runtimes.bulk.enter();
         let rate = options.snapshots.bytes_per_second;
