@@ -166,8 +166,7 @@ fn check_describe(view: &dyn View, model: &Reference, name: &CollectionName) -> 
     );
     // The counts of a clone are also inexact if its source had expiring records, or if garbage
     // collection was running on the source. The model does not track this.
-    // A step that continues within a key cannot tell whether an expiring version was the counted one.
-    let is_excused = info.inexact && (collection.origin.is_some() || era.has_split_expiring_key);
+    let is_excused = info.inexact && collection.origin.is_some();
     ensure!(is_excused || info.inexact == era.uncounted, "wrong flag for inexact counts: {info:?}");
     let records = model.now(collection_id).all();
     let bytes = records.iter().map(|it| it.record.key.len() + it.record.value.len());

@@ -169,9 +169,6 @@ impl Reference {
         let Some(era) = self.era_of(purge.layer) else { return reply(false) };
         let ends = purge.to.is_empty() && (!everything || era.changes.is_empty());
         era.pass = (!ends).then(|| Pass { next: purge.to.clone(), everything });
-        let versions = era.keys.get(&purge.to).filter(|_| purge.to_above > 0);
-        let mut values = versions.into_iter().flatten().flat_map(|version| &version.value);
-        era.has_split_expiring_key |= values.any(|value| value.expires.is_some());
         if ends && everything {
             era.removed = true;
             for collection in self.collections.values_mut() {

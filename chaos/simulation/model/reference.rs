@@ -67,8 +67,6 @@ pub struct Era {
     pub removed: bool,
     /// The number of its records is unknown.
     pub uncounted: bool,
-    /// A step of garbage collection has ended among the versions of a key that has an expiring one.
-    pub has_split_expiring_key: bool,
     /// It is being materialized.
     pub copying: bool,
     /// The next key to copy; None: everything is copied.
@@ -218,7 +216,6 @@ impl Era {
             pass: None,
             removed: false,
             uncounted: false,
-            has_split_expiring_key: false,
             copying: false,
             copied_to: Some(Bytes::new()),
             materialized: false,
