@@ -131,9 +131,9 @@ conditions! {
     /// A destination has no backup yet, or its last one is too old or unproved.
     BackupLate = "backup_late", Warning, after 0 s,
         "`ratoon backup list` shows the progress; check the rate limit and the store";
-    /// A mirror or a fetch does not reach its source.
+    /// A mirror or a fetch does not reach its source, or a push or a restore has stopped.
     MirrorDisconnected = "mirror_disconnected", Warning, after 30 s,
-        "check the network and `ratoon remote list`; it continues by itself";
+        "check the network and `ratoon remote list`; a mirror or a fetch continues by itself, but run a push or a restore again";
     /// The source or this cluster refuses the work of a mirror or a fetch.
     MirrorFailing = "mirror_failing", Warning, after 0 s,
         "`ratoon mirror list` shows what to do; it continues by itself once the cause is gone";

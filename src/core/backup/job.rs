@@ -368,7 +368,7 @@ impl Session {
         let result = match due {
             Due::Round(request) => self.round(destination, &mut writer, backup, request).await,
             _ if self.is_current(&destination.host, &writer) => {
-                self.stay_current(destination).await
+                self.stay_current(destination, &writer).await
             }
             _ => self.round(destination, &mut writer, backup, Request::None).await,
         };
@@ -409,9 +409,14 @@ impl Session {
     }
 
     /// Reports that the backup of an idle cluster lacks nothing, before the status would call it late.
-    async fn stay_current(&mut self, destination: &Destination) -> Result<JobStep, BackupError> {
+    async fn stay_current(
+        &mut self,
+        destination: &Destination,
+        writer: &Writer,
+    ) -> Result<JobStep, BackupError> {
         let now = destination.host.now();
         if now.monotonic_ms >= self.progress.current_ms + BACKUP_LATE_MS / 2 {
+            writer.require_witness().await?;
             self.note_current(now);
             self.report(destination).await?;
         }

@@ -95,7 +95,8 @@ impl Restore {
                 self.wanted.index,
                 self.lost_objects().join(" or ")
             );
-            let hint = "use a later point, another copy of the backup, or `ratoon recover`";
+            let hint = "if the backup was pruned meanwhile, run it again; otherwise use a later point, \
+                        another copy of the backup, or `ratoon recover`";
             return Err(Failure::new(Code::Corrupt, message).hint(hint));
         };
         self.point = point.clone();

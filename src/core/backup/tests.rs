@@ -116,6 +116,18 @@ fn a_schedule_follows_the_writes_and_an_idle_cluster_adds_no_points() {
 }
 
 #[test]
+fn an_idle_cluster_notices_that_its_store_is_gone_and_that_it_is_back() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.schedule(1_000, HOUR_MS);
+    cluster.machine.pass(30_000);
+    let (before, objects) = (cluster.progress(), std::mem::take(&mut *cluster.volume().content()));
+    assert!(cluster.until(|| cluster.progress().failure.is_some()) <= 60_000);
+    assert_eq!(cluster.progress().current_ms, before.current_ms);
+    *cluster.volume().content() = objects;
+    cluster.until(|| cluster.progress().failure.is_none());
+}
+
+#[test]
 fn a_volume_that_was_away_spoils_no_later_backup() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.edit("a=1");

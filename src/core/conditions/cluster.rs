@@ -116,6 +116,11 @@ fn link(link: &v1::Link) -> Option<Finding> {
             Code::MirrorEmpty,
             format!("has no content of its source yet, and is disconnected: {failure}"),
         ),
+        // Without a remote, this cluster calls nobody.
+        LinkState::Disconnected if link.remote.is_empty() && !link.is_mirror => {
+            let rest = "is disconnected: its push or restore has stopped, and it refuses writes";
+            found(Code::MirrorDisconnected, rest.to_owned()).aged(lag_ms)
+        }
         LinkState::Disconnected => {
             found(Code::MirrorDisconnected, format!("is disconnected: {failure}")).aged(lag_ms)
         }

@@ -250,7 +250,7 @@ impl<J: Job> Supervised<J> {
         self.backoff.reset();
         if !std::mem::take(&mut self.logged_ms).is_empty() {
             let (job, subject) = self.key.0.describe();
-            info!(self.host.logger(), "a job works again"; "job" => job, "subject" => subject);
+            info!(self.host.logger(), "a failed job has recovered or ended"; "job" => job, "subject" => subject);
         }
         match step {
             JobStep::Worked { pause_ms } | JobStep::Idle { pause_ms } => pause_ms,

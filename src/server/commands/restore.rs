@@ -172,19 +172,18 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
         Ok(())
     };
     let verified = with_state(context, &source, false, check).await;
-    let is_damaged = verified.as_ref().is_err_and(|error| error.code == Code::Corrupt.as_str());
+    let has_failed = |code: Code| verified.as_ref().is_err_and(|error| error.code == code.as_str());
     // With a wrong key, not even a manifest can be read.
     let read_manifest = async || {
         let reader = BackupReader::open(&source.url, &read_key(&source.key_file)?, &drop)?;
         Ok::<_, CliError>(reader.manifest().await?)
     };
-    if is_damaged
-        && read_manifest().await.is_ok()
-        && tell_cluster(context, &source.url, BackupAction::Heal).await
-    {
-        context
-            .output
-            .note("the cluster now reads the backup, and heals it; verify it again later");
+    let is_damaged = has_failed(Code::Corrupt) && read_manifest().await.is_ok();
+    let is_gone = has_failed(Code::BackupNotFound) && source.at.is_none();
+    if (is_damaged || is_gone) && tell_cluster(context, &source.url, BackupAction::Heal).await {
+        context.output.note(
+            "the cluster now reads the backup, and heals it if it can; verify it again later",
+        );
     }
     let BackupPoint { index, unix_ms, .. } = verified?.point;
     if source.at.is_none() {

@@ -38,6 +38,18 @@ impl Encrypted {
         })
     }
 
+    /// Waits a second at a time, so that a new limit also applies to the objects that are waiting.
+    async fn wait_for_rate(&self, mut bytes: u64) {
+        let _turn = self.turn.lock().await;
+        while bytes > 0
+            && let rate @ 1.. = self.traffic.rate.load(Ordering::Relaxed)
+        {
+            let admitted = bytes.min(rate);
+            tokio::time::sleep(Duration::from_millis(admitted * 1000 / rate)).await;
+            bytes -= admitted;
+        }
+    }
+
     fn key(&self, name: &str) -> RandomizedNonceKey {
         let derived = blake3::derive_key(CONTEXT, &[&self.key, name.as_bytes()].concat());
         RandomizedNonceKey::new(&AES_256_GCM, &derived).expect("the key has 32 bytes")
@@ -69,14 +81,10 @@ impl Objects for Encrypted {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, mode: PutMode) -> Result<(), Failure> {
         let sealed = seal(&self.key(name), pieces)
             .ok_or_else(|| Failure::new(Code::Internal, "an object cannot be encrypted"))?;
-        let BackupTraffic { rate, written_bytes } = &*self.traffic;
         let bytes = sealed.iter().map(Bytes::len).sum::<usize>() as u64;
-        if let Some(ms) = (bytes * 1000).checked_div(rate.load(Ordering::Relaxed)) {
-            let _turn = self.turn.lock().await;
-            tokio::time::sleep(Duration::from_millis(ms)).await;
-        }
+        self.wait_for_rate(bytes).await;
         self.store.put(name, sealed, mode).await?;
-        written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.traffic.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
@@ -104,5 +112,24 @@ impl Objects for Encrypted {
 
     async fn delete(&self, name: &str) -> Result<(), Failure> {
         self.store.delete(name).await
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lifted_rate_limit_releases_an_object_that_would_wait_for_days() {
+        let traffic = Arc::new(BackupTraffic::default());
+        let store = Encrypted::open("file:///unused", &[0; 32], traffic.clone()).unwrap();
+        traffic.rate.store(1, Ordering::Relaxed);
+        let mut waiting = Box::pin(store.wait_for_rate(1_000_000));
+        assert!((&mut waiting).now_or_never().is_none());
+        traffic.rate.store(0, Ordering::Relaxed);
+        tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn reserved(scope: &Scope, link: &Link) -> Failure {
     let what = match link.phase() {
         phase if phase.is_mirror() => "a mirror",
         Phase::Fenced(_) => "fenced in favour of a mirror",
-        _ => "the target of an unfinished fetch or push",
+        _ => "the target of an unfinished fetch, push or restore",
     };
     Failure::new(Code::ReadOnly, format!("{scope} is {what}"))
         .hint("`ratoon mirror list` shows it, and `ratoon mirror drop` ends it")
