@@ -15,7 +15,8 @@ use crate::limits::{KIB, MIB, PULL_RECORD_BYTES_MAX};
 const MEMORY_FACTOR: usize = 16;
 
 pub fn encode<T: Encode>(version: u8, value: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(64);
+    // Most rows fit, so that their buffer need not grow.
+    let mut bytes = Vec::with_capacity(128);
     bytes.push(version);
     bincode::encode_into_std_write(value, &mut bytes, config::standard())
         .expect("plain data always encodes, and writing to memory does not fail");

@@ -48,12 +48,12 @@ rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 14;
+    Counters = "counters row", 16;
     Namespace = "namespace row", 2;
     Quota = "quota row", 1;
     CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
-    Layer = "layer row", 7;
+    Layer = "layer row", 8;
     Retention = "retention row", 2;
     Tag = "tag row", 3;
     MergeBase = "merge base row", 1;
@@ -69,7 +69,7 @@ rows! {
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
     Record<'_> = "record row", 2;
-    Change = "change row", 1;
+    ChangeGroup<'_> = "change row", 2;
     RangeEnd = "range row", 1;
     Cut = "cut row", 1;
     CollectionEvent = "event row", 2;
@@ -428,6 +428,8 @@ pub struct Pass {
     pub next_above: u64,
     /// The layer is dead: everything is removed.
     pub everything: bool,
+    /// A step has run while the layer had staged rows.
+    pub met_staging: bool,
     /// Earliest expiry of what it has kept.
     pub next_expiry: Option<RunningTime>,
     /// Superseded versions kept so far because they are above the GC horizon.
@@ -685,7 +687,15 @@ pub struct RangeEnd {
     pub key: Option<Vec<u8>>,
 }
 
-/// What a write did; layer, index and user key are the key.
+/// Equal changes of one version; layer, index and the last user key are the key. See `state/change_log.rs`.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct ChangeGroup<'a> {
+    pub change: Change,
+    /// Sorted.
+    pub earlier_keys: Vec<&'a [u8]>,
+}
+
+/// What a write did.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub enum Change {
     /// Stored a value.

@@ -73,7 +73,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "0e01020506070809010203010161090102000304010506",
+        "1001020506070809010203010161090102000304010506",
         &mut Vec::new(),
     );
     let quota =
@@ -217,6 +217,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 next_key: b"k".to_vec(),
                 next_above: 30,
                 everything: true,
+                met_staging: true,
                 next_expiry: None,
                 deferred: 4,
                 retained: 5,
@@ -238,7 +239,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 published_counts: None,
             }),
         },
-        "070c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e01000405010001610101620708090102030401000400000000000105010601",
+        "080c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e0101000405010001610101620708090102030401000400000000000105010601",
         &mut Vec::new(),
     );
 }
@@ -322,8 +323,12 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         "020101060d0000",
         &mut Vec::new(),
     );
-    golden(&Change::Put, "0100", &mut Vec::new());
-    golden(&Change::Delete, "0101", &mut Vec::new());
+    golden(&ChangeGroup { change: Change::Put, earlier_keys: vec![] }, "020000", &mut Vec::new());
+    golden(
+        &ChangeGroup { change: Change::Delete, earlier_keys: vec![b"a"] },
+        "0201010161",
+        &mut Vec::new(),
+    );
 }
 
 #[test]

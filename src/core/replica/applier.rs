@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
 use crate::kv::{Batch, View};
-use crate::limits::MIB;
+use crate::limits::KIB;
 use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
 use crate::state::State;
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
@@ -34,7 +34,7 @@ pub struct ApplyOutput<S> {
 
 #[derive(Clone, Copy, Debug)]
 pub struct ApplierOptions {
-    /// Write a batch once it has this many bytes.
+    /// Write a batch once it has this many bytes. A small one is still in the processor's cache then.
     pub batch_bytes: usize,
     /// Compute a content digest at each multiple of this index, in addition to requested ones; 0:
     /// only requested ones.
@@ -43,7 +43,7 @@ pub struct ApplierOptions {
 
 impl Default for ApplierOptions {
     fn default() -> Self {
-        ApplierOptions { batch_bytes: 4 * MIB, digest_every: 0 }
+        ApplierOptions { batch_bytes: 256 * KIB, digest_every: 0 }
     }
 }
 

@@ -28,11 +28,11 @@ use crate::proto::internal::v1::AdvanceLayer;
 use crate::types::{Code, CollectionName, Failure, Index, LayerId};
 
 use super::apply::Execution;
+use super::change_log::{Changed, changes_from};
 use super::error::StateError;
 use super::key::Key;
 use super::read::merge_iterator::ScanBudget;
 use super::rows;
-use super::write::change_bytes;
 
 /// The last cut or thaw of a layer at or before an index. `first_cut` is 0 if there has been none.
 fn last_cut(
@@ -126,7 +126,11 @@ pub fn require_thawed(name: &CollectionName, layer: &Layer) -> Result<(), Failur
     let Some(frozen) = &layer.frozen else { return Ok(()) };
     let (code, problem) = match frozen.reason {
         FreezeReason::Rollback(_) => (Code::CollectionBusy, "is discarding unpublished changes"),
-        FreezeReason::Fetch => (Code::ReadOnly, "is the target of an unfinished fetch or push"),
+        FreezeReason::Fetch => {
+            let message = format!("{name} is the target of an unfinished fetch, push or restore");
+            let hint = "run that command again to finish it, or end it with `ratoon mirror drop`";
+            return Err(Failure::new(Code::ReadOnly, message).hint(hint));
+        }
         FreezeReason::Mirror => (Code::ReadOnly, "is a mirror"),
         FreezeReason::Fence => (Code::ReadOnly, "is fenced in favour of a mirror"),
     };
@@ -196,11 +200,11 @@ impl Execution<'_> {
         rows_max: usize,
     ) -> Result<(), StateError> {
         // One more row than the limit shows where the next step begins.
-        let staged = rows::changes_from(id, from, Bytes::new()).rows(&self.transaction);
+        let staged = changes_from(&self.transaction, id, from, Bytes::new());
         let staged: Vec<_> = staged.take(rows_max + 1).collect::<Result<_, _>>()?;
         let Some(frozen) = layer.frozen else { return Ok(()) };
         let mut deleted_bytes = 0;
-        for (position, ((index, key), _)) in staged.into_iter().enumerate() {
+        for (position, Changed { version: index, key, .. }) in staged.into_iter().enumerate() {
             if position == rows_max || deleted_bytes > GARBAGE_STEP_BYTES_MAX {
                 layer.frozen = Some(Frozen { reason: FreezeReason::Rollback(index), ..frozen });
                 return Ok(());
@@ -233,10 +237,8 @@ impl Execution<'_> {
         let bytes = (key.len() + record.value_bytes()) as u64;
         layer.stored.versions = layer.stored.versions.saturating_sub(1);
         layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);
-        layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&key));
         self.transaction.single_delete(Family::Records, row);
-        let change = Key::Change { layer: id, index, key };
-        self.transaction.single_delete(Family::Changes, change.encode());
+        self.remove_change(id, layer, index, &key)?;
         Ok(bytes)
     }
 

@@ -393,7 +393,7 @@ impl Key {
                 tagged(UNREFERENCED, &[&[u8::from(*is_uploaded)], &since_ms.to_be_bytes(), digest])
             }
             Key::Record { layer, key, index } | Key::Range { layer, start: key, index } => {
-                version_row(&versions_of(*layer, key), *index)
+                record_row(*layer, key, *index)
             }
             Key::Change { layer, index, key } => {
                 [&layer.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
@@ -442,12 +442,13 @@ pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
 pub fn keys_with_prefix(layer: LayerId, prefix: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(prefix.len() + 24);
     bytes.extend_from_slice(&layer.to_be_bytes());
-    for byte in prefix {
-        match byte {
-            0 => bytes.extend_from_slice(&ESCAPED_ZERO),
-            byte => bytes.push(*byte),
-        }
+    let mut copied = 0;
+    for zero in memchr::memchr_iter(0, prefix) {
+        bytes.extend_from_slice(&prefix[copied..zero]);
+        bytes.extend_from_slice(&ESCAPED_ZERO);
+        copied = zero + 1;
     }
+    bytes.extend_from_slice(&prefix[copied..]);
     bytes
 }
 
@@ -458,7 +459,14 @@ pub fn versions_of(layer: LayerId, key: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The row of one version; `versions` is the result of `versions_of`.
+/// The row of one version.
+pub fn record_row(layer: LayerId, key: &[u8], index: Index) -> Vec<u8> {
+    let mut bytes = versions_of(layer, key);
+    bytes.extend_from_slice(&(!index).to_be_bytes());
+    bytes
+}
+
+/// The same; `versions` is the result of `versions_of`.
 pub fn version_row(versions: &[u8], index: Index) -> Vec<u8> {
     [versions, &(!index).to_be_bytes()].concat()
 }

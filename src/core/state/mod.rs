@@ -11,6 +11,7 @@
 //! | find what a command needs and does | `commands/` |
 //! | try a command without changing anything | `rehearsal.rs` |
 //! | write records | `write/` |
+//! | find the keys that a version has written | `change_log.rs` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, materialize, retain and drop collections | `collections/` |
 //! | merge, update and reset them | `merge/` |
@@ -28,6 +29,7 @@ mod apply;
 mod audit;
 pub mod backups;
 mod catalog;
+mod change_log;
 mod clients;
 mod clock;
 mod collections;

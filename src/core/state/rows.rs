@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::codec::DecodeError;
 use crate::codec::stored::{
-    self, AtIndex, Change, CollectionEntry, Descriptor, Layer, Lease, Namespace, OwnedRow,
-    RangeEnd, Retention, Tag, TimeRow,
+    self, AtIndex, CollectionEntry, Descriptor, Layer, Lease, Namespace, OwnedRow, RangeEnd,
+    Retention, Tag, TimeRow,
 };
 use crate::kv::{Family, View};
 use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope, TokenId};
@@ -358,24 +358,6 @@ pub fn unreferenced(is_uploaded: bool) -> Table<(u64, Bytes), stored::Encoded> {
 pub fn ranges(layer: LayerId) -> Table<(Bytes, Index), RangeEnd> {
     let take = fields!(Key::Range { start, index, .. } => (start, index));
     Table::new(Family::Ranges, layer.to_be_bytes().to_vec(), take)
-}
-
-/// Up to an index, inclusive.
-pub fn changes(layer: LayerId, to: Index) -> Table<Index, Change> {
-    let prefix = layer.to_be_bytes().to_vec();
-    let take = fields!(Key::Change { index, .. } => index);
-    let mut table = Table::new(Family::Changes, prefix, take);
-    if let Some(after) = to.checked_add(1) {
-        table.range.end = [layer, after].map(u64::to_be_bytes).concat();
-    }
-    table
-}
-
-/// By version and key, from these on.
-pub fn changes_from(layer: LayerId, index: Index, key: Bytes) -> Table<(Index, Bytes), Change> {
-    let take = fields!(Key::Change { index, key, .. } => (index, key));
-    let table = Table::new(Family::Changes, layer.to_be_bytes().to_vec(), take);
-    table.starting_at(&Key::Change { layer, index, key })
 }
 
 /// By monotonic time.

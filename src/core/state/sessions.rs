@@ -10,10 +10,12 @@
 
 use std::collections::BTreeSet;
 
+use twox_hash::XxHash3_128;
+
 use crate::codec::stored::{self, Answer};
 use crate::kv::Family;
 use crate::limits::SESSIONS_MAX;
-use crate::types::{Code, Digest, Failure, Index, Name, Reply, SessionSequence};
+use crate::types::{Code, Failure, Index, Name, Reply, SessionSequence};
 
 use super::apply::Execution;
 use super::commands::PlannedRequest;
@@ -177,7 +179,8 @@ pub(super) fn is_passing(failure: &Failure) -> bool {
     matches!(failure.code, Code::CollectionBusy | Code::MirrorBehind)
 }
 
+/// Tells a retry from another command. A client that constructs a collision deceives only itself, so the
+/// hash is a fast one.
 pub(super) fn fingerprint(bytes: &[u8]) -> [u8; 16] {
-    let digest = Digest::of(bytes).0;
-    std::array::from_fn(|at| digest[at])
+    XxHash3_128::oneshot(bytes).to_le_bytes()
 }

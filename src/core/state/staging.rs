@@ -24,6 +24,7 @@ use crate::kv::{Family, View};
 use crate::types::{Index, LayerId};
 
 use super::apply::Execution;
+use super::change_log::{Changed, changes_from, first_version};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
 use super::read::lookup::Lookup;
@@ -89,16 +90,12 @@ pub fn next_change(
     layer: &Layer,
     from: Index,
 ) -> Result<Option<Index>, StateError> {
-    let first_version = |from| {
-        let first = rows::changes_from(id, from, Bytes::new()).first(view)?;
-        Ok::<_, StateError>(first.map(|((version, _), _)| version))
-    };
-    let mut version = first_version(cuts::version_at(view, id, layer, from - 1)? + 1)?;
+    let mut version = first_version(view, id, cuts::version_at(view, id, layer, from - 1)? + 1)?;
     if let Some(staged) = version
         && window_at(view, id, layer, staged)?.is_some_and(|window| window.start == staged)
     {
         // If the next version is a staged one, too, the end of this window comes before it.
-        version = first_version(staged + 1)?;
+        version = first_version(view, id, staged + 1)?;
     }
     let written =
         version.map(|version| cuts::published_at(view, id, layer, version)).transpose()?;
@@ -131,8 +128,7 @@ impl Execution<'_> {
     ) -> Result<u64, RequestError> {
         let version = staging_of(layer)?.version;
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
-        let has_writers =
-            rows::changes_from(id, version + 1, Bytes::new()).first(&self.transaction)?.is_some();
+        let has_writers = first_version(&self.transaction, id, version + 1)?.is_some();
         if has_writers {
             let mut lookup = Lookup::new(&self.transaction);
             for (key, value) in std::mem::take(&mut values) {
@@ -161,8 +157,9 @@ impl Execution<'_> {
         let Some((first, last)) = values.keys().next().zip(values.keys().next_back()) else {
             return Ok(None);
         };
-        let next = rows::changes_from(id, version, first.clone()).first(&self.transaction)?;
-        if next.is_none_or(|((index, key), _)| index > version || key > *last) {
+        let next =
+            changes_from(&self.transaction, id, version, first.clone()).next().transpose()?;
+        if next.is_none_or(|next| next.version > version || next.key > *last) {
             return Ok(None);
         }
         for key in values.keys() {
@@ -223,9 +220,9 @@ impl Execution<'_> {
         budget: &mut ScanBudget,
     ) -> Result<Option<Bytes>, StateError> {
         let version = staging_of(layer)?.version;
-        let changes = rows::changes_from(id, version, from).rows(&self.transaction);
+        let changes = changes_from(&self.transaction, id, version, from);
         let changes: Vec<_> = changes.take(budget.rows + 1).collect::<Result<_, _>>()?;
-        for ((_, key), _) in changes.into_iter().take_while(|((index, _), _)| *index == version) {
+        for Changed { key, .. } in changes.into_iter().take_while(|next| next.version == version) {
             if budget.is_spent() {
                 return Ok(Some(key));
             }
@@ -242,8 +239,7 @@ impl Execution<'_> {
         };
         layer.counts.records = layer.counts.records.saturating_add_signed(records);
         layer.counts.bytes = layer.counts.bytes.saturating_add_signed(bytes);
-        let first = rows::changes_from(id, version, Bytes::new()).first(&self.transaction)?;
-        if first.is_some_and(|((index, _), _)| index == version) {
+        if first_version(&self.transaction, id, version)? == Some(version) {
             layer.changes.last_window_end = self.index();
             self.transaction
                 .put(&Key::Window { layer: id, end: self.index() }, &AtIndex { index: version });
@@ -254,9 +250,8 @@ impl Execution<'_> {
     /// Forgets the windows that no reader can ask for: they have left the history and the feed, and nothing
     /// retains an index within them.
     pub fn trim_windows(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-        let first_change = rows::changes(id, Index::MAX).first(&self.transaction)?;
-        let passed =
-            first_change.map_or(Index::MAX, |(index, _)| index).min(layer.gc_horizon.index);
+        let first_change = first_version(&self.transaction, id, 0)?;
+        let passed = first_change.unwrap_or(Index::MAX).min(layer.gc_horizon.index);
         let all = windows(&self.transaction, id, layer)?;
         for Range { start, end } in all.into_iter().take_while(|window| window.end <= passed) {
             let from = Key::Retention { layer: id, index: start, owner: RetainedBy::Layer(0) };

@@ -75,7 +75,10 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         ("session-written", session(Outcome::Written { count: 9, existed: vec![0x81, 1] })),
         ("tombstone", encode(&Record::Tombstone)),
         ("record", encode(&value)),
-        ("change", encode(&Change::Delete)),
+        (
+            "change",
+            encode(&stored::ChangeGroup { change: Change::Delete, earlier_keys: vec![b"a"] }),
+        ),
     ]
 }
 
@@ -177,6 +180,7 @@ fn layer_row() -> stored::Layer {
             next_key: b"k".to_vec(),
             next_above: 7,
             everything: true,
+            met_staging: false,
             next_expiry: None,
             deferred: 4,
             retained: 5,
@@ -191,6 +195,9 @@ fn rows_of_the_state() {
     let examples =
         [row_examples(), row_examples_of_clients(), row_examples_of_collections()].concat();
     Target::new("row", examples).run(|input| {
+        let change = |bytes: &[u8]| {
+            stored::decode::<stored::ChangeGroup<'_>>(bytes).map(|group| stored::encode(&group))
+        };
         let verdicts = [
             row::<stored::Applied>(input),
             row::<stored::ConfState>(input),
@@ -212,7 +219,7 @@ fn rows_of_the_state() {
             row::<stored::Client>(input),
             row::<stored::AuditEntry>(input),
             row::<stored::Session>(input),
-            row::<stored::Change>(input),
+            round_trips(input, change, Vec::clone),
         ];
         // A decoded record borrows from the input, so the test compares its encoding instead.
         let record = |bytes: &[u8]| {

@@ -33,7 +33,6 @@ use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
 use super::key::{Expiring, Key};
 use super::rows;
-use super::write::change_bytes;
 
 pub use disposal::Disposal;
 pub use materialize::next_step;
@@ -263,9 +262,7 @@ impl Execution<'_> {
         let end = (!range.end.is_empty()).then(|| range.end.to_vec());
         let key = Key::Range { layer, start: range.start.clone(), index };
         self.transaction.put(&key, &RangeEnd { key: end.clone() });
-        let key = Key::Change { layer, index, key: range.start.clone() };
-        self.transaction.put(&key, &Change::DeleteRange { end });
-        row.changes.bytes += change_bytes(&range.start);
+        self.log_change(layer, &mut row, &range.start, Change::DeleteRange { end });
         let stored = &mut row.stored;
         stored.ranges += 1;
         if stored.first_write == 0 {

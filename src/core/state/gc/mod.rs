@@ -22,6 +22,7 @@ use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, name_in};
+use super::change_log::{self, Group, change_bytes};
 use super::commits::{last_commit, last_of_age};
 use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
@@ -33,7 +34,7 @@ use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
 use super::staging;
-use super::write::{change_bytes, earliest};
+use super::write::earliest;
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 pub use planner::{Planner, Step, StepSizes};
@@ -62,6 +63,7 @@ impl Execution<'_> {
             }
             Some(_) | None => return Ok(nothing),
         };
+        pass.met_staging |= layer.staging.is_some();
         let deletions = RangeDeletion::all(&self.transaction, purge.layer)?;
         // The newest version of a key may be deleted before older ones, so the number of records is
         // no longer known.
@@ -152,6 +154,7 @@ impl Execution<'_> {
             next_key: Vec::new(),
             next_above: 0,
             everything,
+            met_staging: false,
             next_expiry: None,
             deferred: 0,
             retained: 0,
@@ -206,7 +209,8 @@ impl Execution<'_> {
                         counts.inexact |= version.expires.is_some();
                     }
                     // The staged row above it may be taken back, or the pass may have seen one that was.
-                    let may_be_below_staged = layer.staging.is_some() || key.newer.is_some();
+                    let may_be_below_staged =
+                        layer.staging.is_some() || (key.newer.is_some() && pass.met_staging);
                     layer.counts.inexact |= may_be_below_staged && version.expires.is_some();
                     // An expired value counts as a record until it is deleted. A pass that deletes
                     // a whole layer does not update the counts: it may read the newest version of a
@@ -352,21 +356,17 @@ impl Execution<'_> {
             }
         };
         // All changes of a large merge have one version.
-        let rows = rows::changes(id, to).range.rows(&self.transaction).take(TRIMMED_CHANGES_MAX);
-        let rows: Vec<_> = rows.collect::<Result<_, _>>()?;
-        if let Some((last, _)) = rows.last()
-            && let Key::Change { index, .. } = Key::decode(Family::Changes, last)?
-        {
+        let groups = change_log::oldest_groups(&self.transaction, id, to, TRIMMED_CHANGES_MAX)?;
+        if let Some(&Group { version: index, .. }) = groups.last() {
             let published = published_at(&self.transaction, id, &layer, index)?;
             let window = staging::window_at(&self.transaction, id, &layer, index)?;
             layer.changes.trimmed_to =
                 window.map_or(published.unwrap_or(index), |window| window.end);
             self.mark_lost_slots(&slots, &layer)?;
         }
-        for (key, row) in rows {
-            removed.add((key.len() + row.len()) as u64);
-            layer.changes.bytes = layer.changes.bytes.saturating_sub(key.len() as u64);
-            self.transaction.single_delete(Family::Changes, key);
+        for group in &groups {
+            removed.add(group.row_bytes);
+            self.remove_group(id, &mut layer, group);
         }
         self.trim_cuts(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
         self.trim_windows(id, &layer)?;
@@ -448,7 +448,7 @@ impl Removed {
 
 /// The lowest index up to which trimming the changes of a layer would delete a change or a cut.
 fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
-    let change = rows::changes(id, Index::MAX).first(view)?.map(|(index, _)| index);
+    let change = change_log::first_version(view, id, 0)?;
     let cut = match layer.changes.first_cut {
         0 => None,
         first => next_cut(view, id, first)?,

@@ -33,6 +33,7 @@ use crate::types::{Command, Index, LayerId, Purge, Request};
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
 use crate::proto::internal::v1::{AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes};
+use crate::state::change_log;
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
 use crate::state::cuts::cut_at;
@@ -564,10 +565,12 @@ impl Inspector<'_> {
     /// Deletes the oldest changes of a layer, up to an index.
     fn trim_changes(&self, layer: LayerId, to: Index) -> Result<Command, StateError> {
         let mut last = to;
-        for (position, row) in rows::changes(layer, to).rows(self.view).enumerate() {
-            let (index, _) = row?;
-            if position + 1 >= self.sizes.rows {
-                last = index;
+        for (position, change) in
+            change_log::changes_from(self.view, layer, 0, Bytes::new()).enumerate()
+        {
+            let index = change?.version;
+            if index > to || position + 1 >= self.sizes.rows {
+                last = index.min(to);
                 break;
             }
         }

@@ -30,6 +30,7 @@ use crate::types::{Code, Failure, Index};
 
 use super::target_has_changed;
 use crate::state::apply::Execution;
+use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::merge_iterator::ScanBudget;
@@ -216,7 +217,9 @@ impl Execution<'_> {
         layer: &mut Layer,
         budget: &mut ScanBudget,
     ) -> Result<bool, RequestError> {
-        let (written, is_complete) = self.compare_written(merge, part, layer, budget)?;
+        let (mut written, is_complete) = self.compare_written(merge, part, layer, budget)?;
+        // In another order, each seek in the change log could pass all rows that this entry has deleted.
+        written.sort_by(|(one, _), (other, _)| one.cmp(other));
         for (key, read_bytes) in written {
             if self.unstage(part.target_layer, layer, &key)? {
                 part.changed -= 1;
@@ -251,10 +254,9 @@ impl Execution<'_> {
             .as_ref()
             .map(|comparison| (comparison, comparison.lookup(&self.transaction)));
         let mut written = Vec::new();
-        let unseen =
-            rows::changes_from(part.target_layer, part.unseen_index, part.unseen_key.clone());
-        for row in unseen.rows(&self.transaction) {
-            let ((index, key), _) = row?;
+        let (from, from_key) = (part.unseen_index, part.unseen_key.clone());
+        for row in changes_from(&self.transaction, part.target_layer, from, from_key) {
+            let Changed { version: index, key, .. } = row?;
             if merge.unchanged_since.is_some() {
                 return Err(target_has_changed(part.shown(&key)).into());
             }

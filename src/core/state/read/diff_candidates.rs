@@ -28,9 +28,10 @@ use crate::types::{Index, LayerId};
 use super::merge_iterator::ScanBudget;
 use super::range_deletions::RangeDeletion;
 use super::read_view::ReadView;
+use crate::state::catalog;
+use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::StateError;
 use crate::state::key::{record_key, version_row, versions_of};
-use crate::state::{catalog, rows};
 
 pub struct Candidates {
     /// Complete before `end`. Keys from `end` on must be ignored, because some are missing there.
@@ -183,8 +184,8 @@ impl Search<'_> {
         versions: Versions,
     ) -> Result<Option<Vec<Bytes>>, StateError> {
         let mut keys = Vec::new();
-        for row in rows::changes_from(id, versions.after + 1, Bytes::new()).rows(self.view) {
-            let ((version, key), _) = row?;
+        for row in changes_from(self.view, id, versions.after + 1, Bytes::new()) {
+            let Changed { version, key, .. } = row?;
             if version > versions.up_to {
                 break;
             }

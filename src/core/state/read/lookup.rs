@@ -29,6 +29,13 @@ pub struct Found<T> {
     pub taken: T,
 }
 
+impl<T> Found<T> {
+    pub fn map<U>(&self, take: impl FnOnce(&T) -> U) -> Found<U> {
+        let Found { version, expires, is_expired, depth, .. } = *self;
+        Found { version, expires, is_expired, depth, taken: take(&self.taken) }
+    }
+}
+
 /// A record without its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Value {

@@ -236,3 +236,26 @@ fn a_client_has_few_loads_and_they_do_not_delay_a_merge() {
     replica.run_steps();
     replica.assert_shows("c", "a=2 b=2 c=2");
 }
+
+#[test]
+fn a_pass_that_pauses_within_an_expiring_key_keeps_the_counts_unless_it_met_staged_rows() {
+    for is_loading in [false, true] {
+        let mut replica = with_writers();
+        replica.run(set_history("c", 0)).unwrap();
+        replica.run(expiring("c", "e", 60_000)).unwrap();
+        let (layer, oldest) = (replica.layer_of("c"), replica.state.applied());
+        replica.edit("c", "e=2");
+        replica.clock_ms += 10;
+        replica.run(purge(layer, "", "b")).unwrap();
+        let load = is_loading.then(|| Load::begin(&mut replica, "c").unwrap());
+        let within = Purge { layer, from: "b".into(), to: "e".into(), to_above: oldest };
+        replica.run(within).unwrap();
+        if let Some(load) = load {
+            assert_eq!(load.publish(&mut replica, 0), Ok(0));
+        }
+        let last = replica.run(purge(layer, "e", "")).unwrap();
+        assert!(matches!(last, Reply::Purged { rows: 1, .. }), "{last:?}");
+        let described = read::describe(&replica.view(), &collection("c")).unwrap();
+        assert_eq!((described.records, described.inexact), (3, is_loading));
+    }
+}

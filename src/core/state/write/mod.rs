@@ -24,7 +24,7 @@ use crate::types::{
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
-use super::key::{Key, after_prefix, version_row, versions_of};
+use super::key::{Key, after_prefix, record_row, versions_of};
 use super::quotas::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
@@ -61,6 +61,26 @@ enum Effect {
     Nothing,
     Delete,
     Put { expires: Option<RunningTime>, content_type: String, value: Bytes },
+}
+
+impl Effect {
+    fn record(&self) -> Option<Record<'_>> {
+        match self {
+            Effect::Nothing => None,
+            Effect::Delete => Some(Record::Tombstone),
+            Effect::Put { expires, content_type, value } => {
+                Some(Record::Value { expires: *expires, content_type, value })
+            }
+        }
+    }
+}
+
+/// A version to store.
+struct NewVersion<'a> {
+    key: &'a Bytes,
+    record: Record<'a>,
+    /// The value that it replaces, with its size.
+    old: Option<Found<usize>>,
 }
 
 /// A write whose condition is met.
@@ -108,9 +128,13 @@ impl Execution<'_> {
         let existed = existed.collect();
         let sums = checked.iter().filter_map(|one| one.sum).collect();
         for (write, checked) in batch.writes.iter().zip(checked) {
-            let target =
+            let Some(record) = checked.effect.record() else { continue };
+            let Target { layer, row, .. } =
                 targets.get_mut(&write.collection).expect("every write's target was looked up");
-            self.store(target.layer, &mut target.row, &write.key, self.index(), checked)?;
+            let old = checked.old.map(|old| old.map(|value| value.bytes));
+            let change =
+                self.store(*layer, row, self.index(), NewVersion { key: &write.key, record, old })?;
+            self.log_change(*layer, row, &write.key, change);
         }
         for target in targets.into_values() {
             self.transaction.put(&Key::Layer(target.layer), &target.row);
@@ -230,32 +254,30 @@ impl Execution<'_> {
                 let is_new = |new: &Value| new.bytes == value && new.content_type == content_type;
                 is_equal.set(new.as_ref().is_some_and(is_new));
                 self.work_bytes.update(|bytes| bytes + value.len());
-                OldValue { bytes: value.len(), document: None }
+                value.len()
             };
             let old = if are_all_new { None } else { lookup.find(&newest, key, take)? };
             if self.work_bytes.get() as u64 > read_bytes_max {
                 let message = format!("the replaced records exceed {read_bytes_max} bytes");
                 return Err(batch_too_large(message).into());
             }
-            let effect = match (&old, new.clone()) {
+            let record = match (&old, new) {
                 (None, None) => continue,
                 (Some(old), Some(new)) if is_equal.get() && old.expires == new.expires => continue,
-                (Some(_), None) => Effect::Delete,
+                (Some(_), None) => Record::Tombstone,
                 (_, Some(Value { expires, content_type, bytes, .. })) => {
-                    Effect::Put { expires, content_type, value: bytes }
+                    Record::Value { expires: *expires, content_type, value: bytes }
                 }
             };
             written.add(key, new.as_ref().map_or(&[], |new| &new.bytes));
-            checked.push((key, CheckedWrite { old, effect, sum: None }));
+            checked.push(NewVersion { key, record, old });
         }
         drop(lookup);
         if let Some(frozen) = layer.frozen.as_mut().filter(|_| written.rows > 0) {
             frozen.published_counts.get_or_insert(layer.counts);
         }
         let version = layer.staging.map_or(self.index(), |staging| staging.version);
-        for (key, checked) in checked {
-            self.store(id, layer, key, version, checked)?;
-        }
+        self.store_sorted(id, layer, version, checked)?;
         Ok(written)
     }
 
@@ -286,36 +308,45 @@ impl Execution<'_> {
         after: Index,
     ) -> Result<(), StateError> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
-        let old =
-            Lookup::new(&self.transaction).find(&newest, key, |content_type, value| OldValue {
-                bytes: value.len(),
-                document: Some((content_type.to_owned(), value.to_vec())),
-            })?;
+        let take = |content_type: &str, value: &[u8]| (content_type.to_owned(), value.to_vec());
+        let old = Lookup::new(&self.transaction).find(&newest, key, take)?;
         let Some(old) = old.filter(|old| old.version > after && !old.is_expired) else {
             return Ok(());
         };
-        let (content_type, value) = old.taken.document.clone().unwrap_or_default();
-        let effect = Effect::Put { expires: old.expires, content_type, value: value.into() };
-        self.store(id, layer, key, self.index(), CheckedWrite { old: Some(old), effect, sum: None })
+        let (content_type, value) = &old.taken;
+        let record = Record::Value { expires: old.expires, content_type, value };
+        let renewed = NewVersion { key, record, old: Some(old.map(|_| value.len())) };
+        self.store_sorted(id, layer, self.index(), vec![renewed])
     }
 
+    /// Stores versions whose keys ascend, and their changes.
+    fn store_sorted(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        index: Index,
+        versions: Vec<NewVersion<'_>>,
+    ) -> Result<(), StateError> {
+        let mut changes = Vec::with_capacity(versions.len());
+        for new in versions {
+            changes.push((new.key, self.store(id, layer, index, new)?));
+        }
+        self.log_sorted_changes(id, layer, index, &changes)
+    }
+
+    /// Stores and counts a version. The caller logs the returned change.
     fn store(
         &mut self,
         layer: LayerId,
         row: &mut Layer,
-        key: &Bytes,
         index: Index,
-        checked: CheckedWrite,
-    ) -> Result<(), StateError> {
+        NewVersion { key, record, old }: NewVersion<'_>,
+    ) -> Result<Change, StateError> {
         let key_bytes = key.len() as u64;
-        let removed = checked.old.as_ref().map(|old| key_bytes + old.taken.bytes as u64);
-        let (record, change, added) = match &checked.effect {
-            Effect::Nothing => return Ok(()),
-            Effect::Delete => (Record::Tombstone, Change::Delete, None),
-            Effect::Put { expires, content_type, value } => {
-                let record = Record::Value { expires: *expires, content_type, value };
-                (record, Change::Put, Some(key_bytes + value.len() as u64))
-            }
+        let removed = old.as_ref().map(|old| key_bytes + old.taken as u64);
+        let (change, added) = match record {
+            Record::Tombstone => (Change::Delete, None),
+            Record::Value { value, .. } => (Change::Put, Some(key_bytes + value.len() as u64)),
         };
         row.counts = updated_counts(row.counts, removed, added)
             .ok_or_else(|| StateError::corrupt(format!("the counts of layer {layer} are wrong")))?;
@@ -325,8 +356,8 @@ impl Execution<'_> {
         if stored.first_write == 0 || index < stored.first_write {
             stored.first_write = index;
         }
-        stored.superseded += u64::from(checked.old.as_ref().is_some_and(|old| old.depth == 0))
-            + u64::from(added.is_none());
+        stored.superseded +=
+            u64::from(old.is_some_and(|old| old.depth == 0)) + u64::from(added.is_none());
         if let Record::Value { expires, .. } = record {
             stored.next_expiry = earliest(stored.next_expiry, expires);
             stored.has_expiry |= expires.is_some();
@@ -338,14 +369,9 @@ impl Execution<'_> {
         let growth =
             Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
         self.note_growth(row.collection_id, growth);
-        let version = version_row(&versions_of(layer, key), index);
+        let version = record_row(layer, key, index);
         self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
-        // No watch reads the changes of a collection from before it had a name.
-        if index > row.changes.trimmed_to {
-            row.changes.bytes += change_bytes(key);
-            self.transaction.put(&Key::Change { layer, index, key: key.clone() }, &change);
-        }
-        Ok(())
+        Ok(change)
     }
 }
 
@@ -417,11 +443,6 @@ fn check_condition(write: &Write, version: Option<Index>) -> Result<(), Failure>
         (Condition::Version(wanted), None) => format!("is absent, not at version {wanted}"),
     };
     Err(Failure::new(Code::ConditionFailed, format!("{} {problem}", shown(write))))
-}
-
-/// The size of a row of the family `changes`, as slots count it.
-pub fn change_bytes(key: &[u8]) -> u64 {
-    (size_of::<(LayerId, Index)>() + key.len()) as u64
 }
 
 fn shown(write: &Write) -> String {

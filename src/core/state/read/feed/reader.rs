@@ -31,6 +31,7 @@ use crate::types::{CollectionId, Index, Scope};
 
 use super::spans::{Span, Spans};
 use super::{FeedEvent, FeedPage, gap};
+use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::lookup::{Lookup, Value};
@@ -230,8 +231,8 @@ impl Reader<'_> {
         // An earlier page may have ended in the middle of these changes.
         let (from, key) = first_change.max(cursor_position);
         let newest = self.newest(span, layer);
-        for row in rows::changes_from(span.layer, from, key).rows(self.view) {
-            let ((version, key), change) = row?;
+        for row in changes_from(self.view, span.layer, from, key) {
+            let Changed { version, key, change } = row?;
             if !versions.contains(&version) {
                 break;
             }

@@ -15,6 +15,7 @@ use crate::codec::stored::{Layer, Slot};
 use crate::kv::{Family, View};
 use crate::limits::KIB;
 use crate::proto::v1::{self, UsedBytes};
+use crate::state::change_log;
 use crate::state::error::StateError;
 use crate::state::key::RetainedBy;
 use crate::state::rows::{self, KeyRange};
@@ -132,7 +133,7 @@ fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedByte
         Ok(view.stored_bytes(range.family, &range.start, &range.end)?)
     };
     let versions_bytes = size(rows::records(id), layer.stored.bytes)?;
-    let changes_bytes = size(rows::changes(id, Index::MAX).range, layer.changes.bytes)?;
+    let changes_bytes = size(change_log::rows_to(id, Index::MAX), layer.changes.bytes)?;
     let (newest, all) = newest_share(layer);
     let record_bytes = share(versions_bytes, newest, all);
     Ok(UsedBytes {

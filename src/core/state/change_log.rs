@@ -1,0 +1,356 @@
+//! The *change log* of a layer: which keys each version has written, in the order of version and key.
+//!
+//! A write of a client has a row of its own. A load, a merge or a link writes many sorted keys at once, and
+//! these share rows, because the store pays far more for a row than for its bytes. Such a *group* is stored
+//! under its last key, so a seek to any of its keys finds it. The groups of one version never overlap:
+//!
+//! | step | rows of the version |
+//! |---|---|
+//! | add `a b d e` | `e: [a b d]` |
+//! | add `c` | `b: [a]`, `c`, `e: [d]` |
+//! | remove `e` | `b: [a]`, `c`, `d` |
+
+use bytes::Bytes;
+
+use crate::codec::stored::{self, Change, ChangeGroup, Layer};
+use crate::kv::{Family, View};
+use crate::limits::KIB;
+use crate::types::{Index, LayerId};
+
+use super::apply::Execution;
+use super::error::StateError;
+use super::key::Key;
+use super::rows::KeyRange;
+
+/// Removing one key rewrites its group, so groups are small.
+const GROUP_KEYS_MAX: usize = 32;
+const GROUP_BYTES_MAX: usize = KIB;
+
+/// What one version has done to one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Changed {
+    pub version: Index,
+    pub key: Bytes,
+    pub change: Change,
+}
+
+/// One row.
+pub struct Group {
+    pub version: Index,
+    /// Sorted, and at least one.
+    keys: Vec<Bytes>,
+    change: Change,
+    /// Of the encoded key and value.
+    pub row_bytes: u64,
+}
+
+impl Group {
+    fn decode(row: &[u8], value: &[u8]) -> Result<Group, StateError> {
+        let Key::Change { index: version, key: last, .. } = Key::decode(Family::Changes, row)?
+        else {
+            return Err(StateError::corrupt("the change log has another table's row"));
+        };
+        let ChangeGroup { change, earlier_keys } =
+            stored::decode(value).map_err(|error| StateError::row(Family::Changes, error))?;
+        let keys = earlier_keys.into_iter().map(Bytes::copy_from_slice).chain([last]).collect();
+        Ok(Group { version, keys, change, row_bytes: (row.len() + value.len()) as u64 })
+    }
+
+    fn row(&self, id: LayerId) -> Vec<u8> {
+        row_of(id, self.version, self.keys.last().expect("a group has a key"))
+    }
+}
+
+fn row_of(layer: LayerId, index: Index, key: &Bytes) -> Vec<u8> {
+    Key::Change { layer, index, key: key.clone() }.encode()
+}
+
+/// The size of a change as slots count it, whether or not it is in a group.
+pub fn change_bytes(key: &[u8]) -> u64 {
+    (size_of::<(LayerId, Index)>() + key.len()) as u64
+}
+
+/// The rows of a layer up to a version, inclusive.
+pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
+    let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
+    if let Some(after) = to.checked_add(1) {
+        range.end = row_of(id, after, &Bytes::new());
+    }
+    range
+}
+
+/// The first groups up to a version, inclusive, until they have `changes_max` changes.
+pub fn oldest_groups(
+    view: &dyn View,
+    id: LayerId,
+    to: Index,
+    changes_max: usize,
+) -> Result<Vec<Group>, StateError> {
+    let mut rows = rows_to(id, to).map(view, Group::decode);
+    let (mut groups, mut changes) = (Vec::new(), 0);
+    while changes < changes_max
+        && let Some(group) = rows.next().transpose()?
+    {
+        changes += group.keys.len();
+        groups.push(group);
+    }
+    Ok(groups)
+}
+
+/// The changes from a version and a key on.
+pub fn changes_from(
+    view: &dyn View,
+    id: LayerId,
+    version: Index,
+    key: Bytes,
+) -> impl Iterator<Item = Result<Changed, StateError>> {
+    let range = KeyRange { start: row_of(id, version, &key), ..rows_to(id, Index::MAX) };
+    let changes = range.map(view, Group::decode).flat_map(|group| match group {
+        Ok(Group { version, keys, change, .. }) => keys
+            .into_iter()
+            .map(|key| Ok(Changed { version, key, change: change.clone() }))
+            .collect(),
+        Err(error) => vec![Err(error)],
+    });
+    changes.skip_while(move |next| {
+        next.as_ref().is_ok_and(|next| next.version == version && next.key < key)
+    })
+}
+
+/// The first version from `from` on that has changes.
+pub fn first_version(
+    view: &dyn View,
+    id: LayerId,
+    from: Index,
+) -> Result<Option<Index>, StateError> {
+    let first = changes_from(view, id, from, Bytes::new()).next().transpose()?;
+    Ok(first.map(|first| first.version))
+}
+
+/// How many of the first changes share a row.
+fn group_length(changes: &[(&Bytes, Change)]) -> usize {
+    let mut bytes = 0;
+    let fitting = changes.iter().take(GROUP_KEYS_MAX).take_while(|(key, change)| {
+        bytes += key.len();
+        bytes <= GROUP_BYTES_MAX && *change == changes[0].1
+    });
+    fitting.count().max(1)
+}
+
+/// These methods change the layer's row in memory, and the caller stores it.
+impl Execution<'_> {
+    /// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
+    /// use both for one layer.
+    pub fn log_change(&mut self, id: LayerId, layer: &mut Layer, key: &Bytes, change: Change) {
+        layer.changes.bytes += change_bytes(key);
+        self.put_group(id, self.index(), [key].into_iter(), change);
+    }
+
+    /// Adds changes whose keys ascend, and are new in this version.
+    pub fn log_sorted_changes(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        version: Index,
+        mut changes: &[(&Bytes, Change)],
+    ) -> Result<(), StateError> {
+        let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
+            return Ok(());
+        };
+        // No watch reads the changes of a collection from before it had a name.
+        if version <= layer.changes.trimmed_to {
+            return Ok(());
+        }
+        layer.changes.bytes += changes.iter().map(|(key, _)| change_bytes(key)).sum::<u64>();
+        let is_among_others =
+            self.next_group(id, version, first)?.is_some_and(|next| next.keys[0] <= **last);
+        if is_among_others {
+            for key in self.keys_within_groups(id, version, changes)? {
+                self.split_group(id, version, key)?;
+            }
+        }
+        while !changes.is_empty() {
+            let (group, rest) =
+                changes.split_at(if is_among_others { 1 } else { group_length(changes) });
+            self.put_group(id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
+            changes = rest;
+        }
+        Ok(())
+    }
+
+    pub fn remove_change(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        version: Index,
+        key: &Bytes,
+    ) -> Result<(), StateError> {
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(key));
+        self.split_group(id, version, key)
+    }
+
+    pub fn remove_group(&mut self, id: LayerId, layer: &mut Layer, group: &Group) {
+        let bytes = group.keys.iter().map(|key| change_bytes(key)).sum();
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
+        self.transaction.single_delete(Family::Changes, group.row(id));
+    }
+
+    /// The first group of a version that ends at this key or later.
+    fn next_group(
+        &self,
+        id: LayerId,
+        version: Index,
+        key: &Bytes,
+    ) -> Result<Option<Group>, StateError> {
+        let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
+        range.map(&self.transaction, Group::decode).next().transpose()
+    }
+
+    /// Like `next_group` for each key, but with one cursor, and with one seek for each group at most.
+    fn keys_within_groups<'k>(
+        &self,
+        id: LayerId,
+        version: Index,
+        changes: &[(&'k Bytes, Change)],
+    ) -> Result<Vec<&'k Bytes>, StateError> {
+        let end = rows_to(id, version).end;
+        let mut cursor = self.transaction.cursor_before(Family::Changes, &end);
+        let (mut keys, mut within) = (changes.iter().map(|(key, _)| *key).peekable(), Vec::new());
+        while let Some(key) = keys.peek() {
+            cursor.seek(&row_of(id, version, key));
+            let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
+            let group = Group::decode(row, value)?;
+            while let Some(key) = keys.next_if(|key| Some(*key) <= group.keys.last()) {
+                within.extend((*key >= group.keys[0]).then_some(key));
+            }
+        }
+        Ok(cursor.status().map(|()| within)?)
+    }
+
+    /// Replaces the group that has or surrounds a key by those of the keys before and after it.
+    fn split_group(&mut self, id: LayerId, version: Index, key: &Bytes) -> Result<(), StateError> {
+        let Some(group) = self.next_group(id, version, key)?.filter(|next| next.keys[0] <= *key)
+        else {
+            return Ok(());
+        };
+        self.transaction.single_delete(Family::Changes, group.row(id));
+        let Group { keys, change, .. } = group;
+        self.put_group(id, version, keys.iter().filter(|other| *other < key), change.clone());
+        self.put_group(id, version, keys.iter().filter(|other| *other > key), change);
+        Ok(())
+    }
+
+    /// Does nothing without keys.
+    fn put_group<'k>(
+        &mut self,
+        id: LayerId,
+        version: Index,
+        mut keys: impl DoubleEndedIterator<Item = &'k Bytes>,
+        change: Change,
+    ) {
+        let Some(last) = keys.next_back() else { return };
+        let group = ChangeGroup { change, earlier_keys: keys.map(|key| &key[..]).collect() };
+        self.transaction.put(&Key::Change { layer: id, index: version, key: last.clone() }, &group);
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::kv::Batch;
+    use crate::state::testing::Replica;
+    use crate::state::transaction::Transaction;
+    use crate::state::{State, catalog};
+    use crate::storage::StateStorage;
+    use crate::storage::memory::MemoryState;
+
+    const LAYER: LayerId = 7;
+
+    struct Log {
+        store: MemoryState,
+        state: State,
+        layer: Layer,
+    }
+
+    impl Log {
+        fn new() -> Log {
+            let replica = Replica::with_collection();
+            let layer = catalog::layer(&replica.view(), replica.layer_of("c")).unwrap();
+            Log { store: MemoryState::new(), state: replica.state.clone(), layer }
+        }
+
+        fn edit(&mut self, edit: impl FnOnce(&mut Execution<'_>, &mut Layer)) {
+            let (view, mut batch) = (self.store.latest(), Batch::default());
+            let transaction = Transaction::new(&view, &mut batch);
+            edit(&mut Execution::at(&mut self.state, transaction, 100), &mut self.layer);
+            self.store.write(&batch).unwrap();
+        }
+
+        fn add(&mut self, version: Index, keys: &[Bytes]) {
+            let changes: Vec<_> = keys.iter().map(|key| (key, change_of(key))).collect();
+            self.edit(|log, layer| {
+                log.log_sorted_changes(LAYER, layer, version, &changes).unwrap()
+            });
+        }
+
+        fn group_lengths(&self) -> Vec<usize> {
+            let view = self.store.latest();
+            oldest_groups(&view, LAYER, Index::MAX, usize::MAX)
+                .unwrap()
+                .iter()
+                .map(|group| group.keys.len())
+                .collect()
+        }
+    }
+
+    fn change_of(key: &Bytes) -> Change {
+        if key[0] == 50 { Change::Delete } else { Change::Put }
+    }
+
+    fn keys(numbers: impl IntoIterator<Item = u8>, bytes: usize) -> Vec<Bytes> {
+        numbers.into_iter().map(|number| vec![number; bytes].into()).collect()
+    }
+
+    #[test]
+    fn sorted_keys_share_a_row_until_it_is_full_or_the_change_differs() {
+        let mut log = Log::new();
+        log.add(1, &keys(0..53, 1));
+        log.add(2, &keys(0..3, GROUP_BYTES_MAX / 2));
+        log.add(3, &keys(0..2, GROUP_BYTES_MAX + 1));
+        assert_eq!(log.group_lengths(), [32, 18, 1, 2, 2, 1, 1, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn readers_see_a_sorted_list_however_it_is_grouped(
+            steps in prop::collection::vec((1..3_u64, prop::collection::btree_set(30..70_u8, 0..20)), 1..8),
+            from in (1..3_u64, 29..71_u8),
+        ) {
+            let (mut log, mut model) = (Log::new(), BTreeMap::new());
+            // A step removes those of its keys that the version has, and adds the others.
+            for (version, numbers) in steps {
+                let (removed, added): (Vec<_>, Vec<_>) = keys(numbers, 1)
+                    .into_iter()
+                    .partition(|key| model.remove(&(version, key.clone())).is_some());
+                log.edit(|log, layer| {
+                    removed.iter().for_each(|key| log.remove_change(LAYER, layer, version, key).unwrap());
+                });
+                log.add(version, &added);
+                model.extend(added.iter().map(|key| ((version, key.clone()), change_of(key))));
+            }
+            prop_assert_eq!(log.layer.changes.bytes, model.len() as u64 * change_bytes(b"k"));
+            let (view, from) = (log.store.latest(), (from.0, Bytes::from(vec![from.1])));
+            let read = changes_from(&view, LAYER, from.0, from.1.clone()).map(Result::unwrap);
+            let read: Vec<_> = read.map(|it| ((it.version, it.key), it.change)).collect();
+            prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
+            let groups = oldest_groups(&view, LAYER, Index::MAX, usize::MAX).unwrap();
+            log.edit(|log, layer| groups.iter().for_each(|group| log.remove_group(LAYER, layer, group)));
+            prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
+        }
+    }
+}
