@@ -185,7 +185,7 @@ fn import(
     while client.try_wait()?.is_none() {
         // A process that has just ended has no memory.
         peak_bytes = measure::memory(client.id()).map_or(peak_bytes, |memory| memory.peak_bytes);
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(20));
     }
     let seconds = started.elapsed().as_secs_f64();
     let output = client.wait_with_output()?;

@@ -51,7 +51,8 @@ impl Batcher {
     /// Returns the last batch, if it has records.
     pub fn finish(&mut self) -> Option<Vec<Record>> {
         self.bytes = 0;
-        let records = std::mem::take(&mut self.records);
+        let next = Vec::with_capacity(self.records.len());
+        let records = std::mem::replace(&mut self.records, next);
         (!records.is_empty()).then_some(records)
     }
 }

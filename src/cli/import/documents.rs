@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::duplicates::LineNumber;
 use super::elements::ElementReader;
-use super::lines::{KeyPath, Line, LineReader, NOT_UTF8};
+use super::lines::{KeyPath, Line, LineReader};
 use super::rows::{RowReader, delimiter};
 use super::source::{Input, Source, foreign_format};
 use crate::failure::CliError;
@@ -153,7 +153,6 @@ fn record_of(line: &[u8], mapping: Mapping<'_>, key: Option<&KeyPath>) -> Result
     let Mapping { prefix, value_bytes_max, .. } = mapping;
     let mut record = match key {
         None => record_json::decode(line)?,
-        Some(_) if str::from_utf8(line).is_err() => return Err(NOT_UTF8.to_owned()),
         Some(path) => Record {
             key: path.key_of(line)?.into(),
             value: Bytes::copy_from_slice(line),

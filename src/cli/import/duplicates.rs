@@ -1,12 +1,14 @@
 //! Finds duplicate keys in an input of any size, with bounded memory.
 //!
-//! Hashes of the keys are written to a temporary file and compared one partition at a time. With
-//! 128 bits of BLAKE3, false positives do not occur in practice.
+//! Hashes of the keys are written to a temporary file and compared one partition at a time. They have
+//! 128 bits and a random secret, so false positives do not occur in practice. Most inputs have no duplicates,
+//! and the first halves of their hashes prove that without a read of the file.
 
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use ratoon_api::limits::IMPORT_HASHES_IN_MEMORY_MAX;
 use tempfile::SpooledTempFile;
+use twox_hash::xxhash3_128::{DEFAULT_SECRET_LENGTH, Hasher};
 
 use super::source::SMALL_BYTES_MAX;
 
@@ -28,6 +30,9 @@ pub struct DuplicateFinder {
     spill: BufWriter<SpooledTempFile>,
     count: u64,
     in_memory_max: usize,
+    secret: [u8; DEFAULT_SECRET_LENGTH],
+    /// The first half of each hash. None: they would need more memory than a partition.
+    halves: Option<Vec<u64>>,
 }
 
 impl DuplicateFinder {
@@ -36,24 +41,40 @@ impl DuplicateFinder {
     }
 
     fn with_memory(in_memory_max: usize) -> Self {
-        let spill = BufWriter::new(SpooledTempFile::new(SMALL_BYTES_MAX));
-        DuplicateFinder { spill, count: 0, in_memory_max }
+        let spill =
+            BufWriter::with_capacity(SMALL_BYTES_MAX / 4, SpooledTempFile::new(SMALL_BYTES_MAX));
+        DuplicateFinder {
+            spill,
+            count: 0,
+            in_memory_max,
+            secret: rand::random(),
+            halves: Some(Vec::new()),
+        }
     }
 
     /// Adds the key of the record at line `at`.
     pub fn add(&mut self, key: &[u8], at: LineNumber) -> io::Result<()> {
         let mut entry = [0; ENTRY_BYTES];
-        entry[..16].copy_from_slice(&blake3::hash(key).as_bytes()[..16]);
+        let hash =
+            Hasher::oneshot_with_secret(&self.secret, key).expect("the secret is long enough");
+        entry[..16].copy_from_slice(&hash.to_be_bytes());
         entry[16..20].copy_from_slice(&at.file.to_be_bytes());
         entry[20..28].copy_from_slice(&at.line.to_be_bytes());
         entry[28..].copy_from_slice(&at.document.to_be_bytes());
         self.count += 1;
+        self.halves.take_if(|halves| {
+            halves.push(u64::from_be_bytes(field(&entry, 0)));
+            size_of_val(&halves[..]) > self.in_memory_max * ENTRY_BYTES
+        });
         self.spill.write_all(&entry)
     }
 
     /// Calls `found` once for each duplicate, with the line where its key occurs first and the line
     /// of the duplicate. The order of the calls is undefined.
     pub fn finish(self, mut found: impl FnMut(LineNumber, LineNumber)) -> io::Result<()> {
+        if self.halves.is_some_and(are_distinct) {
+            return Ok(());
+        }
         let mut file = self.spill.into_inner().map_err(io::IntoInnerError::into_error)?;
         let parts = self.count.div_ceil(self.in_memory_max as u64).max(1);
         for part in 0..parts {
@@ -79,6 +100,11 @@ impl DuplicateFinder {
         }
         Ok(())
     }
+}
+
+fn are_distinct(mut numbers: Vec<u64>) -> bool {
+    numbers.sort_unstable();
+    numbers.is_sorted_by(|one, next| one < next)
 }
 
 fn field<const N: usize>(entry: &[u8; ENTRY_BYTES], at: usize) -> [u8; N] {

@@ -3,7 +3,6 @@
 //! Lines over the limit are not kept in memory, and the key is extracted without building the
 //! document.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead};
 use std::str::FromStr;
@@ -61,7 +60,7 @@ impl<R: BufRead> LineReader<R> {
                 break;
             }
             any = true;
-            let newline = available.iter().position(|&byte| byte == b'\n');
+            let newline = memchr::memchr(b'\n', available);
             let part = &available[..newline.unwrap_or(available.len())];
             // One more byte than the limit, which may be a CR.
             let kept = (self.limit + 1 - self.buffer.len()).min(part.len());
@@ -120,7 +119,8 @@ impl KeyPath {
     /// Extracts the key of a line: a string, or the digits of an integer. The error describes what
     /// is wrong with the line.
     pub fn key_of(&self, line: &[u8]) -> Result<Vec<u8>, String> {
-        let mut document = serde_json::Deserializer::from_slice(line);
+        let line = str::from_utf8(line).map_err(|_| NOT_UTF8)?;
+        let mut document = serde_json::Deserializer::from_str(line);
         let found = Descend { path: &self.0 }
             .deserialize(&mut document)
             .and_then(|found| document.end().map(|()| found))
@@ -209,18 +209,46 @@ impl<'de> Visitor<'de> for Descend<'_> {
             while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
             return Ok(Found::Other("an object"));
         }
-        // The names that match are prefixes of each other, so the most deeply nested reading comes first.
-        let mut by_name = BTreeMap::new();
-        while let Some(name) = map.next_key::<String>()? {
-            let Some(rest) = path_below(self.path, &name) else {
+        // Each reading of the path, by the number of its parts that are below this object.
+        let mut readings: Vec<(usize, Found)> = Vec::new();
+        while let Some(rest) = map.next_key_seed(FieldName { path: self.path })? {
+            let Some(rest) = rest else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
             let inner = map.next_value_seed(Descend { path: rest })?;
-            by_name.entry(name).and_modify(|found| *found = Found::Twice).or_insert(inner);
+            match readings.iter_mut().find(|(depth, _)| *depth == rest.len()) {
+                Some((_, found)) => *found = Found::Twice,
+                None => readings.push((rest.len(), inner)),
+            }
         }
-        let found = by_name.into_values().find(|found| !matches!(found, Found::Missing));
-        Ok(found.unwrap_or(Found::Missing))
+        let present = readings.into_iter().filter(|(_, found)| !matches!(found, Found::Missing));
+        Ok(present.max_by_key(|(depth, _)| *depth).map_or(Found::Missing, |(_, deepest)| deepest))
+    }
+}
+
+/// Reads the name of a field without copying it, and returns `path_below` it.
+struct FieldName<'p> {
+    path: &'p [String],
+}
+
+impl<'de, 'p> DeserializeSeed<'de> for FieldName<'p> {
+    type Value = Option<&'p [String]>;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
+        input.deserialize_str(self)
+    }
+}
+
+impl<'p> Visitor<'_> for FieldName<'p> {
+    type Value = Option<&'p [String]>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the name of a field")
+    }
+
+    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
+        Ok(path_below(self.path, name))
     }
 }
 

@@ -52,6 +52,9 @@ use ratoon_api::types::{Code, CollectionName, Failure, Index, Note, Write};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
+/// An update of the progress bar reads the clock, which is too costly for each small record.
+const PROGRESS_STEP_BYTES: u64 = 64 << 10;
+
 const EXAMPLES: &str = "\
 Directories: one record per file. The key is the relative path, the value is the content. With
 several directories, the key starts with the name of the directory. Modes, times and empty
@@ -434,8 +437,12 @@ async fn check(
     let checking = tokio::task::spawn_blocking(move || {
         // Sorting only saves time, so the import goes on without it if there is no temporary space.
         let mut sorter = sorts.then(Sorter::new);
+        let mut shown_bytes = 0;
         let plan = input.plan(skip, &mut |Seen { bytes, record }| {
-            progress.set(bytes);
+            if bytes >= shown_bytes + PROGRESS_STEP_BYTES {
+                shown_bytes = bytes;
+                progress.set(bytes);
+            }
             if let Some(record) = record {
                 sorter.take_if(|sorter| {
                     bytes > IMPORT_LOADED_BYTES_MAX || sorter.add(record).is_err()

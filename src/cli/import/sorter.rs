@@ -2,10 +2,8 @@
 //!
 //! A cluster stores sorted records several times faster, because it need not search for each key.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::thread::JoinHandle;
@@ -13,7 +11,7 @@ use std::thread::JoinHandle;
 use bytes::{Buf, BufMut, Bytes};
 use ratoon_api::types::Record;
 
-/// One run is collected while the one before is sorted and written, which needs a copy of it.
+/// One run is collected while the one before is sorted and written.
 const RUN_BYTES: usize = 32 << 20;
 const READ_BYTES: usize = 256 << 10;
 /// The lengths of key, content type and value, and the expiry time, of which 0 means none.
@@ -23,8 +21,8 @@ const HEADER_BYTES: usize = 2 + 2 + 4 + 8;
 pub struct Sorter {
     run: Unsorted,
     run_bytes: usize,
-    /// The thread that writes the run before. It returns all runs so far.
-    spilling: Option<JoinHandle<io::Result<Spilled>>>,
+    /// The thread that writes the run before. It returns all runs so far, and its emptied memory.
+    spilling: Option<JoinHandle<io::Result<(Spilled, Unsorted)>>>,
 }
 
 /// The records of a `Sorter`.
@@ -42,7 +40,7 @@ struct Spilled {
 struct Unsorted {
     bytes: Vec<u8>,
     /// The first 16 bytes of each key, which decide most comparisons, and where its record begins.
-    records: Vec<([u64; 2], usize)>,
+    records: Vec<((u64, u64), usize)>,
 }
 
 impl Sorter {
@@ -54,18 +52,20 @@ impl Sorter {
     pub fn add(&mut self, record: &Record) -> io::Result<()> {
         self.run.add(record);
         if self.run.bytes.len() + size_of_val(&self.run.records[..]) >= self.run_bytes {
-            let (run, spilled) = (std::mem::take(&mut self.run), self.spilled()?);
+            let (spilled, emptied) = self.spilled()?.unzip();
+            let run = std::mem::replace(&mut self.run, emptied.unwrap_or_default());
             self.spilling = Some(std::thread::Builder::new().spawn(move || run.spill(spilled))?);
         }
         Ok(())
     }
 
     pub fn finish(mut self) -> io::Result<Sorted> {
-        let last_run = std::mem::take(&mut self.run).sorted().into();
-        Ok(Sorted { spilled: self.spilled()?, last_run })
+        let mut last_run = Vec::with_capacity(self.run.bytes.len());
+        self.run.drain_sorted(&mut last_run)?;
+        Ok(Sorted { spilled: self.spilled()?.unzip().0, last_run: last_run.into() })
     }
 
-    fn spilled(&mut self) -> io::Result<Option<Spilled>> {
+    fn spilled(&mut self) -> io::Result<Option<(Spilled, Unsorted)>> {
         let joined = self.spilling.take().map(JoinHandle::join);
         joined
             .map(|ended| ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -79,7 +79,7 @@ impl Unsorted {
         let head_bytes = key.len().min(head.len());
         head[..head_bytes].copy_from_slice(&key[..head_bytes]);
         let mut head = &head[..];
-        self.records.push(([head.get_u64(), head.get_u64()], self.bytes.len()));
+        self.records.push(((head.get_u64(), head.get_u64()), self.bytes.len()));
         self.bytes.put_u16(key.len() as u16);
         self.bytes.put_u16(content_type.len() as u16);
         self.bytes.put_u32(value.len() as u32);
@@ -90,29 +90,30 @@ impl Unsorted {
         }
     }
 
-    /// The encoded records by key, and then in the order in which they were added.
-    fn sorted(self) -> Vec<u8> {
-        let Unsorted { bytes, mut records } = self;
+    /// Moves the encoded records to `output`: by key, and then in the order in which they were added.
+    fn drain_sorted(&mut self, mut output: impl Write) -> io::Result<()> {
+        let Unsorted { bytes, records } = self;
         let key = |at: usize| &bytes[at + HEADER_BYTES..][..Header::of(&bytes[at..]).key_bytes];
-        records.sort_unstable_by(|(head, at), (other_head, other)| {
-            head.cmp(other_head).then_with(|| (key(*at), at).cmp(&(key(*other), other)))
-        });
-        let mut sorted = Vec::with_capacity(bytes.len());
-        for (_, at) in records {
-            sorted.extend_from_slice(&bytes[at..][..Header::of(&bytes[at..]).record_bytes()]);
+        records.sort_unstable_by_key(|((high, low), _)| u128::from(*high) << 64 | u128::from(*low));
+        for same_head in records.chunk_by_mut(|(head, _), (next, _)| head == next) {
+            same_head.sort_unstable_by_key(|(_, at)| (key(*at), *at));
         }
-        sorted
+        for (_, at) in records.drain(..) {
+            output.write_all(&bytes[at..][..Header::of(&bytes[at..]).record_bytes()])?;
+        }
+        bytes.clear();
+        output.flush()
     }
 
-    fn spill(self, earlier: Option<Spilled>) -> io::Result<Spilled> {
+    fn spill(mut self, earlier: Option<Spilled>) -> io::Result<(Spilled, Unsorted)> {
         let mut spilled = match earlier {
             Some(earlier) => earlier,
             None => Spilled { file: tempfile::tempfile()?, runs: Vec::new() },
         };
-        let (start, sorted) = (spilled.runs.last().map_or(0, |last| last.end), self.sorted());
-        spilled.file.write_all(&sorted)?;
-        spilled.runs.push(start..start + sorted.len() as u64);
-        Ok(spilled)
+        let start = spilled.runs.last().map_or(0, |last| last.end);
+        spilled.runs.push(start..start + self.bytes.len() as u64);
+        self.drain_sorted(BufWriter::with_capacity(READ_BYTES, &spilled.file))?;
+        Ok((spilled, self))
     }
 }
 
@@ -154,8 +155,9 @@ impl Run<'_> {
         self.buffer(header.record_bytes())?;
         self.buffered.advance(HEADER_BYTES);
         let key = self.buffered.split_to(header.key_bytes);
-        let content_type =
-            String::from_utf8_lossy(&self.buffered[..header.type_bytes]).into_owned();
+        let content_type = str::from_utf8(&self.buffered[..header.type_bytes])
+            .map_err(io::Error::other)?
+            .to_owned();
         self.buffered.advance(header.type_bytes);
         let value = self.buffered.split_to(header.value_bytes);
         Ok(Some(Record {
@@ -187,22 +189,28 @@ impl Sorted {
     /// Passes the records to `each` in the order of their keys, until it returns false.
     pub fn read(&self, each: &mut dyn FnMut(Record) -> bool) -> io::Result<()> {
         let mut runs = self.runs();
-        // The next record of each run. The heap has their keys, and prefers the earlier run.
-        let (mut heads, mut keys) = (Vec::new(), BinaryHeap::new());
+        // The next record of each unfinished run, the one to return next at the end.
+        let mut heads: Vec<(Box<Record>, usize)> = Vec::new();
+        let insert = |heads: &mut Vec<(Box<Record>, usize)>, head: Box<Record>, run| {
+            let at = heads.partition_point(|(other, its)| (&other.key, *its) > (&head.key, run));
+            heads.insert(at, (head, run));
+        };
         for (number, run) in runs.iter_mut().enumerate() {
-            let head = run.next()?;
-            keys.extend(head.as_ref().map(|head| Reverse((head.key.clone(), number))));
-            heads.push(head);
+            if let Some(first) = run.next()? {
+                insert(&mut heads, first.into(), number);
+            }
         }
-        let mut last_key = None;
-        while let Some(Reverse((key, number))) = keys.pop() {
-            let next = runs[number].next()?;
-            keys.extend(next.as_ref().map(|next| Reverse((next.key.clone(), number))));
-            let record = std::mem::replace(&mut heads[number], next);
-            let is_repeated = last_key.as_ref() == Some(&key);
-            last_key = Some(key);
-            if record.is_some_and(|record| !is_repeated && !each(record)) {
-                break;
+        // No key is empty.
+        let mut last_key = Vec::new();
+        while let Some((record, number)) = heads.pop() {
+            if let Some(next) = runs[number].next()? {
+                insert(&mut heads, next.into(), number);
+            }
+            if record.key != last_key {
+                record.key[..].clone_into(&mut last_key);
+                if !each(*record) {
+                    break;
+                }
             }
         }
         Ok(())
