@@ -9,6 +9,7 @@ use slog::Logger;
 
 use super::clock::StateClock;
 use super::log_view::LogView;
+use super::pacing::Pacing;
 use super::{Answer, Condition, Config, Output, RequestId};
 use crate::codec;
 use crate::limits::REQUEST_BYTES_MAX;
@@ -24,6 +25,7 @@ pub(super) struct Context {
     /// Set while this node leads.
     pub leadership: Option<Leadership>,
     pub condition: Condition,
+    pub pacing: Pacing,
 }
 
 pub(super) struct Leadership {

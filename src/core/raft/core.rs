@@ -79,7 +79,9 @@ impl Core {
         let (logger, outputs) = (logger.clone(), VecDeque::new());
         let clock = StateClock::new(boot.time, now, raw.store().last());
         let condition = boot.condition;
-        let cx = Context { config, logger, raw, now, clock, outputs, leadership: None, condition };
+        let (leadership, pacing) = Default::default();
+        let cx =
+            Context { config, logger, raw, now, clock, outputs, leadership, condition, pacing };
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),
@@ -134,7 +136,8 @@ impl Core {
     /// When `advance` must be called even without an input, by the monotonic clock. None: not before the
     /// next tick.
     pub fn timeout_ms(&self) -> Option<u64> {
-        self.notice.due_ms().filter(|_| self.cx.leads() && self.install.is_idle())
+        let due = self.notice.due_ms().into_iter().chain(self.proposals.held_until_ms);
+        due.min().filter(|_| self.cx.leads() && self.install.is_idle())
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {
@@ -263,7 +266,7 @@ impl Core {
         self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
         // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
         // leader cannot date an entry before it knows the clock of the state.
-        let is_held = self.proposals.pace(&self.cx) || self.writes.is_busy();
+        let is_held = self.proposals.pace(&mut self.cx) || self.writes.is_busy();
         if self.cx.has_time() && !is_held {
             self.propose_parked();
         }

@@ -4,16 +4,34 @@
 //! pacing, a busy leader begins a round whenever a few requests have arrived. With it, the next round
 //! begins once it is as large as those under way, or when these have ended. So a lone client never waits.
 //!
-//! The wait lasts at most as long as a round. Requests therefore only wait while the majority is near.
+//! The wait lasts about as long as a round. Requests therefore only wait while the majority is near.
 
 /// The majority is near if a round takes no longer than this.
 const NEAR_MS: u64 = 5;
-/// One fast round counts for this time. Under load, most rounds are slower than the network and the disks.
-const MEMORY_MS: u64 = 250;
+/// One fast round counts for this time. Under load, nearly all rounds are slower than the network.
+const MEMORY_MS: u64 = 30_000;
+/// Requests do not wait for a round that is older: its messages may be lost.
+const ROUND_MS_MAX: u64 = 50;
 
+/// Even an idle node has a round of reads each second, so this is known before load arrives.
 #[derive(Default)]
 pub(super) struct Pacing {
     near_until_ms: u64,
+}
+
+/// The rounds of one kind that have not ended.
+#[derive(Clone, Copy)]
+pub(super) struct UnderWay {
+    pub requests: usize,
+    /// When the newest of them began.
+    pub begun_ms: u64,
+}
+
+impl UnderWay {
+    /// When requests stop waiting for these rounds.
+    pub fn overdue_ms(self) -> u64 {
+        self.begun_ms + ROUND_MS_MAX
+    }
 }
 
 impl Pacing {
@@ -24,9 +42,9 @@ impl Pacing {
         }
     }
 
-    /// Whether `waiting` requests go on waiting, while rounds with `under_way` requests have not ended.
-    pub fn holds(&self, now_ms: u64, waiting: usize, under_way: usize) -> bool {
-        now_ms < self.near_until_ms && waiting < under_way
+    /// Whether `waiting` requests go on waiting.
+    pub fn holds(&self, now_ms: u64, waiting: usize, under_way: UnderWay) -> bool {
+        now_ms < self.near_until_ms.min(under_way.overdue_ms()) && waiting < under_way.requests
     }
 }
 
@@ -40,22 +58,29 @@ mod tests {
         pacing
     }
 
+    fn ten_since(begun_ms: u64) -> UnderWay {
+        UnderWay { requests: 10, begun_ms }
+    }
+
     #[test]
     fn requests_wait_until_they_are_as_many_as_those_under_way() {
-        let holds = |(waiting, under_way)| after_round_of(NEAR_MS).holds(1_000, waiting, under_way);
+        let holds = |(waiting, requests)| {
+            after_round_of(NEAR_MS).holds(1_000, waiting, UnderWay { requests, begun_ms: 1_000 })
+        };
         assert_eq!([(1, 0), (1, 1), (9, 10), (10, 10)].map(holds), [false, false, true, false]);
     }
 
     #[test]
-    fn no_request_waits_for_a_distant_majority() {
-        assert!(!after_round_of(NEAR_MS + 1).holds(1_000, 1, 10));
+    fn no_request_waits_for_a_distant_majority_or_for_a_stalled_round() {
+        assert!(!after_round_of(NEAR_MS + 1).holds(1_000, 1, ten_since(1_000)));
+        assert!(!after_round_of(1).holds(1_000 + ROUND_MS_MAX, 1, ten_since(1_000)));
     }
 
     #[test]
     fn slow_rounds_end_the_waiting_only_if_no_fast_one_is_among_them() {
         let mut pacing = after_round_of(1);
         pacing.note_round(1_000, 1_100);
-        assert!(pacing.holds(1_100, 1, 10));
-        assert!(!pacing.holds(1_000 + MEMORY_MS, 1, 10));
+        assert!(pacing.holds(1_100, 1, ten_since(1_100)));
+        assert!(!pacing.holds(1_000 + MEMORY_MS, 1, ten_since(1_000 + MEMORY_MS)));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::context::{Context, check_size, outcome_unknown, unavailable};
-use super::pacing::Pacing;
+use super::pacing::UnderWay;
 use super::{Answer, AppliedReply, ClientRequest, Output, RequestId};
 use crate::limits::{
     APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, PROPOSALS_WAITING_MAX,
@@ -30,11 +30,14 @@ pub(super) struct Proposals {
     /// Appended to the log by this node as leader, by index.
     proposed: BTreeMap<Index, Proposed>,
     forwarded: BTreeMap<RequestId, Forwarded>,
-    /// Waiting for a leader, or for the next write to the log of this leader; oldest first.
+    /// Waiting for a leader, or for the next round of this leader; oldest first.
     parked: Vec<Parked>,
     /// Bytes of forwarded and parked requests. They are kept even if their clients disconnect.
     waiting_bytes: usize,
-    pacing: Pacing,
+    /// When commands were last proposed.
+    proposed_ms: u64,
+    /// While `pace` holds commands back: when it releases them at the latest.
+    pub held_until_ms: Option<u64>,
     /// The last index of the group whose commit is being timed, and when it was proposed.
     timed: Option<(Index, u64)>,
 }
@@ -111,16 +114,19 @@ impl Proposals {
         self.propose_group(cx, group);
     }
 
-    /// Whether the parked commands wait for the commit of earlier entries, to become a larger group. Call
-    /// it after every input, because it times these commits.
-    pub fn pace(&mut self, cx: &Context) -> bool {
+    /// Whether the parked commands wait until earlier ones are applied, to become a larger group. Call it
+    /// after every input, because it times the commits.
+    pub fn pace(&mut self, cx: &mut Context) -> bool {
         let now_ms = cx.now.monotonic_ms;
         if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
-            self.pacing.note_round(begun_ms, now_ms);
+            cx.pacing.note_round(begun_ms, now_ms);
         }
-        let uncommitted = cx.raw.raft.raft_log.last_index().saturating_sub(cx.committed());
-        self.waiting_bytes < APPEND_BYTES_MAX as usize
-            && self.pacing.holds(now_ms, self.parked.len(), uncommitted as usize)
+        let under_way = UnderWay { requests: self.proposed.len(), begun_ms: self.proposed_ms };
+        let holds = self.has_parked()
+            && self.waiting_bytes < APPEND_BYTES_MAX as usize
+            && cx.pacing.holds(now_ms, self.parked.len(), under_way);
+        self.held_until_ms = holds.then(|| under_way.overdue_ms());
+        holds
     }
 
     fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
@@ -136,6 +142,7 @@ impl Proposals {
         }
         match cx.propose_all(&group.commands) {
             Ok(indexes) => {
+                self.proposed_ms = cx.now.monotonic_ms;
                 self.timed.get_or_insert((*indexes.end(), cx.now.monotonic_ms));
                 for (request_id, index) in group.request_ids.into_iter().zip(indexes) {
                     self.await_applied(cx, request_id, index);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft::ReadState;
 
 use super::context::{Context, unavailable};
-use super::pacing::Pacing;
+use super::pacing::UnderWay;
 use super::{Output, RequestId};
 use crate::limits::READS_WAITING_MAX;
 use crate::types::{Code, Failure, Index};
@@ -35,7 +35,6 @@ pub(super) struct Reads {
     caught_up_ms: Option<u64>,
     /// The next value of `caught_up_ms`, which holds once this index is applied.
     catching_up: Option<(Index, u64)>,
-    pacing: Pacing,
 }
 
 struct Read {
@@ -86,8 +85,17 @@ impl Reads {
         if (self.queued.is_empty() && !is_probe_due) || self.issued.len() >= BATCHES_MAX {
             return;
         }
-        let under_way = self.issued.iter().map(|batch| batch.reads.len()).sum();
-        if self.pacing.holds(now_ms, self.queued.len(), under_way) {
+        let rounds = self
+            .issued
+            .iter()
+            .map(|batch| UnderWay { requests: batch.reads.len(), begun_ms: batch.begun_ms });
+        // A batch whose messages were lost stays while later ones come and go.
+        let under_way =
+            rounds.filter(|round| now_ms < round.overdue_ms()).reduce(|earlier, next| UnderWay {
+                requests: earlier.requests + next.requests,
+                ..next
+            });
+        if under_way.is_some_and(|rounds| cx.pacing.holds(now_ms, self.queued.len(), rounds)) {
             return;
         }
         self.next_probe_ms = now_ms + PROBE_MS;
@@ -115,7 +123,7 @@ impl Reads {
         for state in states {
             let is_confirmed = |batch: &mut Batch| batch.attempts.contains(&state.request_ctx);
             for batch in self.issued.extract_if(.., is_confirmed) {
-                self.pacing.note_round(batch.begun_ms, cx.now.monotonic_ms);
+                cx.pacing.note_round(batch.begun_ms, cx.now.monotonic_ms);
                 self.catching_up.get_or_insert((state.index, batch.begun_ms));
                 self.confirmed.entry(state.index).or_default().extend(batch.reads);
             }

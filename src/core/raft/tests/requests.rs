@@ -239,7 +239,7 @@ fn commands_that_fill_several_appends_are_sent_without_waiting_for_answers() {
 }
 
 #[test]
-fn a_small_group_waits_for_the_commit_of_a_larger_one() {
+fn a_small_group_waits_for_a_larger_one() {
     let mut node = Tester::leader();
     node.request(command(10));
     node.outputs.clear();
@@ -252,6 +252,21 @@ fn a_small_group_waits_for_the_commit_of_a_larger_one() {
     assert_eq!(node.take_appends(), [3]);
     node.request(command(APPEND_BYTES_MAX as usize));
     assert_eq!(node.take_appends(), [1, 1]);
+}
+
+#[test]
+fn a_command_waits_for_the_applier_but_not_for_long() {
+    let mut node = Tester::leader();
+    node.request(command(10));
+    node.holds_applies = true;
+    node.together(vec![command(10); 3]);
+    let (committed, began_ms) = (node.core.commit_index(), node.now.monotonic_ms);
+    node.request(command(10));
+    while node.core.cx.raw.raft.raft_log.last_index() == committed {
+        node.now.monotonic_ms = node.core.timeout_ms().unwrap();
+        node.core.advance(node.now).unwrap();
+    }
+    assert_eq!(node.now.monotonic_ms - began_ms, 50);
 }
 
 #[test]
