@@ -301,20 +301,25 @@ impl Client {
         Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
-        self.attempts_at(kind, message, times, move |choice, request| send(choice.channel, request))
-            .await
+        self.attempts_at(
+            kind,
+            move || message.clone(),
+            times,
+            move |choice, request| send(choice.channel, request),
+        )
+        .await
     }
 
-    /// Like `attempts`, for a sender that needs more of an endpoint than its channel.
+    /// Like `attempts`, for a sender that needs more of an endpoint than its channel. Each attempt calls
+    /// `message`.
     pub(super) async fn attempts_at<Message, Answer, Sending>(
         &self,
         kind: Kind,
-        message: Message,
+        message: impl Fn() -> Message,
         times: Times,
         send: impl Fn(Choice, Request<Message>) -> Sending,
     ) -> Result<Answer, Failed>
     where
-        Message: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
         let began = Instant::now();
@@ -334,11 +339,11 @@ impl Client {
             let limit =
                 left.min(times.attempt_max.saturating_mul(1 + 3 * (timeouts / endpoints) as u32));
             let due = Instant::now() + limit;
-            let mut request = Request::new(message.clone());
+            let mut request = Request::new(message());
             request.set_timeout(limit);
-            let answer = tokio::time::timeout(limit, send(choice.clone(), request));
+            let answer = tokio::time::timeout(limit, Box::pin(send(choice.clone(), request)));
             let answer = match attempts {
-                0 => self.report_silence(&choice, answer).await,
+                0 if self.on_wait.is_some() => self.report_silence(&choice, answer).await,
                 _ => answer.await,
             };
             let attempt = match answer {

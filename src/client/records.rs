@@ -42,8 +42,9 @@ impl Client {
             moment: moment.into(),
         };
         let send = |choice, request| self.multiplex(choice, request);
-        let answer =
-            self.attempts_at(Kind::Read, request, self.usual_times(Kind::Read), send).await;
+        let answer = self
+            .attempts_at(Kind::Read, || request.clone(), self.usual_times(Kind::Read), send)
+            .await;
         match answer.map_err(|failed| failed.failure) {
             Ok(answer) => answer.record.map(Some).ok_or_else(|| missing("record")),
             Err(failure) if failure.code == Code::RecordNotFound => Ok(None),

@@ -109,11 +109,11 @@ impl Client {
         loop {
             let sequence = match lease.next() {
                 Some(sequence) => sequence,
-                None => lease.opened(self.open_session(deadline).await?),
+                None => lease.opened(Box::pin(self.open_session(deadline)).await?),
             };
             *request.session_mut() = Some(sequence);
             let times = Times::until(deadline, self.attempt_max(Kind::Session));
-            let answer = self.attempts_at(Kind::Session, request.clone(), times, &send).await;
+            let answer = self.attempts_at(Kind::Session, || request.clone(), times, &send).await;
             let failed = match answer {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,

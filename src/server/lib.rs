@@ -2,6 +2,7 @@
 //!
 //! Decisions are made in `ratoon-core`; this crate executes them on real disks and networks.
 
+pub mod allocator;
 pub mod api;
 pub mod bulk;
 pub mod commands;

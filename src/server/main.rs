@@ -1,6 +1,6 @@
 //! The program `ratoon`: the command line, with the commands that need a node.
 
-mod allocator;
+use ratoon::allocator;
 
 /// RocksDB uses `malloc`: replacing that, too, breaks libraries that are preloaded.
 #[global_allocator]

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use super::{Code, Failure};
 
@@ -10,9 +11,9 @@ pub const NAME_BYTES_MAX: usize = 63;
 pub const DEFAULT_NAMESPACE: &str = "default";
 const TEMPORARY_PREFIX: &str = "ratoon-tmp-";
 
-/// A validated name: `[a-z0-9][a-z0-9._-]{0,62}`.
+/// A validated name: `[a-z0-9][a-z0-9._-]{0,62}`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Name(String);
+pub struct Name(Arc<str>);
 
 impl Name {
     /// `what` is the kind of name in the error ("namespace", "collection").
@@ -42,12 +43,12 @@ impl Name {
         if !text.chars().all(|c| plain(c) || matches!(c, '.' | '_' | '-')) {
             return Err(invalid("has a character that is not allowed"));
         }
-        Ok(Name(text.to_owned()))
+        Ok(Name(text.into()))
     }
 
     /// The name of a clone that a command needs while it runs.
     pub fn temporary(number: u32) -> Name {
-        Name(format!("{TEMPORARY_PREFIX}{number:08x}"))
+        Name(format!("{TEMPORARY_PREFIX}{number:08x}").into())
     }
 
     /// Such collections are not copied or mirrored with their namespace.

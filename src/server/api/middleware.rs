@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,7 +113,8 @@ impl Middleware {
         if request.uri().path() == MULTIPLEX {
             request.extensions_mut().insert(self.clone());
         }
-        self.requests.measure(Protocol::Grpc, self.serve(connection, request)).await
+        // A future that is passed by value is copied into each one that wraps it, and these are large.
+        self.requests.measure(Protocol::Grpc, pin!(self.serve(connection, request))).await
     }
 
     /// Serves a request of a multiplexed stream like a call of the method at `path`. `bytes` is its size.
@@ -133,7 +135,7 @@ impl Middleware {
             let is_denied = |result: &Result<T, Failure>| {
                 result.as_ref().is_err_and(|failure| failure.code == Code::PermissionDenied)
             };
-            self.perform(Some(&client), method, work(caller), is_denied).await?
+            self.perform(Some(&client), method, pin!(work(caller)), is_denied).await?
         };
         let logging = async {
             trace::note_method(method.name, method.pace);
@@ -141,7 +143,7 @@ impl Middleware {
             self.log(connection, path, method.effect, result.as_ref().err());
             result
         };
-        let result = self.requests.measure(Protocol::Grpc, logging).await;
+        let result = self.requests.measure(Protocol::Grpc, Box::pin(logging)).await;
         (result, held)
     }
 

@@ -122,6 +122,10 @@ impl Page {
             }
             None => Cursor::all(view, namespace, query.prefix)?.into(),
         };
+        // Without a delimiter, the listing skips no record.
+        if query.delimiter.is_none() {
+            cursors[0].limit = READ_AHEAD_MAX.min(query.count as u32 + 1);
+        }
         let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
         let (mut bytes, mut omitted) = (0, 0);
         while let Some(found) = seek_all(&mut cursors, view, query.prefix, &start)? {
