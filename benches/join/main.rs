@@ -72,8 +72,9 @@ struct Run {
     join: Join,
     copied: Copied,
     channel: Copied,
-    /// Processor time of the two baselines together. No join can take less.
-    floor_cpu_seconds: f64,
+    /// No join can take less processor time than the two baselines together.
+    copy_cpu_seconds: f64,
+    channel_cpu_seconds: f64,
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
@@ -93,8 +94,10 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         let join = join(&mut cluster).await?;
         let cpu_before = measure::cpu_seconds(std::process::id())?;
         let copied = copy(&join.parts, &directory.path().join("copy")).await?;
+        let copy_cpu_seconds = measure::cpu_seconds(std::process::id())? - cpu_before;
         let channel = channel::run(snapshot_bytes).await?;
-        let floor_cpu_seconds = measure::cpu_seconds(std::process::id())? - cpu_before;
+        let channel_cpu_seconds =
+            measure::cpu_seconds(std::process::id())? - cpu_before - copy_cpu_seconds;
         report::progress(format!(
             "run {run}: joined in {:.2} s, pulled at {:.0} MiB/s; copy {:.0} MiB/s, channel {:.0} MiB/s",
             join.seconds,
@@ -102,7 +105,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             copied.mib_per_second(),
             channel.mib_per_second(),
         ));
-        runs.push(Run { join, copied, channel, floor_cpu_seconds });
+        runs.push(Run { join, copied, channel, copy_cpu_seconds, channel_cpu_seconds });
         cluster.wait_for_voters().await?;
         let newest = cluster.nodes.pop().expect("it has just joined");
         cluster.remove(newest).await?;
@@ -268,7 +271,8 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
     let cpu = medians(|Run { join, .. }| {
         per_gib(join.bytes, join.sender_cpu_seconds + join.joiner_cpu_seconds)
     });
-    let floor = medians(|run| per_gib(run.join.bytes, run.floor_cpu_seconds));
+    let channel_cpu = medians(|run| per_gib(run.join.bytes, run.channel_cpu_seconds));
+    let copy_cpu = medians(|run| per_gib(run.join.bytes, run.copy_cpu_seconds));
     let resent: u64 = runs.iter().map(|run| run.join.resent_bytes).sum();
     vec![
         format!("the snapshot has {} MiB", snapshot_bytes / MIB as u64),
@@ -280,7 +284,7 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
         ),
         format!(
             "both nodes together take {cpu:.2} CPU s/GiB; the channel and the copy, which verify nothing, \
-             take {floor:.2}"
+             take {channel_cpu:.2} and {copy_cpu:.2}"
         ),
     ]
 }

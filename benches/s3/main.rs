@@ -25,8 +25,8 @@ use support::report::{self, Spread, shown};
 const SIZES: [(&str, usize, usize); 3] =
     [("1 KiB", 1 << 10, 3_000), ("100 KiB", 100 << 10, 1_000), ("10 MiB", 10 << 20, 24)];
 const OPERATIONS: [&str; 3] = ["PUT", "GET", "LIST"];
-/// One listing would be too short to be timed.
-const LISTINGS: usize = 8;
+/// One listing would be too short to be timed, so it is repeated for at least this many objects.
+const LISTED: usize = 10_000;
 
 #[derive(Parser)]
 struct Flags {
@@ -66,7 +66,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     for run in 0..flags.common.runs {
         for (size, (name, bytes, count)) in SIZES.into_iter().enumerate() {
             let objects = objects(bytes, count);
-            for (position, server) in servers.iter().enumerate() {
+            // The first server also pays for the growth of the client's heap, so each goes first in turn.
+            let turns = servers.iter().enumerate().cycle().skip(run);
+            for (position, server) in turns.take(servers.len()) {
                 let measured =
                     measure(&server.s3, &format!("data/{run}-{size}"), &objects, flags.clients)
                         .await?;
@@ -122,8 +124,9 @@ async fn measure(
     let numbers = || stream::iter(0..objects.len());
     let put_ms = timed(numbers().map(put).buffer_unordered(clients).try_collect::<()>()).await?;
     let get_ms = timed(numbers().map(get).buffer_unordered(clients).try_collect::<()>()).await?;
+    let listings = LISTED.div_ceil(objects.len());
     let list_ms =
-        timed(stream::iter(0..LISTINGS).then(list).try_collect::<()>()).await? / LISTINGS as f64;
+        timed(stream::iter(0..listings).then(list).try_collect::<()>()).await? / listings as f64;
     Ok([put_ms, get_ms, list_ms].map(|ms| 1000.0 * objects.len() as f64 / ms))
 }
 

@@ -39,6 +39,9 @@ const LOADS: &str = "empty:64,put:1,put:64,put:512,put:64:all,put:512:all,get:1,
 const UNARY: &str = "ratoon";
 const MULTIPLEXED: &str = "ratoon, multiplexed";
 
+/// The disk needs no long run.
+const BASELINE_MAX: Duration = Duration::from_secs(3);
+
 #[derive(Parser)]
 struct Flags {
     #[command(flatten)]
@@ -153,7 +156,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             baseline::run(
                 directory.path(),
                 flags.value_bytes,
-                Duration::from_secs_f64(flags.seconds),
+                Duration::from_secs_f64(flags.seconds).min(BASELINE_MAX),
             )
             .await?,
         );
