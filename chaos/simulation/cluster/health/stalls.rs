@@ -203,6 +203,8 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         run.pass(SETTLE_SECONDS);
         let mut unchanged = [0, 1].map(|site| run.progress(site));
         (0..STALL_SECONDS - WATCH_SECONDS).for_each(|_| run.watch_a_second(&mut unchanged));
+        // Simulated nodes have no channels, so only a leader misses a node, and it must lead for some seconds.
+        run.world.clusters.iter_mut().for_each(|cluster| cluster.settings.faults.operator_ms = 0);
         let mut reported = [Vec::new(), Vec::new()];
         for _ in 0..WATCH_SECONDS {
             run.watch_a_second(&mut unchanged);
