@@ -302,11 +302,6 @@ impl Layer {
         self.frozen.and_then(|frozen| frozen.published_counts).unwrap_or(self.counts)
     }
 
-    /// Whether a record of it, or of a layer below, may have an expiry.
-    pub fn may_expire(&self) -> bool {
-        self.stored.has_expiry || !self.below.is_empty()
-    }
-
     /// Garbage collection is removing the whole layer: no new reader or retention reference may use
     /// it.
     pub fn is_being_removed(&self) -> bool {

@@ -43,7 +43,7 @@ impl Execution<'_> {
             let has_staged = layer.frozen.is_some_and(|frozen| frozen.published_counts.is_some());
             has_changes |= has_staged || member.is_hidden || has_new_settings;
             // Records expire by the time of the cut, so it must move even if nothing was staged.
-            let may_expire = layer.may_expire();
+            let may_expire = layer.stored.has_expiry || !layer.below.is_empty();
             let needs_new_cut = has_staged || may_expire || member.is_hidden || has_new_settings;
             if !phase.is_mirror() {
                 self.thaw(id, &mut layer);
@@ -121,7 +121,7 @@ impl Execution<'_> {
     /// The clock of a new source may be behind. Records that have expired here must not return
     /// then, because garbage collection may delete them at any time. So the result is not before
     /// the last cut, or before now if that is earlier.
-    pub(super) fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
+    fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
         let last_cut = layer.frozen.map_or(time, |frozen| frozen.cut.time);
         let now = self.time();
         let monotonic_ms_min = last_cut.monotonic_ms.min(now.monotonic_ms);

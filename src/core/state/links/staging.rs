@@ -179,20 +179,13 @@ impl Execution<'_> {
             advance(&mut link.wanted, range);
             let is_equal = read.rest.is_none() && sum.finish() == sent.sum;
             if !is_equal {
-                link.want_repair(range, &read, self.may_expire_differently(id, time)?);
+                link.want_repair(range, &read);
             }
             if link.has_verified_everything(range.kind()) {
                 link.verified_ms = self.time().assumed_ms;
             }
         }
         Ok(())
-    }
-
-    /// Whether the source's `time` is behind the cut of a layer, as after a failback to a cluster that had
-    /// an outage. A record that expires between the two may then exist on only one side.
-    fn may_expire_differently(&self, id: LayerId, time: CommitTime) -> Result<bool, StateError> {
-        let layer = self.layer(id)?;
-        Ok(layer.may_expire() && self.not_before_cut(&layer, time) != time)
     }
 
     /// During a failback: reads the next of this cluster's own writes, and wants their keys from
@@ -248,11 +241,10 @@ impl Link {
         self.wanted.iter().any(|wanted| wanted.begins_with(sent))
     }
 
-    /// Wants a range again whose sum differs, or that was too large to be summed here. A difference that
-    /// `is_expected` raises no alert.
-    fn want_repair(&mut self, range: &WantedRange, read: &RangeRead, is_expected: bool) {
+    /// Wants a range again whose sum differs, or that was too large to be summed here.
+    fn want_repair(&mut self, range: &WantedRange, read: &RangeRead) {
         let received = self.received.get_or_insert_default();
-        let is_defect = range.kind() >= Kind::Prove && read.rest.is_none() && !is_expected;
+        let is_defect = range.kind() >= Kind::Prove && read.rest.is_none();
         if is_defect {
             received.repaired_ranges += 1;
         }

@@ -140,27 +140,6 @@ fn a_verification_repairs_and_counts_a_damaged_record() {
 }
 
 #[test]
-fn a_record_that_has_expired_only_by_the_clock_of_the_mirror_is_no_defect() {
-    let mut replica = Replica::mirrored(&["m"]);
-    replica.run(expiring("c", "e", 1_000)).unwrap();
-    replica.follow("m").unwrap();
-    replica.clock_ms += 2_000;
-    replica.edit("c", "a=2");
-    replica.follow("m").unwrap();
-    replica.run(change("m", LinkAction::Verify)).unwrap();
-    let request = replica.link("m").1.unwrap();
-    let mut page =
-        links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap().remove(0);
-    // The source lacks the record, and an outage has left its clock before the expiry.
-    page.time.as_mut().unwrap().ms -= 1_500;
-    replica.receive("m", &page.encode_to_vec()).unwrap();
-    let (link, next) = replica.link("m");
-    assert!(next.unwrap().wanted[0].kind < request.wanted[0].kind, "the range is repaired");
-    assert_eq!(link.received.unwrap().repaired_ranges, 0);
-    replica.assert_shows("m", "a=2 b=1");
-}
-
-#[test]
 fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     for mirror in ["m", "n"] {
