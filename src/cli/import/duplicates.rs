@@ -62,10 +62,12 @@ impl DuplicateFinder {
         entry[20..28].copy_from_slice(&at.line.to_be_bytes());
         entry[28..].copy_from_slice(&at.document.to_be_bytes());
         self.count += 1;
-        self.halves.take_if(|halves| {
+        if let Some(halves) = &mut self.halves {
             halves.push(u64::from_be_bytes(field(&entry, 0)));
-            size_of_val(&halves[..]) > self.in_memory_max * ENTRY_BYTES
-        });
+            if size_of_val(&halves[..]) > self.in_memory_max * ENTRY_BYTES {
+                self.halves = None;
+            }
+        }
         self.spill.write_all(&entry)
     }
 

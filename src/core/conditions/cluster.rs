@@ -116,7 +116,7 @@ fn link(link: &v1::Link) -> Option<Finding> {
             Code::MirrorEmpty,
             format!("has no content of its source yet, and is disconnected: {failure}"),
         ),
-        // Without a remote, this cluster calls nobody.
+        // A push or a restore has no remote: its sender drives it, and this cluster cannot resume it.
         LinkState::Disconnected if link.remote.is_empty() && !link.is_mirror => {
             let rest = "is disconnected: its push or restore has stopped, and it refuses writes";
             found(Code::MirrorDisconnected, rest.to_owned()).aged(lag_ms)

@@ -24,6 +24,7 @@ use super::log_view::{LogView, unless_the_log_fails};
 use super::log_writes::LogWrites;
 use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
+use super::pacing::Pacing;
 use super::proposals::{Parked, Proposals};
 use super::reads::Reads;
 use super::snapshot_build::SnapshotBuild;
@@ -79,9 +80,17 @@ impl Core {
         let (logger, outputs) = (logger.clone(), VecDeque::new());
         let clock = StateClock::new(boot.time, now, raw.store().last());
         let condition = boot.condition;
-        let (leadership, pacing) = Default::default();
-        let cx =
-            Context { config, logger, raw, now, clock, outputs, leadership, condition, pacing };
+        let cx = Context {
+            config,
+            logger,
+            raw,
+            now,
+            clock,
+            outputs,
+            leadership: None,
+            condition,
+            pacing: Pacing::default(),
+        };
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),

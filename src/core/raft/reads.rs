@@ -89,7 +89,7 @@ impl Reads {
             .issued
             .iter()
             .map(|batch| UnderWay { requests: batch.reads.len(), begun_ms: batch.begun_ms });
-        // A batch whose messages were lost stays while later ones come and go.
+        // Leave out overdue batches: one whose messages were lost would delay every later read.
         let under_way =
             rounds.filter(|round| now_ms < round.overdue_ms()).reduce(|earlier, next| UnderWay {
                 requests: earlier.requests + next.requests,

@@ -346,7 +346,7 @@ mod tests {
             prop_assert_eq!(log.layer.changes.bytes, model.len() as u64 * change_bytes(b"k"));
             let (view, from) = (log.store.latest(), (from.0, Bytes::from(vec![from.1])));
             let read = changes_from(&view, LAYER, from.0, from.1.clone()).map(Result::unwrap);
-            let read: Vec<_> = read.map(|it| ((it.version, it.key), it.change)).collect();
+            let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
             let groups = oldest_groups(&view, LAYER, Index::MAX, usize::MAX).unwrap();
             log.edit(|log, layer| groups.iter().for_each(|group| log.remove_group(LAYER, layer, group)));
