@@ -43,6 +43,15 @@ impl CommitTime {
         )
     }
 
+    /// This time, with each of the two running clocks moved ahead to that of `other` if it is behind.
+    pub fn not_before(self, other: CommitTime) -> CommitTime {
+        CommitTime {
+            monotonic_ms: self.monotonic_ms.max(other.monotonic_ms),
+            assumed_ms: self.assumed_ms.max(other.assumed_ms),
+            ..self
+        }
+    }
+
     /// When something ends that lasts for `ms` from now on.
     pub fn deadline(self, ms: u64) -> RunningTime {
         let end = self.after(ms);

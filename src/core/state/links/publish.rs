@@ -124,13 +124,11 @@ impl Execution<'_> {
     fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
         let last_cut = layer.frozen.map_or(time, |frozen| frozen.cut.time);
         let now = self.time();
-        let monotonic_ms_min = last_cut.monotonic_ms.min(now.monotonic_ms);
-        let assumed_ms_min = last_cut.assumed_ms.min(now.assumed_ms);
-        CommitTime {
-            monotonic_ms: time.monotonic_ms.max(monotonic_ms_min),
-            assumed_ms: time.assumed_ms.max(assumed_ms_min),
-            ..time
-        }
+        time.not_before(CommitTime {
+            monotonic_ms: last_cut.monotonic_ms.min(now.monotonic_ms),
+            assumed_ms: last_cut.assumed_ms.min(now.assumed_ms),
+            ..last_cut
+        })
     }
 
     /// Fails if a fetch or push would drop a collection with tags without `--overwrite`, because

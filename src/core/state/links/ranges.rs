@@ -23,6 +23,11 @@
 //! Each cluster has its own clocks. So clusters exchange expiry times as *lineage time*: by the
 //! clocks of the first cluster that accepted writes for the data. Every other cluster stores its
 //! offset from them.
+//!
+//! A sum omits expired records, so both sides must use the same time. That is normally the source's. But
+//! after an outage, the clock of the source can be behind the receiver's *cut*, the time at which readers see
+//! the copy. A record that expires between the two may exist on only one side, and no reader sees it. So a
+//! sum whose difference counts as a defect uses the later of both times.
 
 use bytes::Bytes;
 
@@ -102,6 +107,17 @@ impl WantedRange {
     /// All keys of a collection.
     pub(super) fn whole(kind: Kind, collection_id: u64) -> WantedRange {
         WantedRange { kind: kind.into(), collection_id, ..WantedRange::default() }
+    }
+
+    /// The time at which both sides compute the sum of this range. `source_time` and the result are by the
+    /// local clocks.
+    pub(super) fn sum_time(&self, source_time: CommitTime, offset: ClockOffset) -> CommitTime {
+        match self.cut_time {
+            Some(cut_time) if self.kind() >= Kind::Prove => {
+                source_time.not_before(offset.commit_time(cut_time, source_time.unix_ms))
+            }
+            _ => source_time,
+        }
     }
 
     /// Passes the records of the range to `take`, until the budget runs out.

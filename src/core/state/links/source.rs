@@ -491,10 +491,11 @@ impl Source<'_> {
     ) -> Result<RangeAnswer, RequestError> {
         let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
         let budget = ScanBudget { rows: size.rows.min(space_left.rows * SUM_SPEEDUP), ..size };
-        let read_view = &self.collections[&range.collection_id];
+        let mut read_view = self.collections[&range.collection_id].clone();
+        read_view.time = range.sum_time(read_view.time, self.offset);
         let mut sum = RangeSum::default();
         let read =
-            range.read(self.view, read_view, budget, |record| sum.add(&record, self.offset))?;
+            range.read(self.view, &read_view, budget, |record| sum.add(&record, self.offset))?;
         let cost = ScanBudget {
             rows: read.size.rows / SUM_SPEEDUP,
             bytes: read.size.bytes / SUM_SPEEDUP as u64,

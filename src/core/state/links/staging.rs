@@ -170,7 +170,7 @@ impl Execution<'_> {
                 continue;
             }
             let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
-            let staged = self.staged_view(id, time)?;
+            let staged = self.staged_view(id, range.sum_time(time, offset))?;
             let mut sum = RangeSum::default();
             let read = range
                 .read(&self.transaction, &staged, budget_left, |record| sum.add(&record, offset))?;
@@ -249,7 +249,7 @@ impl Link {
             received.repaired_ranges += 1;
         }
         let kind = kind_after_difference(range.kind(), read).into();
-        want(&mut self.wanted, WantedRange { kind, ..range.clone() });
+        want(&mut self.wanted, WantedRange { kind, cut_time: None, ..range.clone() });
     }
 
     /// Whether a sum of this kind was the last of a pass over all records. Only repairs may remain.

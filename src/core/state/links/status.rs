@@ -22,14 +22,14 @@ use crate::proto::decode_bounded;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Link, Page, PageRequest, Published, WantedRange};
 use crate::proto::v1::{self, LinkState};
-use crate::types::{Code, CollectionName, Failure, Index, Moment, Name, Scope, ShownDuration};
+use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Moment, Name, Scope, ShownDuration};
 
 use super::phase::Phase;
-use super::ranges::advance;
+use super::ranges::{LineageTime, advance};
 use super::{find_link, require_link, select_links, slot_name};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{read, rows};
+use crate::state::{catalog, read, rows};
 
 /// A link that receives nothing for this time counts as disconnected, ms.
 const SILENCE_MS_MAX: u64 = 15 * LINK_HEARTBEAT_MS;
@@ -98,7 +98,7 @@ pub fn next_request(
             index => (&Moment::Index(index)).into(),
         },
         catalog_hash: link.catalog_hash,
-        wanted: ranges_to_request(&link),
+        wanted: ranges_to_request(view, &link)?,
         published_index: published.source_index,
         published_ms: published.source_ms,
         lag_ms_max: options.lag_ms_max,
@@ -111,19 +111,34 @@ pub fn next_request(
 }
 
 /// The first wanted ranges, as many as fit one request.
-fn ranges_to_request(link: &Link) -> Vec<WantedRange> {
+fn ranges_to_request(view: &dyn View, link: &Link) -> Result<Vec<WantedRange>, StateError> {
     let is_fencing = link.phase().is_fencing();
     let mut ranges = Vec::new();
     let mut bytes = 0;
-    for range in &link.wanted {
+    for mut range in link.wanted.iter().cloned() {
+        if range.kind() >= Kind::Prove {
+            range.cut_time = cut_time(view, link, range.collection_id)?;
+        }
         bytes += range.encoded_len();
         let would_delay_promotion = is_fencing && range.kind() == Kind::Verify;
         if bytes > REQUEST_BYTES || would_delay_promotion {
             break;
         }
-        ranges.push(range.clone());
+        ranges.push(range);
     }
-    ranges
+    Ok(ranges)
+}
+
+/// The time at which readers see the member that has the id `source_id` at the source.
+fn cut_time(
+    view: &dyn View,
+    link: &Link,
+    source_id: CollectionId,
+) -> Result<Option<LineageTime>, StateError> {
+    let member = link.members.iter().find(|member| member.source_id() == source_id);
+    let Some((member, offset)) = member.zip(link.offset) else { return Ok(None) };
+    let frozen = catalog::layer(view, member.layer)?.frozen;
+    Ok(frozen.map(|frozen| offset.to_lineage(frozen.cut.time.deadline(0))))
 }
 
 /// The request that probably follows these pages. During a long copy, the receiver sends it while it

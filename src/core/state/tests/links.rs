@@ -140,6 +140,48 @@ fn a_verification_repairs_and_counts_a_damaged_record() {
 }
 
 #[test]
+fn a_source_whose_clock_is_behind_the_cut_is_verified_at_the_cut() {
+    for is_damaged in [false, true] {
+        let mut replica = Replica::mirrored(&["m"]);
+        replica.run(expiring("c", "e", 1_000)).unwrap();
+        replica.follow("m").unwrap();
+        if is_damaged {
+            let mut rows = replica.rows(Family::Records).into_iter();
+            let (key, value) = rows.nth_back(1).unwrap();
+            replica.put_row(Family::Records, key, [&value[..value.len() - 1], b"X"].concat());
+        }
+        replica.clock_ms += 2_000;
+        replica.edit("c", "a=2");
+        replica.follow("m").unwrap();
+        replica.run(change("m", LinkAction::Verify)).unwrap();
+        let request = replica.link("m").1.unwrap();
+        let mut page =
+            links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap().remove(0);
+        // The source's sum lacks `e`, and an outage has left its clock before the expiry.
+        page.time.as_mut().unwrap().ms -= 1_500;
+        replica.receive("m", &page.encode_to_vec()).unwrap();
+        let repaired_ranges = replica.link("m").0.received.unwrap().repaired_ranges;
+        assert_eq!(repaired_ranges, u64::from(is_damaged));
+    }
+}
+
+#[test]
+fn a_sum_of_the_source_omits_what_has_expired_at_the_cut_of_the_receiver() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(change("m", LinkAction::Verify)).unwrap();
+    let sum_with_cut_ahead = |replica: &Replica, ms: i64| {
+        let mut request = replica.link("m").1.unwrap();
+        request.wanted[0].cut_time.as_mut().unwrap().ms += ms;
+        let pages = links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
+        pages[0].ranges[0].sum.clone()
+    };
+    let without_record = sum_with_cut_ahead(&replica, 0);
+    replica.run(expiring("c", "e", 1_000)).unwrap();
+    assert_ne!(sum_with_cut_ahead(&replica, 0), without_record);
+    assert_eq!(sum_with_cut_ahead(&replica, 60_000), without_record);
+}
+
+#[test]
 fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     for mirror in ["m", "n"] {
