@@ -168,19 +168,19 @@ impl ObjectSnapshotStore {
 
     /// Fails if there are manifests, and none is intact.
     pub async fn manifests(&self, known: u64) -> Result<Manifests, Failure> {
-        let mut previous_number = None;
-        loop {
-            let found = self.search_manifests(known).await?;
-            let is_complete = found.damaged.is_empty() && found.last_number >= known;
-            // If a volume returns during a search, that misses the newest manifest and finds an older one.
-            // So an incomplete result counts only once the next search has found no more.
-            if is_complete || previous_number >= Some(found.last_number) {
-                return Ok(found);
+        let mut found = self.search_manifests(known).await?;
+        // If a volume returns during a search, that misses the newest manifest and finds an older one. So a
+        // doubtful result counts only once the next search has found no newer manifest.
+        while !found.damaged.is_empty() || found.last_number < known {
+            let earlier = std::mem::replace(&mut found, self.search_manifests(known).await?);
+            if found.last_number <= earlier.last_number {
+                break;
             }
-            previous_number = Some(found.last_number);
         }
+        Ok(found)
     }
 
+    /// One search, from the highest number down.
     async fn search_manifests(&self, known: u64) -> Result<Manifests, Failure> {
         let mut numbers = BTreeSet::from_iter(self.manifest_numbers().await?);
         numbers.extend([known.saturating_sub(1), known].into_iter().filter(|number| *number > 0));

@@ -108,9 +108,8 @@ impl Packs {
         range: Range<u64>,
         mut verify: impl FnMut(Bytes) -> Option<T>,
     ) -> Result<T, Failure> {
-        let mut failure =
-            Failure::new(Code::Corrupt, format!("no intact copy of the pack {id} is left"))
-                .hint("upload the file again, or restore it from a backup");
+        // A place that could not be asked may have an intact copy.
+        let mut unanswered = None;
         for place in self.places(id, row)? {
             match self.host.objects(&place)?.get(&id.to_string(), Some(range.clone())).await {
                 Ok(bytes) => {
@@ -119,8 +118,7 @@ impl Packs {
                         return Ok(verified);
                     }
                 }
-                // This place may have an intact copy, so the pack must not be reported as corrupt.
-                Err(read_failure) => failure = read_failure,
+                Err(failure) => unanswered = Some(failure),
             }
             let is_own_copy =
                 place == Place::Node(self.host.id()) && row.holders.contains(&self.host.id().0);
@@ -128,20 +126,27 @@ impl Packs {
                 self.suspects().insert(id);
             }
         }
+        let failure = unanswered.unwrap_or_else(|| no_intact_copy(id));
         if failure.code == Code::Corrupt {
-            // The state of this node may be too old to know that the pack was replaced.
-            self.host.catch_up().await?;
-            if files::pack(&*self.host.state()?, id)?.as_ref() != Some(row) {
-                return Err(Failure::new(
-                    Code::Unavailable,
-                    format!("the pack {id} has just been moved"),
-                ));
-            }
-            if !row.is_damaged {
-                self.suspects().insert(id);
-            }
+            self.note_lost(id, row).await?;
         }
         Err(failure)
+    }
+
+    /// Has the upkeep look at a pack of which no place has an intact copy. Fails if the pack was only
+    /// replaced, and the state of this node was too old to know that.
+    async fn note_lost(&self, id: PackId, row: &PackRow) -> Result<(), Failure> {
+        self.host.catch_up().await?;
+        if files::pack(&*self.host.state()?, id)?.as_ref() != Some(row) {
+            return Err(Failure::new(
+                Code::Unavailable,
+                format!("the pack {id} has just been moved"),
+            ));
+        }
+        if !row.is_damaged {
+            self.suspects().insert(id);
+        }
+        Ok(())
     }
 
     /// The places to try, in order: this node, the holders, and then the other members. To spread the
@@ -249,6 +254,11 @@ impl Packs {
     pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
         Ok(Pack::new(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
     }
+}
+
+fn no_intact_copy(id: PackId) -> Failure {
+    Failure::new(Code::Corrupt, format!("no intact copy of the pack {id} is left"))
+        .hint("upload the file again, or restore it from a backup")
 }
 
 #[async_trait]

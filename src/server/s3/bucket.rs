@@ -209,48 +209,36 @@ impl Bucket {
         self,
         _: S3Request<DeleteBucketInput>,
     ) -> Outcome<DeleteBucketOutput> {
-        let (mut empty_at, names) = self.require_empty(None)?;
-        if names.len() > DROPPED_AT_ONCE {
-            for some in names.chunks(DROPPED_AT_ONCE) {
-                let (some_empty_at, _) = self.require_empty(Some(some.to_vec()))?;
-                self.drop_empty(some, some_empty_at).await?;
+        let mut all = self.require_empty_bucket()?;
+        if all.names.len() > DROPPED_AT_ONCE {
+            for some in all.names.chunks(DROPPED_AT_ONCE) {
+                let empty = require_empty(&*self.handle.state()?, some.to_vec())?;
+                let collections = some.iter().map(|name| name.name.to_string()).collect();
+                self.execute(FileCommand::DropBucket(DropBucket {
+                    collections,
+                    ..self.drop_at(&empty)
+                }))
+                .await?;
             }
-            (empty_at, _) = self.require_empty(None)?;
+            all = self.require_empty_bucket()?;
         }
-        self.drop_empty(&[], empty_at).await?;
+        self.execute(FileCommand::DropBucket(self.drop_at(&all))).await?;
         Ok(DeleteBucketOutput {})
     }
 
-    /// Returns an index at which these collections are empty, or all that the bucket has; and their names.
-    /// Unfinished uploads do not count, but tags do: they keep records that a listing does not show.
-    fn require_empty(
-        &self,
-        names: Option<Vec<CollectionName>>,
-    ) -> Outcome<(Index, Vec<CollectionName>)> {
+    fn require_empty_bucket(&self) -> Outcome<EmptyCollections> {
         let view = &*self.handle.state()?;
-        tokio::task::block_in_place(|| {
-            let mut names = names.map_or_else(|| read::collection_names(view, &self.name), Ok)?;
-            names.retain(|name| Reserved::of(name) != Some(Reserved::Uploads));
-            for name in &names {
-                if listing::first_record(view, name, &Moment::Now, b"", b"")?.is_some()
-                    || !read::list_tags(view, name)?.is_empty()
-                {
-                    return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
-                }
-            }
-            Ok((read::applied(view)?, names))
-        })
+        let names = tokio::task::block_in_place(|| read::collection_names(view, &self.name))?;
+        require_empty(view, names)
     }
 
-    /// Without collections, it drops the bucket.
-    async fn drop_empty(
-        &self,
-        collections: &[CollectionName],
-        empty_at: Index,
-    ) -> Result<(), Failure> {
-        let collections = collections.iter().map(|name| name.name.to_string()).collect();
-        let command = DropBucket { namespace: self.name.to_string(), empty_at, collections };
-        self.execute(FileCommand::DropBucket(command)).await
+    /// The command that drops the whole bucket, unless something was written since it was found empty.
+    fn drop_at(&self, empty: &EmptyCollections) -> DropBucket {
+        DropBucket {
+            namespace: self.name.to_string(),
+            empty_at: empty.index,
+            collections: Vec::new(),
+        }
     }
 
     /// Executes a command with the rights of the client.
@@ -259,6 +247,27 @@ impl Bucket {
         let request = Request { session: None, client, command: command.into() };
         self.handle.execute_here(request).await.map(drop)
     }
+}
+
+/// Collections that were empty at a log index.
+struct EmptyCollections {
+    index: Index,
+    names: Vec<CollectionName>,
+}
+
+/// Unfinished uploads do not count, but tags do: they keep records that a listing does not show.
+fn require_empty(view: &dyn View, mut names: Vec<CollectionName>) -> Outcome<EmptyCollections> {
+    names.retain(|name| Reserved::of(name) != Some(Reserved::Uploads));
+    tokio::task::block_in_place(|| {
+        for name in &names {
+            if listing::first_record(view, name, &Moment::Now, b"", b"")?.is_some()
+                || !read::list_tags(view, name)?.is_empty()
+            {
+                return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
+            }
+        }
+        Ok(EmptyCollections { index: read::applied(view)?, names })
+    })
 }
 
 /// To an S3 client, a collection that does not exist is an empty directory.

@@ -31,6 +31,8 @@ use crate::state::read::read_view::BEFORE_EXPIRY;
 /// The work charged for a new layer, so that a push cannot create collections faster than a client.
 const NEW_LAYER_COST_BYTES: usize = 256 * KIB;
 
+type Catalog = BTreeMap<CollectionId, SourceCollection>;
+
 impl Execution<'_> {
     /// Finds a member for each collection of the source: by its id, else by its name, else a new one.
     pub(super) fn bind_members(
@@ -39,17 +41,14 @@ impl Execution<'_> {
         link: &mut Link,
         page: &Page,
     ) -> Result<(), RequestError> {
-        // In a failback, a former source begins to mirror its successor. The change feeds of the two
-        // name all keys that differ, so its collections need no comparison.
-        let is_failback = link.tail.is_some() && link.catalog_hash == 0;
+        let is_failback = link.is_beginning_failback();
         link.catalog_hash = page.catalog_hash;
-        // The source's collections that have no member yet.
-        let mut unbound = catalog_with_local_names(scope, page);
-        link.wanted.retain(|range| unbound.contains_key(&range.collection_id));
-        link.bind_by_id(&mut unbound);
-        for (id, source) in unbound {
+        let catalog = catalog_with_local_names(scope, page);
+        link.wanted.retain(|range| catalog.contains_key(&range.collection_id));
+        for (id, source) in link.bind_by_id(catalog) {
             if let Some(same_name) = link.find_unbound(&source.name) {
                 *same_name = source;
+                // In a failback, the change feeds of the two clusters name all keys that differ.
                 if !is_failback {
                     want(&mut link.wanted, WantedRange::whole(Kind::Compare, id));
                 }
@@ -90,16 +89,24 @@ impl Execution<'_> {
 }
 
 impl Link {
-    /// Updates each member from the collection with its id, and removes that from `unbound`. A member
-    /// whose collection is gone becomes unbound.
-    fn bind_by_id(&mut self, unbound: &mut BTreeMap<CollectionId, SourceCollection>) {
+    /// Whether this former source is about to get the first catalog of the cluster that has taken over.
+    fn is_beginning_failback(&self) -> bool {
+        let has_own_writes_to_undo = self.tail.is_some();
+        let has_catalog = self.catalog_hash != 0;
+        has_own_writes_to_undo && !has_catalog
+    }
+
+    /// Updates each member from the collection with its id. A member whose collection is gone becomes
+    /// unbound. Returns the collections that have no member.
+    fn bind_by_id(&mut self, mut catalog: Catalog) -> Catalog {
         for member in &mut self.members {
             let source = member.source.get_or_insert_default();
-            match unbound.remove(&source.collection_id) {
+            match catalog.remove(&source.collection_id) {
                 Some(current) => *source = current,
                 None => source.collection_id = 0,
             }
         }
+        catalog
     }
 
     fn find_unbound(&mut self, name: &str) -> Option<&mut SourceCollection> {
@@ -109,10 +116,7 @@ impl Link {
 }
 
 /// A link of a single collection keeps its local name, whatever the source calls it.
-fn catalog_with_local_names(
-    scope: &Scope,
-    page: &Page,
-) -> BTreeMap<CollectionId, SourceCollection> {
+fn catalog_with_local_names(scope: &Scope, page: &Page) -> Catalog {
     let mut catalog = BTreeMap::new();
     for source in &page.catalog {
         let name = scope.name.as_ref().map_or(source.name.clone(), Name::to_string);

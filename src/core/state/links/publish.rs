@@ -36,33 +36,26 @@ impl Execution<'_> {
         let mut has_changes = link.members.len() < members_before || !renamed.is_empty();
         let phase = link.phase();
         for member in &mut link.members {
-            let id = member.layer;
-            let mut layer = self.layer(id)?;
+            let mut layer = self.layer(member.layer)?;
             let has_new_settings = adopt_settings(&mut layer, member);
-            // A layer saves its `published_counts` when the first row is staged.
-            let has_staged = layer.frozen.is_some_and(|frozen| frozen.published_counts.is_some());
-            has_changes |= has_staged || member.is_hidden || has_new_settings;
-            // Records expire by the time of the cut, so it must move even if nothing was staged.
-            let may_expire = layer.stored.has_expiry || !layer.below.is_empty();
-            let needs_new_cut = has_staged || may_expire || member.is_hidden || has_new_settings;
+            let is_changed = has_staged_rows(&layer) || member.is_hidden || has_new_settings;
+            has_changes |= is_changed;
             if !phase.is_mirror() {
-                self.thaw(id, &mut layer);
-            } else if needs_new_cut {
+                self.thaw(member.layer, &mut layer);
+            } else if is_changed || may_expire(&layer) {
                 let time = self.not_before_cut(&layer, time);
-                self.cut(id, &mut layer, phase.freeze_reason(), time);
+                self.cut(member.layer, &mut layer, phase.freeze_reason(), time);
             } else {
                 continue;
             }
             if member.is_hidden {
                 self.reveal_member(scope, member, layer)?;
-                continue;
-            }
-            self.put_layer(id, &layer)?;
-            // Report the new settings in the change feed. The feed holds only one event for each
-            // collection and log entry, and a rename has already stored that one.
-            if has_new_settings && !renamed.contains(&id) {
-                let place = catalog::placement(&self.transaction, layer.collection_id)?;
-                self.put_event(layer.collection_id, place)?;
+            } else {
+                self.put_layer(member.layer, &layer)?;
+                // The feed holds one event for each collection and entry, and a rename has stored one.
+                if has_new_settings && !renamed.contains(&member.layer) {
+                    self.report_settings(&layer)?;
+                }
             }
         }
         if has_changes {
@@ -70,6 +63,12 @@ impl Execution<'_> {
             link.changed_index = link.contact_index;
         }
         Ok(())
+    }
+
+    /// Adds an event for new settings to the change feed.
+    fn report_settings(&mut self, layer: &Layer) -> Result<(), RequestError> {
+        let place = catalog::placement(&self.transaction, layer.collection_id)?;
+        Ok(self.put_event(layer.collection_id, place)?)
     }
 
     /// Creates the collection of a hidden member. Its change feed begins at this entry.
@@ -170,6 +169,17 @@ impl Execution<'_> {
             link.want_all(Kind::Verify);
         }
     }
+}
+
+/// A frozen layer saves its `published_counts` when the first row is staged.
+fn has_staged_rows(layer: &Layer) -> bool {
+    layer.frozen.is_some_and(|frozen| frozen.published_counts.is_some())
+}
+
+/// Records of a mirror expire by the time of its cut. If it may have such records, the cut must therefore
+/// move even if nothing was staged.
+fn may_expire(layer: &Layer) -> bool {
+    layer.stored.has_expiry || !layer.below.is_empty()
 }
 
 /// Takes the settings of the source, except the length of the history. Returns whether any has changed.

@@ -109,11 +109,16 @@ impl WantedRange {
         WantedRange { kind: kind.into(), collection_id, ..WantedRange::default() }
     }
 
+    /// Whether a difference in this range counts as a defect.
+    pub(super) fn is_proof(&self) -> bool {
+        matches!(self.kind(), Kind::Prove | Kind::Verify)
+    }
+
     /// The time at which both sides compute the sum of this range. `source_time` and the result are by the
     /// local clocks.
     pub(super) fn sum_time(&self, source_time: CommitTime, offset: ClockOffset) -> CommitTime {
         match self.cut_time {
-            Some(cut_time) if self.kind() >= Kind::Prove => {
+            Some(cut_time) if self.is_proof() => {
                 source_time.not_before(offset.commit_time(cut_time, source_time.unix_ms))
             }
             _ => source_time,

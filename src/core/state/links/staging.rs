@@ -8,11 +8,15 @@
 //! deleted. For the other kinds it has only a *sum*, a hash of the records. If the local sum
 //! differs, the range is wanted again, in more detail:
 //!
-//! | kind, in order | a difference is | and leads to |
+//! | kind | a difference is | and leads to |
 //! |---|---|---|
 //! | `Refine` | expected | `Copy` |
 //! | `Compare` | expected | `Refine`, or `Copy` if the range is small |
 //! | `Prove`, `Verify` | counted as a defect | the same |
+//!
+//! The list is sorted by kind: `Copy` first, and then in the order of the table. The source answers it from
+//! the front, so the *repair* of a difference comes before further sums. A sum that is skipped here stays
+//! in the list, and the source sends it again.
 //!
 //! In a *failback*, a former source becomes a mirror of the cluster that took over. It must undo
 //! its own writes that the other cluster never received. `link.tail` is a cursor into these writes,
@@ -161,12 +165,7 @@ impl Execution<'_> {
             let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
                 continue;
             };
-            // A proof must wait for all copies and comparisons. Before that, differences are normal.
-            let is_early_proof = range.kind() >= Kind::Prove && link.wants_before(Kind::Prove);
-            // A difference adds a range of an earlier kind. The source must send those first.
-            let earlier = link.wanted.partition_point(|wanted| wanted.kind < range.kind);
-            let is_early = is_early_proof || earlier >= UNREPAIRED_RANGES_MAX;
-            if !has_budget(budget_left) || is_early || !link.awaits(range) {
+            if !has_budget(budget_left) || !link.is_ready_to_compare(range) {
                 continue;
             }
             let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
@@ -176,9 +175,9 @@ impl Execution<'_> {
                 .read(&self.transaction, &staged, budget_left, |record| sum.add(&record, offset))?;
             budget_left = budget_left.minus(read.work);
             self.work_bytes.update(|bytes| bytes + read.work.bytes as usize);
+            let has_read_all = read.rest.is_none();
             advance(&mut link.wanted, range);
-            let is_equal = read.rest.is_none() && sum.finish() == sent.sum;
-            if !is_equal {
+            if !has_read_all || sum.finish() != sent.sum {
                 link.want_repair(range, &read);
             }
             if link.has_verified_everything(range.kind()) {
@@ -196,7 +195,7 @@ impl Execution<'_> {
         link: &mut Link,
     ) -> Result<(), RequestError> {
         // The next changes wait until the earlier ones are fetched, so the list of ranges stays short.
-        let is_due = link.wanted.iter().all(|range| range.kind() >= Kind::Prove);
+        let is_due = link.wanted.iter().all(WantedRange::is_proof);
         let Some(cursor) = link.tail.take_if(|_| is_due) else { return Ok(()) };
         let is_latest = true;
         let page = match feed(&self.transaction, scope, &cursor, is_latest, TAIL_SIZE) {
@@ -241,10 +240,18 @@ impl Link {
         self.wanted.iter().any(|wanted| wanted.begins_with(sent))
     }
 
+    /// Whether the sum of a range is wanted, and must not wait for other work.
+    fn is_ready_to_compare(&self, range: &WantedRange) -> bool {
+        let waiting_repairs = self.wanted.partition_point(|wanted| wanted.kind < range.kind);
+        // Until all copies and comparisons are done, a difference is no defect.
+        let is_early_proof = range.is_proof() && self.wants_before(Kind::Prove);
+        self.awaits(range) && !is_early_proof && waiting_repairs < UNREPAIRED_RANGES_MAX
+    }
+
     /// Wants a range again whose sum differs, or that was too large to be summed here.
     fn want_repair(&mut self, range: &WantedRange, read: &RangeRead) {
         let received = self.received.get_or_insert_default();
-        let is_defect = range.kind() >= Kind::Prove && read.rest.is_none();
+        let is_defect = range.is_proof() && read.rest.is_none();
         if is_defect {
             received.repaired_ranges += 1;
         }
@@ -256,7 +263,8 @@ impl Link {
     fn has_verified_everything(&self, compared: Kind) -> bool {
         let is_first_copy = self.lineage.len() == 1 && !self.is_current;
         let is_full_pass = compared == Kind::Verify || is_first_copy;
-        is_full_pass && self.wanted.iter().all(|range| range.kind() <= Kind::Refine)
+        let is_repair = |range: &WantedRange| matches!(range.kind(), Kind::Copy | Kind::Refine);
+        is_full_pass && self.wanted.iter().all(is_repair)
     }
 }
 

@@ -22,7 +22,9 @@ use crate::proto::decode_bounded;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Link, Page, PageRequest, Published, WantedRange};
 use crate::proto::v1::{self, LinkState};
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Moment, Name, Scope, ShownDuration};
+use crate::types::{
+    Code, CollectionId, CollectionName, Failure, Index, Moment, Name, Scope, ShownDuration,
+};
 
 use super::phase::Phase;
 use super::ranges::{LineageTime, advance};
@@ -116,7 +118,7 @@ fn ranges_to_request(view: &dyn View, link: &Link) -> Result<Vec<WantedRange>, S
     let mut ranges = Vec::new();
     let mut bytes = 0;
     for mut range in link.wanted.iter().cloned() {
-        if range.kind() >= Kind::Prove {
+        if range.is_proof() {
             range.cut_time = cut_time(view, link, range.collection_id)?;
         }
         bytes += range.encoded_len();

@@ -10,12 +10,17 @@
 //!    does;
 //! 3. otherwise, the writes that became visible at that index.
 //!
-//! The cursor is `(index, collection_id, version, key)`, and always names the next event. So a page
-//! can end anywhere.
+//! The *version* of a write is the log index at which it was stored. The feed reports it at the index at
+//! which readers first saw it, which can be later:
 //!
-//! The *version* of a write is the log index at which it was stored. It is usually visible from the
-//! same index on. But a merge or a link hides its writes until one entry publishes them
-//! all. For example, versions 11 to 14 may all become visible, and be reported, at index 15.
+//! | writer | stores versions | visible and reported at |
+//! |---|---|---|
+//! | a client | 11 | 11 |
+//! | a merge that runs from 11 to 15 | 11, for all its rows | 15 |
+//! | a mirror whose readers saw index 10 until it published at 15 | 11 to 15 | 15 |
+//!
+//! The cursor is `(index, collection_id, version, key)`. The reader moves it to each event *before* it
+//! tries to add that event to the page. So wherever a page ends, the cursor names the next event.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -40,6 +45,8 @@ use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
 use crate::state::{cuts, rows, staging};
 
+/// The `version` of a cursor that is before all events of its index and collection.
+const OPENING: Index = 0;
 /// The `version` of a cursor within the content of a collection. No record has this version.
 const CONTENT: Index = 1;
 /// A page reads at most this many rows for each event that it may return.
@@ -73,7 +80,7 @@ pub fn read_page(
         events: Vec::new(),
         catalog_rows: 0,
     };
-    let caught_up = reader.read()?;
+    let caught_up = reader.read()? == Progress::Finished;
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
         + (reader.catalog_rows * ROW_COST_BYTES) as u64;
     Ok(FeedPage { cost_bytes, events: reader.events, cursor: reader.cursor, caught_up })
@@ -106,10 +113,16 @@ struct Reader<'a> {
     events: Vec<FeedEvent>,
 }
 
-/// `push` and the methods named `read*` return false when the page is full.
+/// How a part of the reading has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Finished,
+    PageFull,
+}
+
 impl Reader<'_> {
-    /// Merges the spans. Returns true if the page has reached the applied index.
-    fn read(&mut self) -> Result<bool, RequestError> {
+    /// Merges the spans, up to the applied index.
+    fn read(&mut self) -> Result<Progress, RequestError> {
         let Spans { all: spans, event_rows } = Spans::load(self.view, self.scope, &self.cursor)?;
         self.catalog_rows = event_rows + spans.len() * ROWS_READ_PER_EVENT;
         let layers: Vec<_> =
@@ -132,14 +145,14 @@ impl Reader<'_> {
                 self.move_to(index, collection_id);
             }
             let is_already_sent = (index, collection_id) < position;
-            if !is_already_sent && !self.read_commit(span, layer)? {
-                return Ok(false);
+            if !is_already_sent && self.read_commit(span, layer)? == Progress::PageFull {
+                return Ok(Progress::PageFull);
             }
             let next = self.next_commit(span, layer, index + 1)?;
             queue.extend(next.map(|index| (index, collection_id, number)));
         }
         self.move_to(self.applied.index + 1, 0);
-        Ok(true)
+        Ok(Progress::Finished)
     }
 
     fn move_to(&mut self, index: Index, collection_id: CollectionId) {
@@ -149,7 +162,7 @@ impl Reader<'_> {
         }
         cursor.index = index;
         cursor.collection_id = collection_id;
-        cursor.version = 0;
+        cursor.version = OPENING;
         cursor.key = Bytes::new();
     }
 
@@ -189,34 +202,49 @@ impl Reader<'_> {
     }
 
     /// Reads what happened to a collection at the index of the cursor.
-    fn read_commit(&mut self, span: &Span, layer: &Option<Layer>) -> Result<bool, RequestError> {
+    fn read_commit(
+        &mut self,
+        span: &Span,
+        layer: &Option<Layer>,
+    ) -> Result<Progress, RequestError> {
         let index = self.cursor.index;
         let is_opening = index == span.opening.index && span.opening.kind != Kind::Unspecified;
-        if is_opening && self.cursor.version == 0 {
-            if !self.push(span.opening.clone()) {
-                return Ok(false);
+        if is_opening && self.cursor.version == OPENING {
+            if self.push(span.opening.clone()) == Progress::PageFull {
+                return Ok(Progress::PageFull);
             }
             self.cursor.version = CONTENT;
         }
-        let Some(layer) = layer else { return Ok(true) };
-        if is_opening && span.opening.kind == Kind::Enter {
-            return Ok(!self.cursor.with_content || self.read_content(span, layer)?);
+        let is_entering = is_opening && span.opening.kind == Kind::Enter;
+        match layer {
+            Some(layer) if !is_entering => self.read_changes(span, layer),
+            Some(layer) if self.cursor.with_content => self.read_content(span, layer),
+            _ => Ok(Progress::Finished),
         }
-        self.read_changes(span, layer)
     }
 
-    /// Reads the changes that became visible at the index of the cursor: those that a merge has staged, and
-    /// then the others. After a cut, these have many versions.
-    fn read_changes(&mut self, span: &Span, layer: &Layer) -> Result<bool, RequestError> {
-        let index = self.cursor.index;
-        let window = staging::next_window(self.view, span.layer, layer, index)?;
-        if let Some(window) = window.filter(|window| window.end == index)
-            && !self.read_versions(span, layer, window.start..=window.start)?
-        {
-            return Ok(false);
+    /// Reads the changes that became visible at the index of the cursor.
+    fn read_changes(&mut self, span: &Span, layer: &Layer) -> Result<Progress, RequestError> {
+        for versions in self.versions_published_at(span, layer, self.cursor.index)? {
+            if self.read_versions(span, layer, versions)? == Progress::PageFull {
+                return Ok(Progress::PageFull);
+            }
         }
-        let seen = cuts::version_at(self.view, span.layer, layer, index - 1)?;
-        self.read_versions(span, layer, seen + 1..=index)
+        Ok(Progress::Finished)
+    }
+
+    /// The versions that readers first saw at an index, in ascending order. See the table at the top.
+    fn versions_published_at(
+        &self,
+        span: &Span,
+        layer: &Layer,
+        index: Index,
+    ) -> Result<Vec<RangeInclusive<Index>>, StateError> {
+        let next_merge = staging::next_window(self.view, span.layer, layer, index)?;
+        let ending_merge = next_merge.filter(|merge| merge.end == index);
+        let of_merge = ending_merge.map(|merge| merge.start..=merge.start);
+        let newest_seen_before = cuts::version_at(self.view, span.layer, layer, index - 1)?;
+        Ok(of_merge.into_iter().chain([newest_seen_before + 1..=index]).collect())
     }
 
     fn read_versions(
@@ -224,57 +252,67 @@ impl Reader<'_> {
         span: &Span,
         layer: &Layer,
         versions: RangeInclusive<Index>,
-    ) -> Result<bool, RequestError> {
-        let index = self.cursor.index;
+    ) -> Result<Progress, RequestError> {
         let first_change = (*versions.start(), Bytes::new());
         let cursor_position = (self.cursor.version, self.cursor.key.clone());
         // An earlier page may have ended in the middle of these changes.
         let (from, key) = first_change.max(cursor_position);
         let newest = self.newest(span, layer);
         for row in changes_from(self.view, span.layer, from, key) {
-            let Changed { version, key, change } = row?;
-            if !versions.contains(&version) {
+            let changed = row?;
+            if !versions.contains(&changed.version) {
                 break;
             }
-            self.cursor.version = version;
-            self.cursor.key = key.clone();
+            self.cursor.version = changed.version;
+            self.cursor.key = changed.key.clone();
             if self.reads_left.is_spent() {
-                return Ok(false);
+                return Ok(Progress::PageFull);
             }
             self.reads_left.rows -= 1;
-            if !concerns_prefix(&change, &key, &self.cursor.prefix) {
-                continue;
-            }
-            let put_or_delete = |key, value: Option<Value>| {
-                let kind = if value.is_some() { Kind::Put } else { Kind::Delete };
-                span.event(kind, index, key, value)
-            };
-            let mut event = match change {
-                Change::DeleteRange { end } => {
-                    let end = end.unwrap_or_default().into();
-                    FeedEvent { end, ..span.event(Kind::DeleteRange, index, key, None) }
-                }
-                _ if self.is_latest => {
-                    if self.is_overwritten(&newest, &key, version)? {
-                        continue;
-                    }
-                    let value = self.lookup.value(&newest, &key)?;
-                    put_or_delete(key, value)
-                }
-                Change::Delete => put_or_delete(key, None),
-                Change::Put => {
-                    let value = self.written_value(span, layer, &key, version)?;
-                    put_or_delete(key, Some(value))
-                }
-            };
-            if self.cursor.with_previous && event.kind != Kind::DeleteRange {
-                event.previous = self.replaced_value(span, layer, &event.key)?;
-            }
-            if !self.push(event) {
-                return Ok(false);
+            if let Some(event) = self.event_of(span, layer, &newest, changed)?
+                && self.push(event) == Progress::PageFull
+            {
+                return Ok(Progress::PageFull);
             }
         }
-        Ok(true)
+        Ok(Progress::Finished)
+    }
+
+    /// None: this feed does not report the change.
+    fn event_of(
+        &mut self,
+        span: &Span,
+        layer: &Layer,
+        newest: &ReadView,
+        Changed { version, key, change }: Changed,
+    ) -> Result<Option<FeedEvent>, RequestError> {
+        if !concerns_prefix(&change, &key, &self.cursor.prefix) {
+            return Ok(None);
+        }
+        let index = self.cursor.index;
+        let value = match change {
+            Change::DeleteRange { end } => {
+                let end = end.unwrap_or_default().into();
+                return Ok(Some(FeedEvent {
+                    end,
+                    ..span.event(Kind::DeleteRange, index, key, None)
+                }));
+            }
+            Change::Put | Change::Delete if self.is_latest => {
+                if self.is_overwritten(newest, &key, version)? {
+                    return Ok(None);
+                }
+                self.lookup.value(newest, &key)?
+            }
+            Change::Put => Some(self.written_value(span, layer, &key, version)?),
+            Change::Delete => None,
+        };
+        let kind = if value.is_some() { Kind::Put } else { Kind::Delete };
+        let mut event = span.event(kind, index, key, value);
+        if self.cursor.with_previous {
+            event.previous = self.replaced_value(span, layer, &event.key)?;
+        }
+        Ok(Some(event))
     }
 
     /// The value that a change at the index of the cursor has replaced, unless it had expired by then.
@@ -333,7 +371,7 @@ impl Reader<'_> {
     }
 
     /// Reports every record of a collection that enters the feed, from the key of the cursor on.
-    fn read_content(&mut self, span: &Span, layer: &Layer) -> Result<bool, RequestError> {
+    fn read_content(&mut self, span: &Span, layer: &Layer) -> Result<Progress, RequestError> {
         let index = self.cursor.index;
         let read_view = if self.is_latest {
             self.newest(span, layer)
@@ -349,32 +387,34 @@ impl Reader<'_> {
                 Next::Record(record) => {
                     let value = Some(Value::from(&record));
                     self.cursor.key = record.key.clone();
-                    if !self.push(span.event(Kind::Put, index, record.key, value)) {
-                        return Ok(false);
+                    if self.push(span.event(Kind::Put, index, record.key, value))
+                        == Progress::PageFull
+                    {
+                        return Ok(Progress::PageFull);
                     }
                 }
                 Next::Paused(key) => {
                     self.cursor.key = key;
-                    return Ok(false);
+                    return Ok(Progress::PageFull);
                 }
                 Next::End => break,
             }
         }
         self.reads_left = self.reads_left.minus(records.spent);
-        Ok(true)
+        Ok(Progress::Finished)
     }
 
     /// The first event of a page is always accepted, so that the cursor moves.
-    fn push(&mut self, event: FeedEvent) -> bool {
+    fn push(&mut self, event: FeedEvent) -> Progress {
         let values: usize = event.value.iter().chain(&event.previous).map(Value::size).sum();
         let bytes = event.key.len() + event.end.len() + values;
         if !self.events.is_empty()
             && (self.space_left.rows == 0 || bytes as u64 > self.space_left.bytes)
         {
-            return false;
+            return Progress::PageFull;
         }
         self.space_left = self.space_left.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
         self.events.push(event);
-        true
+        Progress::Finished
     }
 }
