@@ -13,7 +13,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
 use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::MESSAGE_FIELDS_MAX;
+use ratoon_core::limits::{KIB, MESSAGE_FIELDS_MAX};
 use ratoon_core::proto::fields::{Fields, count_nested};
 use ratoon_core::proto::v1::MultiplexRequest;
 use ratoon_core::types::{Code, Failure};
@@ -45,12 +45,19 @@ where
     type Decoder = BoundedDecoder<<ProstCodec<Sent, Received> as Codec>::Decoder>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<Sent, Received>::default().encoder()
+        ProstCodec::<Sent, Received>::raw_encoder(buffers())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        BoundedDecoder { inner: ProstCodec::<Sent, Received>::default().decoder() }
+        BoundedDecoder { inner: ProstCodec::<Sent, Received>::raw_decoder(buffers()) }
     }
+}
+
+/// Each call has two buffers, which grow as needed. The library's default of 8 KiB each is mostly unused, and
+/// pushes the rest of hundreds of concurrent calls out of the processor's cache.
+fn buffers() -> BufferSettings {
+    let (initial_bytes, sent_at_bytes) = (KIB, 32 * KIB);
+    BufferSettings::new(initial_bytes, sent_at_bytes)
 }
 
 /// Checks the message, then calls the inner decoder.

@@ -9,6 +9,7 @@ mod data_dir;
 mod durable_file;
 mod log_records;
 mod log_size;
+mod newest_versions;
 mod open_files;
 mod options;
 mod owned_snapshot;

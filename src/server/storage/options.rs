@@ -23,7 +23,8 @@ use ratoon_core::storage::StorageError;
 pub struct Options {
     /// Maximum bytes of unflushed writes of all state databases; a flush starts at 7/8 of this.
     pub memtable_bytes: usize,
-    /// Bytes of the block cache, which all databases share.
+    /// Bytes of the caches: that of blocks, which all databases share, and that of the newest versions of
+    /// records.
     pub block_cache_bytes: usize,
     /// Bytes of raft log entries in memory before they are flushed, 1 to 256 MiB.
     pub raft_memtable_bytes: usize,
@@ -34,6 +35,9 @@ pub struct Options {
 /// Upper limit of background jobs, whatever the number of processors: more would only compete for
 /// the disk.
 const BACKGROUND_JOBS_MAX: i32 = 8;
+
+/// The cache of newest versions discards half of its entries at once, which must not take long.
+const VERSION_CACHE_BYTES_MAX: usize = 32 * MIB;
 
 impl Default for Options {
     fn default() -> Self {
@@ -61,6 +65,14 @@ impl Options {
             background_jobs: 1,
         }
     }
+
+    pub(super) fn version_cache_bytes(&self) -> usize {
+        (self.block_cache_bytes / 4).min(VERSION_CACHE_BYTES_MAX)
+    }
+
+    fn cached_blocks_bytes(&self) -> usize {
+        self.block_cache_bytes - self.version_cache_bytes()
+    }
 }
 
 /// Shared by all databases of a node: block cache, write buffer manager, and logger. Cheap to
@@ -83,7 +95,7 @@ impl Shared {
     /// Call this once per node.
     pub fn new(options: &Options, logger: Logger) -> Self {
         let inner = SharedInner {
-            block_cache: Cache::new_lru_cache(options.block_cache_bytes),
+            block_cache: Cache::new_lru_cache(options.cached_blocks_bytes()),
             // The write buffer manager must not stall writers: committed entries could not be
             // applied until the state is flushed.
             write_buffers: WriteBufferManager::new_write_buffer_manager(
@@ -101,7 +113,7 @@ impl Shared {
     pub fn clear_block_cache(&self, options: &Options) {
         let mut cache = self.inner.block_cache.clone();
         cache.set_capacity(0);
-        cache.set_capacity(options.block_cache_bytes);
+        cache.set_capacity(options.cached_blocks_bytes());
     }
 
     /// Bytes used in the block cache.
@@ -239,6 +251,11 @@ const DELETIONS_WINDOW: usize = 16_384;
 /// A file is compacted when at least this share of its entries are deletions.
 const DELETIONS_SHARE: f64 = 0.25;
 
+/// Garbage collection rewrites the last level again and again. With the default level, 3, compression then
+/// took a fifth of a busy node's processor time.
+const ZSTD_LEVEL: i32 = 1;
+const ZSTD_DEFAULT_WINDOW_BITS: i32 = -14;
+
 /// Strips the version from a key, so that all versions of a record share one bloom filter entry.
 fn all_but_version() -> SliceTransform {
     SliceTransform::create(
@@ -276,6 +293,14 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
         DBCompressionType::Lz4,
     ]);
     family.set_bottommost_compression_type(DBCompressionType::Zstd);
+    let (window_bits, strategy, dictionary_bytes) = (ZSTD_DEFAULT_WINDOW_BITS, 0, 0);
+    family.set_bottommost_compression_options(
+        window_bits,
+        ZSTD_LEVEL,
+        strategy,
+        dictionary_bytes,
+        true,
+    );
     family
 }
 

@@ -20,6 +20,7 @@ use rocksdb::{
     ColumnFamily, DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions, properties,
 };
 
+use super::newest_versions::NewestVersions;
 use super::owned_snapshot::HoldsDatabase;
 use super::rocksdb_error::table_number;
 use super::shared_view::SharedView;
@@ -73,6 +74,9 @@ pub(super) struct Inner {
     pub(super) misread: OnceLock<KvError>,
     /// The numbers of the table files that errors have named.
     damaged_files: Mutex<BTreeSet<u64>>,
+    pub(super) newest_versions: NewestVersions,
+    /// Held while a batch is written, so that `newest_versions` gets the batches in the order of RocksDB.
+    writing: Mutex<()>,
 }
 
 impl HoldsDatabase for Inner {
@@ -181,16 +185,17 @@ impl StateDb {
         Self::read(directory, shared, options, false)
     }
 
-    fn of(database: DB, shared: &Shared) -> StateDb {
-        let (failed, damage, misread, damaged_files) = Default::default();
+    fn of(database: DB, shared: &Shared, version_cache_bytes: usize) -> StateDb {
         StateDb {
             inner: Arc::new(Inner {
                 database,
                 shared: shared.clone(),
-                failed,
-                damage,
-                misread,
-                damaged_files,
+                failed: OnceLock::new(),
+                damage: OnceLock::new(),
+                misread: OnceLock::new(),
+                damaged_files: Mutex::default(),
+                newest_versions: NewestVersions::new(version_cache_bytes),
+                writing: Mutex::default(),
             }),
             serving: Arc::default(),
             cached: Arc::default(),
@@ -219,7 +224,9 @@ impl StateDb {
                 let attempted = format!("reading the state in {}", directory.display());
                 rocksdb_error(attempted, error)
             })?;
-        Ok(StateDb::of(database, shared))
+        // Such a state is checked or copied, and serves no clients.
+        let version_cache_bytes = 0;
+        Ok(StateDb::of(database, shared, version_cache_bytes))
     }
 
     fn start(
@@ -238,7 +245,7 @@ impl StateDb {
         if create {
             durable_file::sync_parent(directory)?;
         }
-        Ok(StateDb::of(database, shared))
+        Ok(StateDb::of(database, shared, options.version_cache_bytes()))
     }
 
     fn writes_of(&self, batch: &Batch) -> WriteBatch {
@@ -403,8 +410,13 @@ impl StateStorage for StateDb {
         options.disable_wal(true);
         let attempted = "writing a batch to the state";
         self.pass(Point::StateBatchBegun, attempted)?;
-        let database = &self.inner.database;
-        self.inner.write(attempted, || database.write_opt(self.writes_of(batch), &options))?;
+        let Inner { database, newest_versions, writing, .. } = &*self.inner;
+        let _writing = writing.lock();
+        newest_versions
+            .note_batch(database.latest_sequence_number(), batch.family(Family::Records));
+        self.inner
+            .write(attempted, || database.write_opt(self.writes_of(batch), &options))
+            .inspect_err(|_| newest_versions.clear())?;
         self.serving.release();
         self.cached.release();
         fault::point(Point::StateBatchWritten);

@@ -22,12 +22,15 @@ pub(super) enum Purpose {
 /// A point-in-time view of the state.
 pub(super) struct SnapshotView {
     snapshot: OwnedSnapshot<Inner>,
+    /// The snapshot contains at least the writes up to this number.
+    sequence: u64,
     purpose: Purpose,
 }
 
 impl SnapshotView {
     pub(super) fn new(inner: Arc<Inner>, purpose: Purpose) -> Self {
-        SnapshotView { snapshot: OwnedSnapshot::new(inner), purpose }
+        let sequence = inner.database().latest_sequence_number();
+        SnapshotView { snapshot: OwnedSnapshot::new(inner), sequence, purpose }
     }
 }
 
@@ -51,7 +54,13 @@ impl View for SnapshotView {
     }
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
-        self.iterate(Family::Records, lookup_options(self.purpose))
+        let open = || self.iterate(Family::Records, lookup_options(self.purpose));
+        match self.purpose {
+            Purpose::Serving | Purpose::Cached => {
+                with_cache(self.snapshot.owner(), self.sequence, open)
+            }
+            Purpose::Sweeping => open(),
+        }
     }
 
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
@@ -70,7 +79,8 @@ impl SnapshotView {
     }
 }
 
-/// The latest data at each call, for the single writer. A cursor sees the data as of its creation.
+/// The latest data at each call, for the single writer. A cursor sees the data as of its creation,
+/// and must not be used after the next write.
 pub struct LatestView {
     inner: Arc<Inner>,
 }
@@ -102,7 +112,8 @@ impl View for LatestView {
     }
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
-        self.iterate(Family::Records, lookup_options(Purpose::Serving))
+        let open = || self.iterate(Family::Records, lookup_options(Purpose::Serving));
+        with_cache(&self.inner, self.inner.database().latest_sequence_number(), open)
     }
 }
 
@@ -117,6 +128,15 @@ impl LatestView {
             is_latest: true,
         })
     }
+}
+
+/// A database that has failed or was closed must return its error, and no cached rows.
+fn with_cache<'a>(
+    inner: &'a Inner,
+    sequence: u64,
+    open: impl Fn() -> Box<dyn Cursor + 'a> + Send + 'a,
+) -> Box<dyn Cursor + 'a> {
+    if inner.check().is_ok() { inner.newest_versions.cursor(sequence, open) } else { open() }
 }
 
 fn bounded_options(purpose: Purpose, end: &[u8]) -> ReadOptions {

@@ -130,7 +130,7 @@ impl<'a> Lookup<'a> {
         take: impl Fn(&str, &[u8]) -> T,
     ) -> Result<Option<Found<T>>, StateError> {
         for (depth, layer) in read_view.layers.iter().enumerate() {
-            let deleted_at = self.deletions_in(layer)?.over(key);
+            let deleted_at = if layer.ranges { self.deletions_in(layer)?.over(key) } else { None };
             let cursor = (read_view.layers.len() - 1 - depth) % self.cursors.len();
             let Some((version, value)) = self.cursors[cursor].find(layer, key)? else {
                 match deleted_at {

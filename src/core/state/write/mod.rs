@@ -130,7 +130,7 @@ impl Execution<'_> {
         for (write, checked) in batch.writes.iter().zip(checked) {
             let Some(record) = checked.effect.record() else { continue };
             let Target { layer, row, .. } =
-                targets.get_mut(&write.collection).expect("every write's target was looked up");
+                &mut **targets.get_mut(&write.collection).expect("every target was looked up");
             let old = checked.old.map(|old| old.map(|value| value.bytes));
             let change =
                 self.store(*layer, row, self.index(), NewVersion { key: &write.key, record, old })?;
@@ -145,7 +145,7 @@ impl Execution<'_> {
     fn targets<'b>(
         &self,
         batch: &'b WriteBatch,
-    ) -> Result<BTreeMap<&'b CollectionName, Target>, RequestError> {
+    ) -> Result<BTreeMap<&'b CollectionName, Box<Target>>, RequestError> {
         let mut targets = BTreeMap::new();
         for Write { collection, .. } in &batch.writes {
             if targets.contains_key(collection) {
@@ -155,7 +155,8 @@ impl Execution<'_> {
             let row = self.layer(layer)?;
             self.require_writable(collection, &row)?;
             let read_view = ReadView::of_layer(layer, &row, self.index(), self.time());
-            targets.insert(collection, Target { layer, row, read_view });
+            // A node of the map has room for eleven values, and most batches have one target.
+            targets.insert(collection, Box::new(Target { layer, row, read_view }));
         }
         Ok(targets)
     }

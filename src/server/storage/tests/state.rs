@@ -182,8 +182,8 @@ impl ModelCursor {
 }
 
 /// A version cursor must find the next row if that is a version of the same record. It may miss
-/// other rows. The versions of real records are adjacent, so it may also miss a row after any other
-/// key that was `written`, even if that key was deleted.
+/// other rows. The versions of real records are adjacent, so it may also miss them if any other key was
+/// `written` among them, even if that key was deleted.
 fn check_version_cursor(view: &dyn View, model: &Model, written: &BTreeSet<Vec<u8>>, key: &[u8]) {
     let mut cursor = view.version_cursor();
     let Some((record, _)) = key.split_last_chunk::<VERSION_BYTES>() else { return };
@@ -192,7 +192,7 @@ fn check_version_cursor(view: &dyn View, model: &Model, written: &BTreeSet<Vec<u
         model.range((Family::Records, key.to_vec())..).next()
         && row.len() == key.len()
         && row.starts_with(record)
-        && written.range(key.to_vec()..).next() == Some(row)
+        && written.iter().all(|other| !other.starts_with(record) || other.len() == key.len())
     {
         assert_eq!(cursor.entry(), Some((&row[..], &value[..])));
     }
