@@ -26,6 +26,7 @@ const SCRUB_RANGES_PATH: [u32; 2] = [8, 4];
 const SCRUB_ANSWER_FIELD: u32 = 6;
 const SCRUB_LIST_FIELDS: [u32; 3] = [2, 3, 4];
 const SCRUB_ITEMS_MAX: usize = 1 << 16;
+const PROPOSE_CALL_FIELD: u32 = 1;
 /// A `ProposeGroupCall`, a `ProposeGroupAnswer`, and the list in each.
 const GROUP_CALL_FIELD: u32 = 9;
 const GROUP_ANSWER_FIELD: u32 = 7;
@@ -51,6 +52,11 @@ pub fn decode_envelope(bytes: Bytes) -> Result<Envelope, DecodeError> {
 
 pub fn encode_call(call: &PeerRequest) -> Bytes {
     Bytes::from(call.encode_to_vec())
+}
+
+/// Whether an encoded call consists of forwarded commands.
+pub fn has_commands(call: &[u8]) -> bool {
+    Fields::of(call).all(|field| matches!(field, Ok((PROPOSE_CALL_FIELD | GROUP_CALL_FIELD, _))))
 }
 
 pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
@@ -106,6 +112,18 @@ mod tests {
         peer_response,
     };
     use crate::proto::v1;
+
+    #[test]
+    fn calls_with_commands_are_recognized_without_decoding() {
+        use peer_request::Body;
+        let bodies = [
+            Body::Propose(ProposeCall::default()),
+            Body::ProposeGroup(Default::default()),
+            Body::Status(Default::default()),
+        ];
+        let calls = bodies.map(|body| encode_call(&PeerRequest { body: Some(body) }));
+        assert_eq!(calls.map(|call| has_commands(&call)), [true, true, false]);
+    }
 
     #[test]
     fn an_envelope_with_a_million_empty_parts_is_refused() {

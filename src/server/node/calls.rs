@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::peers::CallError;
-use super::pending::Outcome;
+use super::pending::{Origin, Outcome};
 use super::shared::Shared;
 use super::{Handle, addresses, status};
 use crate::meters::trace::Stage;
@@ -96,7 +96,11 @@ pub(super) async fn ask_core(
 ) -> Result<Answer, Failure> {
     let began = Instant::now();
     let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
-    match shared.submit(|request_id| Input::Client { request_id, request, forwarded }).await? {
+    let origin = if forwarded { Origin::Node } else { Origin::Client };
+    match shared
+        .submit(origin, |request_id| Input::Client { request_id, request, forwarded })
+        .await?
+    {
         Outcome::Answer(result) => {
             if is_write {
                 measure_write(shared, &result, began);

@@ -16,7 +16,7 @@ use ratoon_core::types::{Failure, Index, Node, NodeId, SnapshotId, SnapshotOffer
 
 use super::calls;
 use super::peers::Class;
-use super::pending::Outcome;
+use super::pending::{Origin, Outcome};
 use super::shared::{Published, Shared};
 use crate::meters::Milestone;
 
@@ -41,6 +41,9 @@ impl ServerRuntime {
 
     /// Completes the requests that this cycle has answered.
     pub fn deliver_outcomes(&mut self) {
+        // Most of these wait on this thread.
+        let of_nodes = self.outcomes.extract_if(.., |(id, _)| Origin::of(*id) == Origin::Node);
+        self.shared.pending.finish(of_nodes);
         if self.outcomes.len() < DELIVERED_TOGETHER_MIN {
             return self.shared.pending.finish(self.outcomes.drain(..));
         }

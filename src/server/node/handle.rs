@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::calls::{self, ask_core};
-use super::pending::Outcome;
+use super::pending::{Origin, Outcome};
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
 use crate::meters::Requests;
@@ -126,7 +126,8 @@ impl Handle {
 
     async fn await_read_index(&self) -> Result<(), Failure> {
         let began = Instant::now();
-        let outcome = self.shared.submit(|request_id| Input::Read { request_id }).await?;
+        let outcome =
+            self.shared.submit(Origin::Client, |request_id| Input::Read { request_id }).await?;
         self.shared.timeline.note_wait(Stage::ReadIndex, began);
         match outcome {
             Outcome::ReadReady => Ok(()),

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::peers::Inbound;
 use super::shared::Shared;
 use super::{NodeError, calls};
 use ratoon_core::codec::DecodeError;
-use ratoon_core::codec::peer::decode_envelope;
+use ratoon_core::codec::peer::{decode_envelope, has_commands};
+use ratoon_core::limits::KIB;
 use ratoon_core::proto::internal::v1::envelope;
 use ratoon_core::raft::Input;
 use ratoon_core::replica::{duplicate_refused, frames};
@@ -17,8 +19,10 @@ use ratoon_core::types::NodeId;
 
 /// Concurrent calls from peers.
 const CALLS_MAX: usize = 4096;
+/// The raft thread checks commands of this size in about a millisecond at most.
+const LIGHT_CALL_BYTES_MAX: usize = 32 * KIB;
 
-/// Runs on the raft thread until the peer transport closes. Calls are answered on other threads.
+/// Runs on the raft thread until the peer transport closes.
 pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound>) {
     let calls = Arc::new(Semaphore::new(CALLS_MAX));
     while let Some(next) = inbound.recv().await {
@@ -44,7 +48,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                     shared.peers.learn_address(from, address);
                 }
                 let Ok(permit) = calls.clone().acquire_owned().await else { return };
-                let (runtime, shared) = (&shared.runtime, shared.clone());
+                let (runtime, shared) = (runtime_for(&shared, &request), shared.clone());
                 runtime.spawn(async move {
                     let _permit = permit;
                     let mut respond = respond;
@@ -78,6 +82,13 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
             }
         }
     }
+}
+
+/// Small forwarded commands stay on the raft thread: waking another one, and being woken by it, would cost
+/// more than checking them.
+fn runtime_for(shared: &Shared, call: &[u8]) -> Handle {
+    let is_light = call.len() <= LIGHT_CALL_BYTES_MAX && has_commands(call);
+    if is_light { Handle::current() } else { shared.runtime.clone() }
 }
 
 async fn take_frame(shared: &Shared, from: NodeId, bytes: Bytes) -> Result<(), DecodeError> {

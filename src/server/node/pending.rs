@@ -15,6 +15,21 @@ pub(super) enum Outcome {
     ReadReady,
 }
 
+/// Who waits for a request. It is the lowest bit of the request's id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Origin {
+    /// Mostly a task of the API's runtime.
+    Client,
+    /// A task that answers a peer, or a job of the leader.
+    Node,
+}
+
+impl Origin {
+    pub fn of(request_id: RequestId) -> Origin {
+        if request_id % 2 == Origin::Client as u64 { Origin::Client } else { Origin::Node }
+    }
+}
+
 /// Pending requests by id.
 #[derive(Default)]
 pub(super) struct PendingRequests {
@@ -24,8 +39,8 @@ pub(super) struct PendingRequests {
 
 impl PendingRequests {
     /// Registers a request; returns its id and the channel for its outcome.
-    pub fn add(&self) -> (RequestId, oneshot::Receiver<Outcome>) {
-        let request_id = self.next.fetch_add(1, Ordering::Relaxed);
+    pub fn add(&self, origin: Origin) -> (RequestId, oneshot::Receiver<Outcome>) {
+        let request_id = 2 * self.next.fetch_add(1, Ordering::Relaxed) + origin as u64;
         let (sender, receiver) = oneshot::channel();
         self.lock().insert(request_id, sender);
         (request_id, receiver)
@@ -65,5 +80,19 @@ impl PendingRequests {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<RequestId, oneshot::Sender<Outcome>>> {
         self.waiting.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_differ_and_tell_their_origin() {
+        let pending = PendingRequests::default();
+        let origins = [Origin::Node, Origin::Client, Origin::Client, Origin::Node];
+        let ids = origins.map(|origin| pending.add(origin).0);
+        assert_eq!(ids.map(Origin::of), origins);
+        assert!(ids.is_sorted_by(|one, next| one < next) && pending.count() == 4);
     }
 }

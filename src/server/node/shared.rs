@@ -9,7 +9,7 @@ use super::channels::Channels;
 use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
 use super::peers::Peers;
-use super::pending::{Outcome, PendingRequests};
+use super::pending::{Origin, Outcome, PendingRequests};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
@@ -116,8 +116,12 @@ impl Shared {
     }
 
     /// Passes a request to the core, and waits for its outcome.
-    pub async fn submit(&self, input: impl FnOnce(RequestId) -> Input) -> Result<Outcome, Failure> {
-        let (request_id, outcome) = self.pending.add();
+    pub async fn submit(
+        &self,
+        origin: Origin,
+        input: impl FnOnce(RequestId) -> Input,
+    ) -> Result<Outcome, Failure> {
+        let (request_id, outcome) = self.pending.add(origin);
         let is_queued = match self.pending.are_several() {
             true => self.inbox.put_with_others(input(request_id)).await,
             false => self.inbox.put(input(request_id)).await,
