@@ -457,7 +457,7 @@ fn final_failure(kind: Kind, failure: Failure, may_have_run: bool) -> Failure {
     failure
 }
 
-fn unknown(message: String) -> Failure {
+pub(super) fn unknown(message: String) -> Failure {
     Failure::new(Code::OutcomeUnknown, message)
         .hint("read the affected keys before sending the request again")
 }

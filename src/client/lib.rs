@@ -164,15 +164,16 @@
 //! # Many requests at once
 //!
 //! Share one client between tasks. It sends their gets and small writes on one stream, without waiting for
-//! more, and each is still answered, retried and timed out alone. See [`ClientOptions::multiplexes`].
+//! more, and each is still answered, retried and timed out alone. Unconditional puts of different keys that are
+//! ready at the same time also share a log entry, and so a version. See [`ClientOptions::multiplexes`].
 //!
 //! # Retries and sessions
 //!
 //! Each call has a time limit ([`ClientOptions::timeout`], 30 s), within which the client retries failed
 //! attempts, on other endpoints first. Writes use *sessions*: the cluster remembers the last answer of each
 //! session, so a write whose answer was lost is not executed again when it is repeated. The client opens
-//! sessions on demand, one for each concurrent write. A dropped future stops waiting, but its write may still
-//! be executed.
+//! sessions on demand, one for each concurrent write. A dropped future stops waiting and retrying, but an attempt
+//! that has begun may still be executed.
 //!
 //! # Errors
 //!
@@ -206,6 +207,7 @@ mod lock;
 mod multiplexer;
 mod pages;
 mod profile;
+mod put_groups;
 mod read_lease;
 mod records;
 mod remote_pages;
@@ -237,6 +239,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::endpoints::Endpoints;
+use self::put_groups::PutGroups;
 use self::renewal::Credentials;
 use self::session::Sessions;
 
@@ -279,8 +282,9 @@ pub struct ClientOptions {
     /// A client whose endpoints no node advertises, such as a tunnel or a load balancer, keeps them as they
     /// are. Default: true.
     pub follows_cluster: bool,
-    /// Sends concurrent gets and small writes on one stream, which is several times cheaper than a call for
-    /// each. Turn it off if gets of large values over a slow link must not delay other requests. Default: true.
+    /// Sends concurrent gets and small writes on one stream, and concurrent unconditional puts as one batch.
+    /// That is several times cheaper than a call for each. Turn it off if every put must get a version of its
+    /// own, or if gets of large values over a slow link must not delay other requests. Default: true.
     pub multiplexes: bool,
 }
 
@@ -305,6 +309,7 @@ impl Default for ClientOptions {
 pub struct Client {
     endpoints: Arc<Endpoints>,
     sessions: Arc<Sessions>,
+    put_groups: Arc<PutGroups>,
     options: ClientOptions,
     consistency: Consistency,
     /// See `data_age`; `u64::MAX`: unknown.
@@ -343,6 +348,7 @@ impl Client {
         Ok(Client {
             endpoints,
             sessions,
+            put_groups: Arc::default(),
             options,
             consistency: Consistency::Linearizable,
             data_age_ms: Arc::new(AtomicU64::new(u64::MAX)),
@@ -384,7 +390,7 @@ impl Client {
     pub fn pinned(&self, endpoint: &str) -> Result<Client, Failure> {
         let endpoints = Arc::new(self.endpoints.only(endpoint)?);
         let options = ClientOptions { follows_cluster: false, ..self.options.clone() };
-        Ok(Client { endpoints, options, ..self.clone() })
+        Ok(Client { endpoints, options, put_groups: Arc::default(), ..self.clone() })
     }
 
     /// How old the data in the last answer may be: the time since the node that sent it was up to date. Only

@@ -158,8 +158,18 @@ impl Client {
     ///
     /// [`Code::ConditionFailed`] if the condition of a write does not hold.
     pub async fn write(&self, batch: impl Into<WriteBatch>) -> Result<Written, Failure> {
-        let request = v1::BatchRequest::from(&batch.into());
-        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request)).await
+        let batch: WriteBatch = batch.into();
+        match &batch.writes[..] {
+            [write] => self.write_one(write).await,
+            writes => self.send_batch(writes.iter().map(Into::into).collect()).await,
+        }
+    }
+
+    pub(super) async fn send_batch(&self, writes: Vec<v1::Write>) -> Result<Written, Failure> {
+        let request = v1::BatchRequest { writes, session: None };
+        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request))
+            .await
+            .map_err(|failed| failed.failure)
     }
 
     /// The records of a collection in key order, all read at the same moment. `options.limit`

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::Client;
-use super::call::{Kind, Times, method, records};
+use super::call::{Failed, Kind, Times, method, records, unknown};
 use super::endpoints::Choice;
 
 /// Sessions opened by a client.
@@ -89,6 +89,7 @@ impl Client {
     {
         self.write_in_session_at(request, move |choice, request| send(choice.channel, request))
             .await
+            .map_err(|failed| failed.failure)
     }
 
     /// Like `write_in_session`, for a sender that needs more of an endpoint than its channel.
@@ -96,20 +97,23 @@ impl Client {
         &self,
         mut request: Message,
         send: impl Fn(Choice, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failure>
+    ) -> Result<Answer, Failed>
     where
         Message: WriteRequest + Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
+        let not_sent = |failure| Failed { failure, earlier_may_have_run: false };
         let deadline = Instant::now() + self.options.timeout;
         let waiting = tokio::time::timeout(self.options.timeout, self.sessions.lease());
         let mut lease = waiting.await.map_err(|_| {
-            Failure::new(Code::Overloaded, "too many writes of this client are waiting")
+            not_sent(Failure::new(Code::Overloaded, "too many writes of this client are waiting"))
         })?;
         loop {
             let sequence = match lease.next() {
                 Some(sequence) => sequence,
-                None => lease.opened(Box::pin(self.open_session(deadline)).await?),
+                None => {
+                    lease.opened(Box::pin(self.open_session(deadline)).await.map_err(not_sent)?)
+                }
             };
             *request.session_mut() = Some(sequence);
             let times = Times::until(deadline, self.attempt_max(Kind::Session));
@@ -119,15 +123,12 @@ impl Client {
                 Err(failed) => failed,
             };
             if failed.failure.code != Code::SessionExpired {
-                return Err(failed.failure);
+                return Err(failed);
             }
             lease.expired();
             if failed.earlier_may_have_run {
-                return Err(Failure::new(
-                    Code::OutcomeUnknown,
-                    "the session expired while the write was retried",
-                )
-                .hint("read the affected keys before sending the request again"));
+                let failure = unknown("the session expired while the write was retried".to_owned());
+                return Err(Failed { failure, ..failed });
             }
             // The cluster rejects every write of an expired session, so this write was not
             // executed. Retry it in a new session.

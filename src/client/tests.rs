@@ -58,7 +58,7 @@ fn issue(authority: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (String, Strin
 
 /// A scripted reaction to one write.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Turn {
+pub(crate) enum Turn {
     /// Executes the write and answers.
     Answer,
     /// Executes the write and reports an unknown outcome.
@@ -67,6 +67,8 @@ enum Turn {
     Later,
     /// Reports that the session does not exist.
     Expired,
+    /// Does not execute the write and reports this code.
+    Refuse(Code),
     Silent,
 }
 
@@ -81,6 +83,8 @@ struct Scripted {
     executed: BTreeSet<(u64, u64)>,
     /// Session and sequence number of all received writes, in order.
     arrived: Vec<(u64, u64)>,
+    /// The number of writes in each of them.
+    batch_sizes: Vec<usize>,
     in_flight: BTreeMap<u64, usize>,
     records: Vec<v1::Record>,
 }
@@ -97,6 +101,10 @@ impl Node {
         let node = Node::default();
         node.0.lock().unwrap().script = turns.iter().copied().collect();
         node
+    }
+
+    pub(crate) fn batch_sizes(&self) -> Vec<usize> {
+        self.0.lock().unwrap().batch_sizes.clone()
     }
 
     fn execute(&self, write: (u64, u64)) -> Result<u64, Status> {
@@ -146,6 +154,7 @@ impl Records for Node {
         let turn = {
             let mut node = self.0.lock().unwrap();
             node.arrived.push(write);
+            node.batch_sizes.push(request.writes.len());
             let under_way = node.in_flight.entry(write.0).or_default();
             *under_way += 1;
             assert_eq!(*under_way, 1, "two concurrent writes in one session");
@@ -169,6 +178,7 @@ impl Records for Node {
                 self.0.lock().unwrap().sessions.remove(&write.0);
                 Err(refusal(Code::SessionExpired))
             }
+            Turn::Refuse(code) => Err(refusal(code)),
             Turn::Silent => std::future::pending().await,
         }
     }
@@ -269,6 +279,11 @@ async fn client_of(node: &Node) -> Client {
     Client::connect_with(&trust.profile(&[address]), options()).unwrap()
 }
 
+pub(crate) async fn scripted_client(turns: &[Turn]) -> (Client, Node) {
+    let node = Node::scripted(turns);
+    (client_of(&node).await, node)
+}
+
 pub(crate) fn users() -> CollectionName {
     CollectionName::parse("prod", "users").unwrap()
 }
@@ -297,9 +312,10 @@ async fn concurrent_writes_use_separate_sessions_and_reuse_them() {
     let node = Node::default();
     let client = client_of(&node).await;
     let (client_ref, users) = (&client, users());
-    let writes = (0..60u32).map(|i| client_ref.put(&users, i.to_be_bytes().to_vec(), "v"));
-    let versions: BTreeSet<u64> =
-        futures::future::try_join_all(writes).await.unwrap().into_iter().collect();
+    let writes = (0..60u32).map(|i| Write::put(&users, i.to_be_bytes().to_vec(), "v").if_absent());
+    let written =
+        futures::future::try_join_all(writes.map(|write| client_ref.write([write]))).await;
+    let versions: BTreeSet<u64> = written.unwrap().iter().map(|written| written.version).collect();
     assert_eq!(versions.len(), 60);
     let node = node.0.lock().unwrap();
     assert!(node.sessions_opened <= options().writes_max as u64, "{}", node.sessions_opened);

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_core::proto::v1::Repair;
-use ratoon_core::types::REPAIR_COMPLETED;
+use ratoon_core::types::{REPAIR_COMPLETED, Write};
 use ratoon_harness::files::{files_ending, flip_bit};
 
 use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint};
@@ -37,8 +37,9 @@ pub async fn wrong_entry(test: &mut TestCluster, failpoint: &str) -> Result<Stri
     test.cluster.make_leader(number).await?;
     let (name, id) = ("faults/wrong".parse()?, test.node(number).id);
     client.create_collection(&name).await?;
-    let writes =
-        stream::iter(0..WRITES).map(|number| client.put(&name, number.to_string(), "right"));
+    // With a condition, each put gets an entry of its own.
+    let put = |number: u32| Write::put(&name, number.to_string(), "right").if_absent();
+    let writes = stream::iter(0..WRITES).map(|number| client.write([put(number)]));
     writes.buffer_unordered(WRITERS).try_collect::<Vec<_>>().await?;
     let is_it = |it: &Repair| it.event == REPAIR_COMPLETED && it.reason.contains("applied entry");
     let repair = test.cluster.wait_for("the repair", async |cluster| {

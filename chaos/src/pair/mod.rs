@@ -138,12 +138,12 @@ impl Writers {
         Writers { tasks, stop }
     }
 
-    /// The acknowledged puts, by version.
+    /// The acknowledged puts in the order of a watch: by version, and then by key.
     async fn stop(self) -> Result<Vec<Put>> {
         self.stop.cancel();
         let puts: Vec<_> = self.tasks.join_all().await.into_iter().collect::<Result<_>>()?;
         let mut puts: Vec<Put> = puts.into_iter().flatten().collect();
-        puts.sort_by_key(|put| put.version);
+        puts.sort_by_key(|put| (put.version, put.key.clone()));
         Ok(puts)
     }
 }

@@ -258,7 +258,8 @@ fn check_order(history: &History) -> Check {
             wrong.push(format!("index {reached} was acknowledged before {operation:?} began"));
         }
     }
-    let summary = format!("{} acknowledged writes", ends.len());
+    let entries: BTreeSet<Index> = ends.iter().map(|(_, index)| *index).collect();
+    let summary = format!("{} acknowledged writes in {} entries", ends.len(), entries.len());
     expect_empty_with("log order matches real-time order", summary, &wrong)
 }
 

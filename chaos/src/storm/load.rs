@@ -37,10 +37,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPT: Duration = Duration::from_secs(3);
 /// Number of clients with short timeouts, so that some writes have an unknown outcome.
 const SHORT_TIMEOUT_CLIENTS: usize = 2;
-/// The last clients share a connection, so that their requests travel on a multiplexed stream.
-const MULTIPLEXED_CLIENTS: usize = 3;
 /// Range of their timeouts.
 const SHORT_TIMEOUT_MS: (u64, u64) = (500, 2_000);
+/// The last clients share a connection, so that their requests travel on a multiplexed stream, and their
+/// puts in groups.
+const MULTIPLEXED_CLIENTS: usize = 3;
 /// After this many failed final reads, the load skips the remaining keys, because each read would
 /// wait for its timeout.
 const UNREAD_MAX: usize = 3;
@@ -83,9 +84,9 @@ impl Load {
             let endpoints = profile.endpoints.len().max(1);
             profile.endpoints.rotate_left(number % endpoints);
             let options = client_options(number, random);
-            let client = match number < CLIENTS - MULTIPLEXED_CLIENTS {
-                true => Client::connect_with(&profile, options)?,
-                false => multiplexed.clone(),
+            let client = match is_multiplexed(number) {
+                true => multiplexed.clone(),
+                false => Client::connect_with(&profile, options)?,
             };
             let client = LoadClient {
                 number,
@@ -153,6 +154,10 @@ pub struct LoadResult {
     pub unread: Vec<String>,
 }
 
+fn is_multiplexed(number: usize) -> bool {
+    number >= CLIENTS - MULTIPLEXED_CLIENTS
+}
+
 /// The first clients have short timeouts.
 fn client_options(number: usize, random: &mut Random) -> ratoon_client::ClientOptions {
     match number {
@@ -217,9 +222,18 @@ impl LoadClient {
             }
             self.run_operation(epoch).await;
             tokio::select! {
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(self.pause()) => {}
                 () = stop.cancelled() => {}
             }
+        }
+    }
+
+    /// Multiplexed clients wake up together, because only simultaneous puts form a group.
+    fn pause(&self) -> Duration {
+        let since_round_us = self.recorder.timeline.now_us() % PAUSE.as_micros() as u64;
+        match is_multiplexed(self.number) {
+            true => PAUSE - Duration::from_micros(since_round_us),
+            false => PAUSE,
         }
     }
 

@@ -1,0 +1,323 @@
+//! Sends concurrent unconditional puts to a collection as one batch.
+//!
+//! A batch takes one log entry, one session and one check of rights, however many puts it has. Concurrent
+//! puts of different keys may take effect in any order, and so also together. They then share a version.
+//!
+//! No put waits for a timer or for an earlier one: a group has those whose tasks were ready at the same
+//! time. If the cluster refuses a group, each put is sent again alone, and gets its own answer.
+//!
+//! A group is not retried once one of its callers has given up: that caller may have written its key again,
+//! and the old put would overwrite the new one. The other puts then go on alone, unless the group may have
+//! been executed. In that case their outcome is unknown.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use ratoon_api::limits::MULTIPLEXED_BYTES_MAX;
+use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Retry, Write};
+use ratoon_api::v1;
+use tokio::sync::oneshot;
+
+use super::call::{Failed, missing, unknown};
+use super::status::failure_to_status;
+use super::{Client, ClientOptions, Written};
+
+/// A larger put costs more for its bytes than for its entry.
+const PUT_BYTES_MAX: usize = 4 * 1024;
+/// With the framing of its puts, a group still fits on a stream.
+const GROUP_BYTES_MAX: usize = MULTIPLEXED_BYTES_MAX / 2;
+/// The task of a group keeps the time limit. Its callers wait this much longer, in case its runtime has stopped.
+const ANSWER_GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct PutGroups {
+    /// At most one group of each collection takes further puts. It belongs to the task that will send it.
+    open: Mutex<BTreeMap<CollectionName, Weak<Mutex<Group>>>>,
+    /// Each put in progress has a clone.
+    in_progress: Arc<()>,
+}
+
+struct Group {
+    /// The time limits of all its puts.
+    options: ClientOptions,
+    puts: Vec<Put>,
+    keys: BTreeSet<Bytes>,
+    bytes: usize,
+}
+
+struct Put {
+    write: v1::Write,
+    outcome: oneshot::Sender<Outcome>,
+}
+
+enum Outcome {
+    Answered(Result<Written, Failure>),
+    /// Nothing was written, and another put may be the reason.
+    Refused,
+}
+
+impl Client {
+    /// Executes one write, together with others if that cannot change its result.
+    pub(super) async fn write_one(&self, write: &Write) -> Result<Written, Failure> {
+        let message = v1::Write::from(write);
+        if !self.may_group(write, &message) {
+            return self.send_batch(vec![message]).await;
+        }
+        let in_progress = self.put_groups.in_progress.clone();
+        let is_alone = Arc::strong_count(&in_progress) == 2;
+        if is_alone {
+            return self.send_batch(vec![message]).await;
+        }
+        let began = Instant::now();
+        let outcome = self.join_group(&write.collection, message);
+        match tokio::time::timeout(self.options.timeout.saturating_add(ANSWER_GRACE), outcome).await
+        {
+            Ok(Ok(Outcome::Answered(answer))) => answer,
+            Ok(Ok(Outcome::Refused)) => {
+                let mut alone = self.clone();
+                alone.options.timeout = self.options.timeout.saturating_sub(began.elapsed());
+                alone.send_batch(vec![write.into()]).await
+            }
+            Ok(Err(_)) | Err(_) => {
+                Err(unknown("the runtime that sends the put has stopped".to_owned()))
+            }
+        }
+    }
+
+    fn may_group(&self, write: &Write, message: &v1::Write) -> bool {
+        self.options.multiplexes
+            // A group could report its waits to only one caller.
+            && self.on_wait.is_none()
+            && write.condition == Condition::Always
+            && matches!(write.action, Action::Put { .. })
+            && message.encoded_len() <= PUT_BYTES_MAX
+    }
+
+    /// Adds a put to the open group of its collection, or opens the next group with it.
+    fn join_group(
+        &self,
+        collection: &CollectionName,
+        write: v1::Write,
+    ) -> oneshot::Receiver<Outcome> {
+        let (outcome, receiver) = oneshot::channel();
+        let put = Put { write, outcome };
+        let mut open = self.put_groups.open.lock();
+        let group = open.get(collection).and_then(Weak::upgrade);
+        match group.filter(|group| group.lock().accepts(&put, &self.options)) {
+            Some(group) => group.lock().add(put),
+            None => {
+                let group = Arc::new(Mutex::new(Group::of(put, self.options.clone())));
+                open.insert(collection.clone(), Arc::downgrade(&group));
+                drop(open);
+                tokio::spawn(self.clone().send_group(collection.clone(), group));
+            }
+        }
+        receiver
+    }
+
+    async fn send_group(self, collection: CollectionName, group: Arc<Mutex<Group>>) {
+        // The other tasks that are ready add their puts first.
+        tokio::task::yield_now().await;
+        let puts = self.put_groups.close(collection, &group).into_iter();
+        let wanted = puts.filter(|put| !put.outcome.is_closed());
+        let (writes, callers): (_, Vec<_>) = wanted.map(|put| (put.write, put.outcome)).unzip();
+        if callers.is_empty() {
+            return;
+        }
+        let (client, waiting) = (&self, &callers);
+        let attempt = |choice, request| async move {
+            if waiting.iter().any(oneshot::Sender::is_closed) {
+                let given_up = Failure::new(Code::InvalidArgument, "another put was given up");
+                return Err(failure_to_status(&given_up));
+            }
+            client.multiplex(choice, request).await
+        };
+        let request = v1::BatchRequest { writes, session: None };
+        let answer = self.write_in_session_at(request, attempt).await;
+        let count = callers.len();
+        for (position, caller) in callers.into_iter().enumerate() {
+            let _given_up = caller.send(outcome_of(&answer, position, count));
+        }
+    }
+}
+
+impl PutGroups {
+    /// Returns the puts of a group, which gets no further ones.
+    fn close(&self, collection: CollectionName, group: &Arc<Mutex<Group>>) -> Vec<Put> {
+        if let Entry::Occupied(open) = self.open.lock().entry(collection)
+            && open.get().ptr_eq(&Arc::downgrade(group))
+        {
+            open.remove();
+        }
+        std::mem::take(&mut group.lock().puts)
+    }
+}
+
+impl Group {
+    fn of(first: Put, options: ClientOptions) -> Group {
+        let mut group = Group { options, puts: Vec::new(), keys: BTreeSet::new(), bytes: 0 };
+        group.add(first);
+        group
+    }
+
+    fn accepts(&self, put: &Put, options: &ClientOptions) -> bool {
+        self.options == *options
+            && self.bytes + put.write.encoded_len() <= GROUP_BYTES_MAX
+            && !self.keys.contains(&put.write.key)
+    }
+
+    fn add(&mut self, put: Put) {
+        self.bytes += put.write.encoded_len();
+        self.keys.insert(put.write.key.clone());
+        self.puts.push(put);
+    }
+}
+
+/// What the answer to a batch of `count` puts means for one of them.
+fn outcome_of(answer: &Result<Written, Failed>, position: usize, count: usize) -> Outcome {
+    match answer {
+        Ok(written) => Outcome::Answered(match written.existed.get(position) {
+            Some(existed) => {
+                Ok(Written { version: written.version, existed: vec![*existed], sums: Vec::new() })
+            }
+            None => Err(missing("result for the key")),
+        }),
+        // An internal error may have occurred after the batch was executed.
+        Err(Failed { failure, .. })
+            if count == 1 || failure.retry != Retry::Never || failure.code == Code::Internal =>
+        {
+            Outcome::Answered(Err(failure.clone()))
+        }
+        Err(Failed { earlier_may_have_run: false, .. }) => Outcome::Refused,
+        Err(Failed { failure, earlier_may_have_run: true }) => {
+            let message =
+                format!("the put may have been executed with others: {}", failure.message);
+            Outcome::Answered(Err(unknown(message)))
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+    use crate::tests::{Turn, scripted_client};
+
+    fn put(key: &str) -> Write {
+        Write::put(&"default/notes".parse().unwrap(), key.to_owned(), "v")
+    }
+
+    /// Sends the writes at once. Returns their versions or codes, and the sizes of the batches that arrived.
+    async fn concurrently(
+        turns: &[Turn],
+        writes: Vec<Write>,
+    ) -> (Vec<Result<u64, Code>>, Vec<usize>) {
+        let (client, node) = scripted_client(turns).await;
+        // Otherwise the first put would be alone.
+        let _other_put = client.put_groups.in_progress.clone();
+        let answers = join_all(writes.into_iter().map(|write| client.write([write]))).await;
+        let versions = answers.into_iter().map(|answer| match answer {
+            Ok(written) => Ok(written.version),
+            Err(failure) => Err(failure.code),
+        });
+        let mut sizes = node.batch_sizes();
+        sizes.sort_unstable();
+        (versions.collect(), sizes)
+    }
+
+    #[tokio::test]
+    async fn concurrent_puts_share_a_batch_that_is_executed_once() {
+        let puts = ["a", "b", "c"].map(put).into();
+        let outcome = concurrently(&[Turn::ExecuteThenUnknown], puts).await;
+        assert_eq!(outcome, (vec![Ok(1); 3], vec![3, 3]));
+    }
+
+    #[tokio::test]
+    async fn writes_that_could_change_the_result_of_others_do_not_join_them() {
+        let large = Write { action: Action::put(vec![0; PUT_BYTES_MAX], ""), ..put("c") };
+        let elsewhere = Write { collection: "default/other".parse().unwrap(), ..put("d") };
+        let increment = Write { action: Action::Increment { by: 1 }, ..put("e") };
+        let writes = vec![put("a"), put("a"), put("b").if_absent(), large, elsewhere, increment];
+        assert_eq!(concurrently(&[], writes).await.1, [1; 6]);
+    }
+
+    #[tokio::test]
+    async fn after_a_refusal_each_put_gets_its_own_answer() {
+        let refused = Turn::Refuse(Code::ValueTooLarge);
+        let (mut versions, sizes) = concurrently(&[refused; 2], ["a", "b"].map(put).into()).await;
+        versions.sort_by_key(Result::is_err);
+        assert_eq!((versions, sizes), (vec![Ok(1), Err(Code::ValueTooLarge)], vec![1, 1, 2]));
+    }
+
+    #[tokio::test]
+    async fn a_group_that_may_have_been_executed_is_not_sent_again_in_parts() {
+        let broken = Turn::Refuse(Code::Internal);
+        let outcome = concurrently(&[broken], ["a", "b"].map(put).into()).await;
+        assert_eq!(outcome, (vec![Err(Code::Internal); 2], vec![2]));
+        for refusal in [Turn::Expired, Turn::Refuse(Code::InvalidArgument)] {
+            let turns = [Turn::ExecuteThenUnknown, refusal];
+            let outcome = concurrently(&turns, ["a", "b"].map(put).into()).await;
+            assert_eq!(outcome, (vec![Err(Code::OutcomeUnknown); 2], vec![2, 2]));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_put_that_is_given_up_before_its_group_leaves_is_not_sent() {
+        let (client, node) = scripted_client(&[]).await;
+        let notes = put("a").collection;
+        drop(client.join_group(&notes, (&put("a")).into()));
+        assert!(client.join_group(&notes, (&put("b")).into()).await.is_ok());
+        drop(client.join_group(&notes, (&put("c")).into()));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert_eq!(node.batch_sizes(), [1]);
+    }
+
+    #[tokio::test]
+    async fn a_group_is_not_retried_after_one_of_its_puts_was_given_up() {
+        let cases = [
+            (Turn::Later, Ok(1), vec![2, 1]),
+            (Turn::ExecuteThenUnknown, Err(Code::OutcomeUnknown), vec![2]),
+        ];
+        for (first_attempt, expected, sizes) in cases {
+            let (client, node) = scripted_client(&[first_attempt]).await;
+            let _other_put = client.put_groups.in_progress.clone();
+            let given_up = client.join_group(&put("a").collection, (&put("a")).into());
+            let give_up_at_arrival = async {
+                while node.batch_sizes().is_empty() {
+                    tokio::task::yield_now().await;
+                }
+                drop(given_up);
+            };
+            let (answer, ()) = tokio::join!(client.write([put("b")]), give_up_at_arrival);
+            let version = answer.map(|written| written.version).map_err(|failure| failure.code);
+            assert_eq!((version, node.batch_sizes()), (expected, sizes));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_put_does_not_join_a_group_whose_runtime_is_gone() {
+        let (client, _node) = scripted_client(&[]).await;
+        let notes = put("a").collection;
+        let other = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let entered = other.enter();
+        let lost = client.join_group(&notes, (&put("a")).into());
+        drop(entered);
+        other.shutdown_background();
+        assert!(client.join_group(&notes, (&put("b")).into()).await.is_ok());
+        assert!(lost.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_pinned_client_has_its_own_groups() {
+        let (client, _node) = scripted_client(&[]).await;
+        let pinned = client.pinned(&client.endpoints()[0]).unwrap();
+        assert!(!Arc::ptr_eq(&client.put_groups, &pinned.put_groups));
+    }
+}
