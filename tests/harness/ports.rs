@@ -1,8 +1,9 @@
 //! Free ports, by default on loopback. A node keeps its ports when it is restarted.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
 
 use rand::RngExt;
 
@@ -10,10 +11,10 @@ use rand::RngExt;
 /// stopped node to another process.
 const PORTS: Range<u16> = 11_000..32_000;
 
-/// Returns each port at most once.
+/// Returns each port at most once. While it lives, no other `Ports` returns these, in any process.
 pub struct Ports {
     host: Ipv4Addr,
-    taken: BTreeSet<u16>,
+    claims: Vec<UnixDatagram>,
 }
 
 impl Default for Ports {
@@ -25,26 +26,37 @@ impl Default for Ports {
 impl Ports {
     /// `host` is an address of this machine.
     pub fn on(host: Ipv4Addr) -> Ports {
-        Ports { host, taken: BTreeSet::new() }
+        Ports { host, claims: Vec::new() }
     }
 
-    /// An address whose port is free for UDP and TCP. The port is random, so that
-    /// several clusters on one machine rarely choose the same one.
+    /// An address whose port is free for UDP and TCP.
     pub fn draw(&mut self) -> SocketAddr {
-        assert!(self.taken.len() < PORTS.len() / 2, "no free port on {}", self.host);
-        loop {
-            let port = rand::rng().random_range(PORTS);
-            let address = SocketAddr::from((self.host, port));
-            let is_free = UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
-            if is_free && self.taken.insert(port) {
+        for _ in PORTS {
+            let address = SocketAddr::from((self.host, rand::rng().random_range(PORTS)));
+            // Only the owner of the claim may try the port: that could disturb the start of a node.
+            if let Some(claim) = claim(address)
+                && UdpSocket::bind(address).is_ok()
+                && TcpListener::bind(address).is_ok()
+            {
+                self.claims.push(claim);
                 return address;
             }
         }
+        panic!("no free port on {}", self.host)
     }
+}
+
+/// A port is unused until its node starts, and while that is stopped. An abstract socket marks it as taken:
+/// its name exists once in a network namespace, and is released with its process.
+fn claim(address: SocketAddr) -> Option<UnixDatagram> {
+    let name = net::SocketAddr::from_abstract_name(format!("ratoon-port-{address}")).ok()?;
+    UnixDatagram::bind_addr(&name).ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -53,5 +65,6 @@ mod tests {
         let drawn: BTreeSet<SocketAddr> = (0..50).map(|_| ports.draw()).collect();
         assert_eq!(drawn.len(), 50);
         assert!(drawn.iter().all(|address| PORTS.contains(&address.port())));
+        assert!(drawn.iter().all(|address| claim(*address).is_none()));
     }
 }
