@@ -1,16 +1,18 @@
 //! Measures how long a node needs to join a cluster with a given amount of data, and what this costs the sender.
 //!
-//! Each run also measures two baselines: a copy of the same files, and the bulk channel without disks. The
-//! nodes are real processes. docs/benches.md explains the results.
+//! Each run also measures three baselines: a copy of the same files, the bulk channel without disks, and the
+//! checksums. The nodes are real processes. docs/benches.md explains the results.
 
 #[path = "../support/mod.rs"]
 mod support;
 
+use std::hint::black_box;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use ratoon_core::limits::MIB;
+use ratoon_core::limits::{KIB, MIB};
 use ratoon_core::proto::v1;
 use ratoon_core::types::TransferState;
 use ratoon_harness::measure::{self, Copied};
@@ -72,9 +74,10 @@ struct Run {
     join: Join,
     copied: Copied,
     channel: Copied,
-    /// No join can take less processor time than the two baselines together.
+    /// No join can take less processor time than the three baselines together.
     copy_cpu_seconds: f64,
     channel_cpu_seconds: f64,
+    checksums_cpu_seconds: f64,
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
@@ -92,12 +95,11 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let mut runs = Vec::new();
     for run in 1..=common.runs {
         let join = join(&mut cluster).await?;
-        let cpu_before = measure::cpu_seconds(std::process::id())?;
-        let copied = copy(&join.parts, &directory.path().join("copy")).await?;
-        let copy_cpu_seconds = measure::cpu_seconds(std::process::id())? - cpu_before;
-        let channel = channel::run(snapshot_bytes).await?;
-        let channel_cpu_seconds =
-            measure::cpu_seconds(std::process::id())? - cpu_before - copy_cpu_seconds;
+        let (copied, copy_cpu_seconds) =
+            with_cpu_seconds(copy(&join.parts, &directory.path().join("copy"))).await?;
+        let (channel, channel_cpu_seconds) = with_cpu_seconds(channel::run(snapshot_bytes)).await?;
+        let ((), checksums_cpu_seconds) =
+            with_cpu_seconds(async { Ok(compute_checksums(&join.parts)?) }).await?;
         report::progress(format!(
             "run {run}: joined in {:.2} s, pulled at {:.0} MiB/s; copy {:.0} MiB/s, channel {:.0} MiB/s",
             join.seconds,
@@ -105,7 +107,14 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             copied.mib_per_second(),
             channel.mib_per_second(),
         ));
-        runs.push(Run { join, copied, channel, copy_cpu_seconds, channel_cpu_seconds });
+        runs.push(Run {
+            join,
+            copied,
+            channel,
+            copy_cpu_seconds,
+            channel_cpu_seconds,
+            checksums_cpu_seconds,
+        });
         cluster.wait_for_voters().await?;
         let newest = cluster.nodes.pop().expect("it has just joined");
         cluster.remove(newest).await?;
@@ -186,6 +195,31 @@ async fn copy(parts: &Path, to: &Path) -> Result<Copied, Failed> {
         Ok::<_, std::io::Error>(copied)
     });
     Ok(copied.await??)
+}
+
+/// What every join computes: CRC32C at both ends, and BLAKE3 of what the receiver reads back from its files.
+fn compute_checksums(parts: &Path) -> std::io::Result<()> {
+    let mut buffer = vec![0; 128 * KIB];
+    for entry in std::fs::read_dir(parts)? {
+        let (mut file, mut hasher) = (std::fs::File::open(entry?.path())?, blake3::Hasher::new());
+        while let length @ 1.. = file.read(&mut buffer)? {
+            hasher.update(&buffer[..length]);
+            for _end in ["sender", "receiver"] {
+                black_box(crc32c::crc32c(black_box(&buffer[..length])));
+            }
+        }
+        black_box(hasher.finalize());
+    }
+    Ok(())
+}
+
+/// Also returns the processor time that this process has used meanwhile.
+async fn with_cpu_seconds<T>(
+    work: impl Future<Output = Result<T, Failed>>,
+) -> Result<(T, f64), Failed> {
+    let before = measure::cpu_seconds(std::process::id())?;
+    let done = work.await?;
+    Ok((done, measure::cpu_seconds(std::process::id())? - before))
 }
 
 fn mib_per_second(bytes: u64, seconds: f64) -> f64 {
@@ -273,6 +307,7 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
     });
     let channel_cpu = medians(|run| per_gib(run.join.bytes, run.channel_cpu_seconds));
     let copy_cpu = medians(|run| per_gib(run.join.bytes, run.copy_cpu_seconds));
+    let checksums_cpu = medians(|run| per_gib(run.join.bytes, run.checksums_cpu_seconds));
     let resent: u64 = runs.iter().map(|run| run.join.resent_bytes).sum();
     vec![
         format!("the snapshot has {} MiB", snapshot_bytes / MIB as u64),
@@ -283,8 +318,9 @@ fn notes(runs: &[Run], snapshot_bytes: u64) -> Vec<String> {
             pull / copy
         ),
         format!(
-            "both nodes together take {cpu:.2} CPU s/GiB; the channel and the copy, which verify nothing, \
-             take {channel_cpu:.2} and {copy_cpu:.2}"
+            "both nodes together take {cpu:.2} CPU s/GiB; the floor is {:.2}: {channel_cpu:.2} for \
+             the channel, {copy_cpu:.2} for the copy, and {checksums_cpu:.2} for the checksums",
+            channel_cpu + copy_cpu + checksums_cpu
         ),
     ]
 }

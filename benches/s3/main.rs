@@ -1,5 +1,6 @@
 //! Measures PUT, GET and LIST of the S3 endpoint beside MinIO and Garage. docs/benches.md explains the results.
 
+mod floor;
 mod servers;
 #[allow(dead_code, reason = "each benchmark uses a part")]
 #[path = "../support/mod.rs"]
@@ -62,7 +63,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     if let Some(program) = &flags.garage {
         servers.push(servers::garage(program, directories[2].path()).await?);
     }
-    let mut rates = Rates::new();
+    let (mut rates, mut floors) = (Rates::new(), Vec::new());
     for run in 0..flags.common.runs {
         for (size, (name, bytes, count)) in SIZES.into_iter().enumerate() {
             let objects = objects(bytes, count);
@@ -83,10 +84,17 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                     by_server[position].push(rate);
                 }
             }
+            if size + 1 == SIZES.len() {
+                floors.push(floor::run(directories[0].path(), &objects, flags.clients).await?);
+            }
         }
     }
     let names: Vec<_> = servers.iter().map(|server| server.name).collect();
-    show(&rates, &names, &machine, &flags.common)
+    let note = format!(
+        "the floor of ratoon's largest PUT, without HTTP, raft and metadata, is {} objects a second",
+        shown(Spread::of(floors.into_iter()))
+    );
+    show(&rates, &names, &[note], &machine, &flags.common)
 }
 
 /// All differ, because ratoon and Garage store equal content once.
@@ -130,7 +138,13 @@ async fn measure(
     Ok([put_ms, get_ms, list_ms].map(|ms| 1000.0 * objects.len() as f64 / ms))
 }
 
-fn show(rates: &Rates, names: &[&str], machine: &Machine, flags: &Common) -> Result<(), Failed> {
+fn show(
+    rates: &Rates,
+    names: &[&str],
+    notes: &[String],
+    machine: &Machine,
+    flags: &Common,
+) -> Result<(), Failed> {
     let ratios: Vec<_> = names[1..].iter().map(|name| format!("ratoon / {name}")).collect();
     let ratios = ratios.iter().map(String::as_str);
     let columns: Vec<_> =
@@ -146,7 +160,8 @@ fn show(rates: &Rates, names: &[&str], machine: &Machine, flags: &Common) -> Res
         row
     };
     let rows: Vec<_> = rates.iter().map(row).collect();
-    let document = serde_json::json!({"machine": machine, "columns": columns, "rows": rows});
-    report::result(&machine.lines(), &columns, rows, &[]);
+    let document =
+        serde_json::json!({"machine": machine, "columns": columns, "rows": rows, "notes": notes});
+    report::result(&machine.lines(), &columns, rows, notes);
     flags.json.iter().try_for_each(|path| report::write_json(path, "s3", &document))
 }

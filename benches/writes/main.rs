@@ -12,6 +12,7 @@ mod load;
 mod store;
 #[path = "../support/mod.rs"]
 mod support;
+mod unary;
 mod watches;
 mod workload;
 
@@ -84,6 +85,8 @@ struct Flags {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Variant {
+    /// The clients use the library without its stream, so each put has a session.
+    Sessions,
     /// The clients use HTTP/1.1, each with its own connection.
     Http1,
     /// The clients use HTTP/2, and share connections.
@@ -99,6 +102,10 @@ impl Variant {
         let directory = parent.join(format!("{self:?}"));
         std::fs::create_dir(&directory)?;
         let (name, interest) = match self {
+            Variant::Sessions => {
+                let cluster = cluster::start(program, &directory, NODES).await?;
+                return Ok(Store::ratoon("ratoon with sessions", cluster, Calls::Sessions));
+            }
             Variant::Http1 => return http_store(program, &directory, http::Version::Http1).await,
             Variant::Http2 => return http_store(program, &directory, http::Version::Http2).await,
             Variant::Watches => ("ratoon with watches", Interest::Every),

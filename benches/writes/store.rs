@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
-use ratoon_client::{Client, ClientOptions, Failure, Profile, ScanOptions, SettingsChange};
+use ratoon_client::{Client, ClientOptions, Failure, SettingsChange};
 use ratoon_core::types::CollectionName;
 use ratoon_harness::Node;
 use ratoon_harness::files::directory_bytes;
 use reqwest::Method;
 use tokio::task::JoinSet;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
@@ -19,6 +17,7 @@ use super::etcd::{self, Etcd};
 use super::http;
 use super::support::Failed;
 use super::support::cluster::{Cluster, collection};
+use super::unary;
 use super::workload::{Mix, Targets};
 
 pub struct Store {
@@ -35,19 +34,21 @@ enum Kind {
     Etcd(Etcd),
 }
 
-/// How the client library calls ratoon.
+/// How ratoon is called.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Calls {
-    /// A gRPC call for each operation, as from any language.
+    /// A call of generated gRPC code for each operation, as from any language, and as for etcd.
     Unary,
+    /// A call of the client library for each operation. Its puts have sessions, and are executed exactly once.
+    Sessions,
     /// All tasks share one client for each node, with its default options.
     Multiplexed,
 }
 
 /// What one simulated client uses to send requests. Several sessions share a connection.
 pub enum Session {
-    /// The channel is for empty calls.
-    Ratoon(Client, CollectionName, Channel),
+    Unary(unary::Client),
+    Library(Client, CollectionName),
     Http(http::Client),
     Etcd(etcd::Client),
 }
@@ -164,15 +165,19 @@ impl Store {
             let node = nodes[connection % nodes.len()];
             let share = (connection..clients).step_by(connections).len();
             match &self.kind {
+                Kind::Ratoon(cluster, Calls::Unary) => {
+                    let endpoint = &cluster.endpoints()[node];
+                    let client = unary::Client::connect(&cluster.launcher.profile()?, endpoint)?;
+                    let session = || Session::Unary(client.clone());
+                    sessions.extend(std::iter::repeat_with(session).take(share));
+                }
                 Kind::Ratoon(cluster, calls) => {
                     let mut endpoints = cluster.endpoints();
                     endpoints.rotate_left(node);
                     let multiplexes = *calls == Calls::Multiplexed;
                     let options = ClientOptions { multiplexes, ..ClientOptions::default() };
                     let client = cluster.new_client(&endpoints, options)?;
-                    let channel = channel(&cluster.launcher.profile()?, &endpoints[0])?;
-                    let session =
-                        || Session::Ratoon(client.clone(), collection("records"), channel.clone());
+                    let session = || Session::Library(client.clone(), collection("records"));
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }
                 Kind::Http(cluster, access) => {
@@ -192,22 +197,15 @@ impl Store {
     }
 }
 
-/// A connection to a node of ratoon, which is opened by its first call.
-fn channel(profile: &Profile, endpoint: &str) -> Result<Channel, Failed> {
-    let tls = ClientTlsConfig::new()
-        .domain_name(&profile.server_name)
-        .ca_certificate(Certificate::from_pem(&profile.ca_pem))
-        .identity(Identity::from_pem(&profile.certificate_pem, &profile.key_pem));
-    Ok(Endpoint::from_shared(format!("https://{endpoint}"))?.tls_config(tls)?.connect_lazy())
-}
-
 impl Session {
     /// A gRPC health check.
     pub async fn call_nothing(&self) -> Result<(), Failed> {
         let channel = match self {
-            Session::Ratoon(_, _, channel) => channel,
+            Session::Unary(client) => &client.channel,
             Session::Etcd(client) => &client.channel,
-            Session::Http(_) => return Err("only gRPC has empty calls".into()),
+            Session::Library(..) | Session::Http(_) => {
+                return Err("only unary gRPC has empty calls".into());
+            }
         };
         HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await?;
         Ok(())
@@ -216,20 +214,19 @@ impl Session {
     /// Reads up to `limit` records from `start` on, linearizably. Returns their number.
     pub async fn scan(&self, start: Bytes, limit: u32) -> Result<usize, Failed> {
         match self {
-            Session::Ratoon(client, collection, _) => {
-                let options = ScanOptions { start, limit, ..ScanOptions::default() };
-                let records = client.scan(collection, options);
-                Ok(records.try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await?)
-            }
+            Session::Unary(client) => Ok(client.scan(start, limit).await?),
             Session::Etcd(client) => Ok(client.scan(start, limit).await?),
-            Session::Http(_) => Err("scans are measured only by gRPC".into()),
+            Session::Library(..) | Session::Http(_) => {
+                Err("scans are measured only by unary gRPC".into())
+            }
         }
     }
 
     /// Writes a value. Returns when it is durable on a majority of nodes.
     pub async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Failed> {
         match self {
-            Session::Ratoon(client, collection, _) => {
+            Session::Unary(client) => client.put(key, value).await?,
+            Session::Library(client, collection) => {
                 client.put(collection, key, value).await.map(|_| ())?;
             }
             Session::Http(client) => client.record(Method::PUT, &key, value).await.map(|_| ())?,
@@ -241,7 +238,8 @@ impl Session {
     /// Reads linearizably. Returns the length of the value, if it exists.
     pub async fn get(&self, key: Bytes) -> Result<Option<usize>, Failed> {
         match self {
-            Session::Ratoon(client, collection, _) => {
+            Session::Unary(client) => Ok(client.get(key).await?),
+            Session::Library(client, collection) => {
                 let record = client.get(collection, key).await?;
                 Ok(record.map(|record| record.value.len()))
             }
