@@ -6,9 +6,8 @@
 //! No put waits for a timer or for an earlier one: a group has those whose tasks were ready at the same
 //! time. If the cluster refuses a group, each put is sent again alone, and gets its own answer.
 //!
-//! A group is not retried once one of its callers has given up: that caller may have written its key again,
-//! and the old put would overwrite the new one. The other puts then go on alone, unless the group may have
-//! been executed. In that case their outcome is unknown.
+//! No attempt may execute a group after one of its callers has given up: that caller may have written its key
+//! again, and the old put would overwrite the new one. See `Client::settle`.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +21,11 @@ use ratoon_api::limits::MULTIPLEXED_BYTES_MAX;
 use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Retry, Write};
 use ratoon_api::v1;
 use tokio::sync::oneshot;
+use tonic::{Request, Response, Status};
 
 use super::call::{Failed, missing, unknown};
-use super::status::failure_to_status;
+use super::endpoints::Choice;
+use super::status::{failure_in_status, failure_to_status};
 use super::{Client, ClientOptions, Written};
 
 /// A larger put costs more for its bytes than for its entry.
@@ -129,19 +130,40 @@ impl Client {
         if callers.is_empty() {
             return;
         }
-        let (client, waiting) = (&self, &callers);
+        let (client, callers_ref) = (&self, &callers);
         let attempt = |choice, request| async move {
-            if waiting.iter().any(oneshot::Sender::is_closed) {
-                let given_up = Failure::new(Code::InvalidArgument, "another put was given up");
-                return Err(failure_to_status(&given_up));
+            match callers_ref.iter().filter(|caller| caller.is_closed()).count() {
+                0 => client.multiplex(choice, request).await,
+                gone if gone < callers_ref.len() => Box::pin(client.settle(choice, request)).await,
+                _ => Err(failure_to_status(&Failure::new(Code::Internal, "no caller waits"))),
             }
-            client.multiplex(choice, request).await
         };
         let request = v1::BatchRequest { writes, session: None };
         let answer = self.write_in_session_at(request, attempt).await;
         let count = callers.len();
         for (position, caller) in callers.into_iter().enumerate() {
             let _given_up = caller.send(outcome_of(&answer, position, count));
+        }
+    }
+
+    /// Finds out whether an earlier attempt has executed a group, without executing it.
+    ///
+    /// It sends a *probe* with the group's sequence number: a write whose condition cannot hold. If the number
+    /// is unused, the probe uses it up, and fails with [`Code::ConditionFailed`]. The group can then never be
+    /// executed. Otherwise the cluster refuses the probe as invalid, and repeats its answer to the group.
+    async fn settle(
+        &self,
+        choice: Choice,
+        group: Request<v1::BatchRequest>,
+    ) -> Result<Response<v1::BatchResponse>, Status> {
+        let never = v1::Condition { kind: Some(v1::condition::Kind::Version(u64::MAX)) };
+        let mut probe = group.get_ref().clone();
+        probe.writes = vec![v1::Write { condition: Some(never), ..probe.writes.swap_remove(0) }];
+        let answer = self.multiplex(choice.clone(), Request::new(probe)).await;
+        let refusal = answer.as_ref().err().and_then(failure_in_status);
+        match refusal.map(|failure| failure.code) {
+            Some(Code::InvalidArgument) => self.multiplex(choice, group).await,
+            _ => answer,
         }
     }
 }
@@ -187,6 +209,8 @@ fn outcome_of(answer: &Result<Written, Failed>, position: usize, count: usize) -
             }
             None => Err(missing("result for the key")),
         }),
+        // Only a probe has a condition.
+        Err(Failed { failure, .. }) if failure.code == Code::ConditionFailed => Outcome::Refused,
         // An internal error may have occurred after the batch was executed.
         Err(Failed { failure, .. })
             if count == 1 || failure.retry != Retry::Never || failure.code == Code::Internal =>
@@ -280,12 +304,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_is_not_retried_after_one_of_its_puts_was_given_up() {
+    async fn a_retry_does_not_execute_a_put_that_was_given_up_and_the_others_still_succeed() {
+        // After the group and the probe comes the other put alone, or the group for its old answer.
         let cases = [
-            (Turn::Later, Ok(1), vec![2, 1]),
-            (Turn::ExecuteThenUnknown, Err(Code::OutcomeUnknown), vec![2]),
+            (Turn::Later, [2, 1, 1]),
+            (Turn::Refuse(Code::OutcomeUnknown), [2, 1, 1]),
+            (Turn::ExecuteThenUnknown, [2, 1, 2]),
         ];
-        for (first_attempt, expected, sizes) in cases {
+        for (first_attempt, sizes) in cases {
             let (client, node) = scripted_client(&[first_attempt]).await;
             let _other_put = client.put_groups.in_progress.clone();
             let given_up = client.join_group(&put("a").collection, (&put("a")).into());
@@ -296,8 +322,7 @@ mod tests {
                 drop(given_up);
             };
             let (answer, ()) = tokio::join!(client.write([put("b")]), give_up_at_arrival);
-            let version = answer.map(|written| written.version).map_err(|failure| failure.code);
-            assert_eq!((version, node.batch_sizes()), (expected, sizes));
+            assert_eq!((answer.unwrap().version, node.batch_sizes()), (1, sizes.to_vec()));
         }
     }
 

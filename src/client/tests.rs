@@ -164,7 +164,16 @@ impl Records for Node {
         tokio::time::sleep(Duration::from_millis(5)).await;
         *self.0.lock().unwrap().in_flight.get_mut(&write.0).unwrap() -= 1;
         let existed = vec![false; request.writes.len()];
+        let never = Some(v1::Condition { kind: Some(v1::condition::Kind::Version(u64::MAX)) });
         match turn {
+            Turn::Answer if request.writes.iter().any(|write| write.condition == never) => {
+                let is_number_used = self.0.lock().unwrap().executed.contains(&write);
+                Err(refusal(if is_number_used {
+                    Code::InvalidArgument
+                } else {
+                    Code::ConditionFailed
+                }))
+            }
             Turn::Answer => {
                 let version = self.execute(write)?;
                 Ok(Response::new(v1::BatchResponse { version, existed, sums: Vec::new() }))
