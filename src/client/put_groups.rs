@@ -217,12 +217,15 @@ fn outcome_of(answer: &Result<Written, Failed>, position: usize, count: usize) -
         {
             Outcome::Answered(Err(failure.clone()))
         }
-        Err(Failed { earlier_may_have_run: false, .. }) => Outcome::Refused,
-        Err(Failed { failure, earlier_may_have_run: true }) => {
+        // This may come from a proxy. The other refusals come from the session, which knows all attempts.
+        Err(Failed { failure, earlier_may_have_run: true })
+            if failure.code == Code::InvalidArgument =>
+        {
             let message =
                 format!("the put may have been executed with others: {}", failure.message);
             Outcome::Answered(Err(unknown(message)))
         }
+        Err(_) => Outcome::Refused,
     }
 }
 
@@ -278,6 +281,14 @@ mod tests {
         let (mut versions, sizes) = concurrently(&[refused; 2], ["a", "b"].map(put).into()).await;
         versions.sort_by_key(Result::is_err);
         assert_eq!((versions, sizes), (vec![Ok(1), Err(Code::ValueTooLarge)], vec![1, 1, 2]));
+    }
+
+    #[tokio::test]
+    async fn a_refusal_by_the_session_is_certain_even_after_a_lost_attempt() {
+        let refused = Turn::Refuse(Code::ValueTooLarge);
+        let turns = [Turn::Refuse(Code::OutcomeUnknown), refused, refused, refused];
+        let outcome = concurrently(&turns, ["a", "b"].map(put).into()).await;
+        assert_eq!(outcome, (vec![Err(Code::ValueTooLarge); 2], vec![1, 1, 2, 2]));
     }
 
     #[tokio::test]
