@@ -6,8 +6,9 @@
 //! No put waits for a timer or for an earlier one: a group has those whose tasks were ready at the same
 //! time. If the cluster refuses a group, each put is sent again alone, and gets its own answer.
 //!
-//! No attempt may execute a group after one of its callers has given up: that caller may have written its key
-//! again, and the old put would overwrite the new one. See `Client::settle`.
+//! A retry must not execute a group after one of its callers has given up: that caller may have written its key
+//! again, and the old put would overwrite the new one. See `Client::probe`. An attempt that has already begun
+//! can still execute the group.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +135,7 @@ impl Client {
         let attempt = |choice, request| async move {
             match callers_ref.iter().filter(|caller| caller.is_closed()).count() {
                 0 => client.multiplex(choice, request).await,
-                gone if gone < callers_ref.len() => Box::pin(client.settle(choice, request)).await,
+                gone if gone < callers_ref.len() => Box::pin(client.probe(choice, request)).await,
                 _ => Err(failure_to_status(&Failure::new(Code::Internal, "no caller waits"))),
             }
         };
@@ -151,7 +152,7 @@ impl Client {
     /// It sends a *probe* with the group's sequence number: a write whose condition cannot hold. If the number
     /// is unused, the probe uses it up, and fails with [`Code::ConditionFailed`]. The group can then never be
     /// executed. Otherwise the cluster refuses the probe as invalid, and repeats its answer to the group.
-    async fn settle(
+    async fn probe(
         &self,
         choice: Choice,
         group: Request<v1::BatchRequest>,
