@@ -13,8 +13,8 @@ use crate::types::{Index, SnapshotId};
 pub enum Task {
     /// Flushes the live state, so that a restart need not apply the entries in the log again.
     Flush,
-    /// Flushes only if there are deletions in memory. The disk space of deleted rows is freed only
-    /// after a flush and a compaction.
+    /// The disk space of deleted rows is freed only after a flush and a compaction. This flushes if there are
+    /// deletions in memory. Otherwise garbage collection is at rest, and it compacts the flushed ones.
     FlushDeletions,
     ReadEntries {
         ticket: u64,
@@ -38,14 +38,7 @@ impl Task {
     ) -> Result<Option<Input>, ReplicaError> {
         match *self {
             Task::Flush => flush(live).map(Some),
-            Task::FlushDeletions => {
-                match live.current().map(|(_, db)| db.has_unflushed_deletions()) {
-                    Some(Ok(true)) => flush(live).map(Some),
-                    // An install may have closed the state in the meantime; the next write reports
-                    // any other failure.
-                    Some(Ok(false) | Err(_)) | None => Ok(None),
-                }
-            }
+            Task::FlushDeletions => flush_deletions(live),
             Task::ReadEntries { ticket, from, to, bytes_max } => {
                 Ok(Some(read_entries(storage.log(), ticket, (from, to), bytes_max)?))
             }
@@ -59,6 +52,17 @@ impl Task {
             }
         }
     }
+}
+
+/// Ignores the failures of its checks: an install may have closed the state in the meantime, and the next write
+/// reports any other failure.
+fn flush_deletions<S: StateStorage>(live: &Live<S>) -> Result<Option<Input>, ReplicaError> {
+    let Some((_, db)) = live.current() else { return Ok(None) };
+    if db.has_unflushed_deletions() == Ok(true) {
+        return flush(live).map(Some);
+    }
+    let _compacted = db.compact_deletions();
+    Ok(None)
 }
 
 pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {

@@ -58,6 +58,10 @@ pub trait StateStorage: Clone {
     fn get_persisted(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError>;
     /// Whether there are unflushed deletions, which free no disk space yet.
     fn has_unflushed_deletions(&self) -> Result<bool, KvError>;
+    /// Frees the disk space of flushed deletions, if it is a noticeable share of the state. May take seconds.
+    fn compact_deletions(&self) -> Result<(), KvError> {
+        Ok(())
+    }
     /// The first read or write that has met damaged bytes.
     fn damage(&self) -> Option<KvError>;
     fn approximate_bytes(&self) -> Result<u64, KvError>;

@@ -212,6 +212,11 @@ pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFa
         .iter()
         .map(|family| {
             let mut settings = state_family(options, shared, Filter::of(*family));
+            // Such a file is compacted down to the last level. The sizes of the levels alone would never
+            // trigger that in a state that does not grow.
+            let window = deletions_window(*family);
+            let deletions = (window as f64 * DELETIONS_SHARE) as usize;
+            settings.add_compact_on_deletion_collector_factory(window, deletions, DELETIONS_SHARE);
             if *family == Family::Records {
                 settings.set_prefix_extractor(all_but_version());
             }
@@ -245,16 +250,28 @@ impl Filter {
     }
 }
 
-/// A file is compacted when half of the entries in a window of this length are deletions. This
-/// finds a purged layer among live ones.
+/// A file is compacted at once when at least this share of its entries are deletions. Steady overwrites
+/// must stay below it: they delete one version for each that they write, and compacting after each of their
+/// flushes took a quarter of a busy node's processor time.
+const DELETIONS_SHARE: f64 = 0.75;
+/// The same share in a window of this many entries finds a purged layer among live ones.
 const DELETIONS_WINDOW: usize = 16_384;
-/// A file is compacted when at least this share of its entries are deletions.
-const DELETIONS_SHARE: f64 = 0.25;
+
+/// The length of the window in which deletions are counted; 0: none.
+fn deletions_window(family: Family) -> usize {
+    match family {
+        Family::Meta | Family::Records | Family::Ranges => DELETIONS_WINDOW,
+        // Their oldest rows are deleted, so every file has a window of nothing but deletions.
+        Family::Changes | Family::Times => 0,
+    }
+}
 
 /// Garbage collection rewrites the last level again and again. With the default level, 3, compression then
 /// took a fifth of a busy node's processor time.
 const ZSTD_LEVEL: i32 = 1;
 const ZSTD_DEFAULT_WINDOW_BITS: i32 = -14;
+/// RocksDB has seven levels by default.
+pub(super) const LAST_LEVEL: i32 = 6;
 
 /// Strips the version from a key, so that all versions of a record share one bloom filter entry.
 fn all_but_version() -> SliceTransform {
@@ -273,13 +290,6 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
     family.set_write_buffer_size(options.memtable_bytes.max(MIB));
     family.set_max_write_buffer_number(4);
     family.set_block_based_table_factory(&tables(shared, filter));
-    // Compact a file with many deletions as soon as it is written, down to the last level. The
-    // level sizes alone would never trigger that in a state that does not grow.
-    family.add_compact_on_deletion_collector_factory(
-        DELETIONS_WINDOW,
-        DELETIONS_WINDOW / 2,
-        DELETIONS_SHARE,
-    );
     family.set_target_file_size_base(64 * MIB as u64);
     family.set_max_bytes_for_level_base(256 * MIB as u64);
     family.set_level_compaction_dynamic_level_bytes(true);

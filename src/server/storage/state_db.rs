@@ -28,7 +28,14 @@ use super::state_view::{LatestView, Purpose, SnapshotView};
 use super::{Options, Shared, durable_file, options, rocksdb_error};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
+use ratoon_core::limits::MIB;
 use ratoon_core::storage::{StateStorage, StorageError};
+
+/// `compact_deletions` leaves larger families to RocksDB: the few files that it has not compacted yet are a small
+/// share of them.
+const COMPACTED_FAMILY_BYTES_MAX: usize = 1024 * MIB;
+/// It compacts a family with at most this many entries for each deletion, so that its work is proportional to them.
+const ENTRIES_PER_DELETION_MAX: u64 = 8;
 
 /// A table file of the current state. Table files are immutable.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -469,6 +476,28 @@ impl StateStorage for StateDb {
             }
         }
         Ok(deletions > 0)
+    }
+
+    fn compact_deletions(&self) -> Result<(), KvError> {
+        self.inner.check()?;
+        let database = &self.inner.database;
+        let files = database
+            .live_files()
+            .map_err(|error| self.inner.fail("listing the state's files", error))?;
+        for family in Family::ALL {
+            let (mut bytes, mut entries, mut deletions) = (0, 0, 0);
+            for file in files.iter().filter(|file| file.column_family_name == family.name()) {
+                bytes += file.size;
+                entries += file.num_entries;
+                // The last level keeps deletions only for open views, and RocksDB removes them by itself.
+                deletions += if file.level < options::LAST_LEVEL { file.num_deletions } else { 0 };
+            }
+            if bytes <= COMPACTED_FAMILY_BYTES_MAX && deletions * ENTRIES_PER_DELETION_MAX > entries
+            {
+                database.compact_range_cf(self.inner.family(family), None::<&[u8]>, None::<&[u8]>);
+            }
+        }
+        Ok(())
     }
 
     fn damage(&self) -> Option<KvError> {

@@ -97,6 +97,7 @@ impl Replica {
     /// Bytes of all files, after RocksDB has finished its background work.
     fn disk_bytes(&self) -> u64 {
         self.db.flush().unwrap();
+        self.db.compact_deletions().unwrap();
         wait_for_compactions(&self.db);
         self.db.live_files().unwrap().iter().map(|file| file.bytes).sum()
     }

@@ -436,6 +436,25 @@ fn purged_layers_free_their_space_after_a_flush() {
 }
 
 #[test]
+fn overwritten_rows_free_their_space_only_when_deletions_are_compacted() {
+    let root = tempfile::tempdir().unwrap();
+    let state = filled(&root.path().join("state"), 1);
+    let before = live_bytes(&state);
+    let mut batch = Batch::default();
+    for number in 0..500 {
+        let newer = [&row(0, number)[..3], &[0; 8]].concat();
+        batch.put(Family::Records, newer, filler(number.into(), 4096));
+        batch.single_delete(Family::Records, row(0, number));
+    }
+    state.write(&batch).unwrap();
+    state.flush().unwrap();
+    wait_for_compactions(&state);
+    assert!(live_bytes(&state) > before * 3 / 2);
+    state.compact_deletions().unwrap();
+    assert!(live_bytes(&state) < before * 11 / 10);
+}
+
+#[test]
 fn a_failed_open_reports_the_cause_and_changes_nothing() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("state");
