@@ -38,6 +38,9 @@ struct Flags {
     value_bytes: usize,
 }
 
+/// A node that uses less of a core is idle.
+const IDLE_CPU_SHARE: f64 = 0.05;
+
 const COLUMNS: &[&str] = &[
     "what",
     "where",
@@ -148,6 +151,7 @@ async fn prepare_snapshots(cluster: &Cluster) -> Result<u64, Failed> {
 async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
     let leader = cluster.leader().await?;
     let sender = cluster.nodes[leader].pid().ok_or("the leader is not running")?;
+    wait_until_idle(sender).await?;
     measure::reset_peak(sender)?;
     let resident_bytes = measure::memory(sender)?.resident_bytes;
     let sender_cpu = measure::cpu_seconds(sender)?;
@@ -169,6 +173,17 @@ async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
         joiner_cpu_seconds: measure::cpu_seconds(joiner)?,
         parts: sender_node.data.join("snapshots").join(&pull.snapshot_id).join("parts"),
     })
+}
+
+/// The compactions that follow the writes are no cost of a join.
+async fn wait_until_idle(process: u32) -> Result<(), Failed> {
+    loop {
+        let before = measure::cpu_seconds(process)?;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        if measure::cpu_seconds(process)? - before < IDLE_CPU_SHARE {
+            return Ok(());
+        }
+    }
 }
 
 fn newest(cluster: &Cluster) -> &ratoon_harness::Node {

@@ -90,7 +90,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         stop(&mut large)?;
         stop(&mut empty)?;
     }
-    let mut backed_up = start("backed-up", 0).await?;
+    let mut backed_up = start("backed-up", flags.collections).await?;
     stop(&mut backed_up)?;
     packs::add(
         &backed_up.nodes[0].data,
