@@ -23,7 +23,7 @@ const CALLING: &str = "
     start --data started --join-file token, join --data joined --join-file token
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
-    increment a/b k
+    increment a/b k, upgrade status, upgrade finalize
     clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, log a/b
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
@@ -105,6 +105,7 @@ const OFFLINE: &str = "recover";
 const HARMLESS: &str = "
     dev, init, start, join, status, du, console, digest, scrub, audit, completions
     get, scan, history, watch, clone, diff, log, ca rotate, clock confirm
+    upgrade status, upgrade finalize
     file stat, file list, file storage, file store
     backup key, backup list, backup verify, backup forget, token create, token list, token revoke
     node list, node promote, node replace, node transfer-leader

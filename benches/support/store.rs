@@ -63,6 +63,7 @@ impl Store {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: BEGIN_UNIX_MS,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
+            feature_level: ratoon_core::types::Release::THIS.levels.highest,
         }))?;
         let state = State::load(&*db.view())?;
         Ok(Store { db, state, value_bytes, random: StdRng::seed_from_u64(1) })

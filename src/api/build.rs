@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 45] = [
+const JSON: [(&str, &[(&str, &str)]); 46] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -24,6 +24,7 @@ const JSON: [(&str, &[(&str, &str)]); 45] = [
     ("CollectionUsage", &[("used", "flatten")]),
     ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
+    ("FeatureLevels", &[]),
     ("FileStorage", &[]),
     ("HealthCondition", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
     ("Integrity", &[]),
@@ -81,7 +82,7 @@ const JSON: [(&str, &[(&str, &str)]); 45] = [
 #[expect(clippy::disallowed_methods, reason = "a build script writes the generated code")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
-    config.bytes(["."]).btree_map(["."]);
+    config.bytes(["."]).btree_map(["."]).enable_type_names();
     for (message, fields) in JSON {
         let path = format!("ratoon.v1.{message}");
         config.type_attribute(&path, "#[derive(serde::Serialize)]");

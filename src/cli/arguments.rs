@@ -11,7 +11,7 @@ use super::{
     access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, console,
     delete, diff, du, export, fetch, file, get, history, import, increment, lease, log, mirror,
     namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
-    watch,
+    upgrade, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -147,6 +147,9 @@ pub enum Verb {
     /// The clock of the cluster.
     #[command(subcommand)]
     Clock(clock::Verb),
+    /// Rolling upgrades to a new release.
+    #[command(subcommand)]
+    Upgrade(upgrade::Verb),
     /// Namespaces, which contain collections.
     #[command(subcommand)]
     Namespace(namespace::Verb),
@@ -250,6 +253,7 @@ impl Verb {
             // `token create` prints the only copy of its token.
             Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
             Verb::Node(verb) => !matches!(verb, node::Verb::List),
+            Verb::Upgrade(verb) => matches!(verb, upgrade::Verb::Finalize),
             Verb::Client(client::Verb::Token(verb)) => {
                 matches!(verb, access_token::Verb::Revoke { .. })
             }
@@ -340,6 +344,8 @@ mod tests {
         "ca rotate --grace 7d",
         "profile renew",
         "clock confirm",
+        "upgrade status",
+        "upgrade finalize",
         "namespace create prod --if-not-exists",
         "namespace list --stale",
         "namespace drop prod",

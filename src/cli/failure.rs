@@ -228,6 +228,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::ChunkMissing
         | Code::LeaseExpired
         | Code::LimitReached
+        | Code::Incompatible
         | Code::QuotaExceeded
         | Code::SessionExpired
         | Code::SequenceStale

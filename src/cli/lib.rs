@@ -73,6 +73,7 @@ mod tag;
 pub mod text;
 mod token;
 mod transfer;
+mod upgrade;
 pub mod waiting;
 mod watch;
 
@@ -313,6 +314,7 @@ async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Client(verb) => client::run(context, verb).await,
         Verb::Ca(verb) => ca::run(context, &verb).await,
         Verb::Clock(verb) => clock::run(context, &verb).await,
+        Verb::Upgrade(verb) => upgrade::run(context, &verb).await,
         Verb::Namespace(verb) => namespace::run(context, verb).await,
         Verb::Collection(verb) => collection::run(context, verb).await,
         Verb::Tag(verb) => tag::run(context, verb).await,

@@ -211,6 +211,18 @@ impl Client {
         self.call(Kind::Read, v1::ConfirmClockRequest {}, method!(cluster.confirm_clock)).await
     }
 
+    /// Raises the feature level of the cluster to the highest one that any node supports. Afterwards, releases
+    /// without that level refuse the data. If there is no higher level, this changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::Incompatible`] names the nodes that do not answer, or do not support the level.
+    pub async fn finalize_upgrade(&self) -> Result<v1::FinalizeUpgradeResponse, Failure> {
+        // It is idempotent, so it may be repeated like a read.
+        let request = v1::FinalizeUpgradeRequest {};
+        self.call_long(Kind::Read, request, method!(cluster.finalize_upgrade)).await
+    }
+
     /// Content digests of all nodes at one index. Takes as long as reading the whole state.
     pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
         self.call_long(Kind::Read, v1::DigestRequest {}, method!(cluster.digest)).await

@@ -115,6 +115,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::SequenceStale
         | Code::WrongCluster
         | Code::LocalFault
+        | Code::Incompatible
         | Code::MembershipRefused
         | Code::NotCaughtUp => tonic::Code::FailedPrecondition,
         Code::PermissionDenied | Code::TokenUnknown | Code::TokenUsed | Code::TokenExpired => {

@@ -147,6 +147,7 @@ fn used_and_expired_tokens_cost_no_log_entries() {
             addresses: Some(v1::Addresses { raft, bulk, api, version: 0 }),
             certificate_request: PrivateKey::generate().unwrap().request().unwrap().into(),
             encryption_key: vec![9; 32].into(),
+            supported_levels: Some(ratoon_core::types::Release::THIS.levels),
         }
     };
     let send = |cluster: &_, request| {

@@ -144,6 +144,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             TrustNode(Admin): TrustNodeRequest { id: 99 };
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();
+            FinalizeUpgrade(Admin): FinalizeUpgradeRequest {};
         }
         "Collections": {
             CreateNamespace(Own): CreateNamespaceRequest { name: text.clone(), session: None };

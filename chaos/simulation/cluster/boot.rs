@@ -58,6 +58,7 @@ pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
         keyring: keys::first_keyring(),
         created_unix_ms: EPOCH_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
+        feature_level: ratoon_core::types::Release::THIS.levels.highest,
     }
 }
 
@@ -168,9 +169,15 @@ impl Cluster {
         let redone = data.directory().redo_install_at_boot(data.log());
         let disk = &self.machine(node).disk;
         // Only damage excuses a state that cannot be loaded.
-        let opened = open_state(&data, &disk.seed_keys, !disk.taint.differs, |generation| {
-            Ok(data.directory().state(generation).expect("the current generation exists"))
-        });
+        let opened = open_state(
+            &data,
+            ratoon_core::types::Release::THIS,
+            &disk.seed_keys,
+            !disk.taint.differs,
+            |generation| {
+                Ok(data.directory().state(generation).expect("the current generation exists"))
+            },
+        );
         if self.machine(node).disk.data.fuse().is_blown() {
             // The next start repeats everything that this one did.
             self.figures.halts += 1;

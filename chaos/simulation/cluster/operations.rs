@@ -125,8 +125,13 @@ async fn serve(
         }
         Operation::Enroll { number, addresses, old } => {
             let (secret_hash, key_hash) = (keys::key(number), keys::key(number));
-            let enrollment =
-                Enrollment { secret_hash, key_hash, addresses, is_from_other_machine: true };
+            let enrollment = Enrollment {
+                secret_hash,
+                key_hash,
+                addresses,
+                is_from_other_machine: true,
+                levels: ratoon_core::types::Release::THIS.levels,
+            };
             let enrolled = admin::enroll(host, enrollment, |newest| {
                 Ok(keys::join_keys(host.id(), old.as_deref().unwrap_or(newest), number))
             })

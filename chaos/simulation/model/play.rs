@@ -150,6 +150,7 @@ impl Stage {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
+            feature_level: ratoon_core::types::Release::THIS.levels.highest,
         };
         let mut figures = Figures::default();
         figures.count(if sequence.on_disk { "sequences on RocksDB" } else { "sequences" });

@@ -63,6 +63,7 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
             "state.flush.begun",
             "state.flush.done",
             "genesis.flushed",
+            "level.staged",
             "current.staged",
             "current.flipped",
             "log.creation.begun",

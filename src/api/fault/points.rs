@@ -78,6 +78,8 @@ points! {
     StateFlushBegun = "state.flush.begun", can_fail: true;
     /// The state is flushed, and this is not reported yet.
     StateFlushDone = "state.flush.done", can_fail: false;
+    /// The feature level of the data directory is written under a temporary name.
+    LevelStaged = "level.staged", can_fail: true;
     /// The name of the live generation is written under a temporary name.
     CurrentStaged = "current.staged", can_fail: true;
     /// The name of the live generation is replaced.

@@ -150,6 +150,8 @@ codes! {
     Overloaded = "overloaded", Later;
     /// The maximum number of objects of this kind exists already; drop one first.
     LimitReached = "limit_reached", Never;
+    /// A release does not support a feature level, or a field of the request.
+    Incompatible = "incompatible", Never;
     /// The node is still receiving its first snapshot.
     NotReady = "not_ready", Later;
     /// The node is shutting down.
@@ -198,6 +200,7 @@ impl Code {
                 "drop its collections first; `ratoon collection list` shows them"
             }
             Code::LimitReached => "drop what you no longer need, then try again",
+            Code::Incompatible => "`ratoon upgrade status` shows the releases of the nodes",
             Code::DepthExceeded => {
                 "materialize the source first (`ratoon collection materialize --wait`), or clone a collection with fewer sources"
             }

@@ -10,6 +10,7 @@ mod grants;
 mod id;
 mod name;
 mod read;
+mod release;
 mod scope;
 mod shown;
 mod status;
@@ -38,6 +39,7 @@ pub use read::{
     Consistency, HistoryOptions, HistoryPage, KeyVersion, Moment, Record, ScanOptions, ScanPage,
     ScanShow,
 };
+pub use release::{FeatureLevel, FeatureLevels, Release};
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};
 pub use status::REPAIR_COMPLETED;

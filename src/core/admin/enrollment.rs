@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use super::issuing_keyring;
 use crate::host::Host;
+use crate::proto::internal::v1::RedeemToken;
 use crate::replica::{StateView, refuse_loopback};
 use crate::state::read;
 use crate::types::{
-    Addresses, Code, Command, Consistency, Digest, Failure, JoinKeys, Keyring, NodeId,
-    RegisteredClient, Reply, Request,
+    Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
+    NodeId, RegisteredClient, Reply, Request,
 };
 
 pub struct NewToken {
@@ -32,6 +33,8 @@ pub struct Enrollment {
     pub key_hash: [u8; 32],
     pub addresses: Addresses,
     pub is_from_other_machine: bool,
+    /// Those of its release.
+    pub levels: FeatureLevels,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +68,7 @@ pub async fn enroll(
     if let Some(node) = check_token(host, &enrollment).await? {
         return Ok(Enrolled { node, is_repeated: true });
     }
-    let Enrollment { secret_hash, addresses, is_from_other_machine, .. } = enrollment;
+    let Enrollment { secret_hash, addresses, is_from_other_machine, levels, .. } = enrollment;
     if is_from_other_machine {
         // From now on the cluster extends over several machines.
         refuse_loopback("the new node", &addresses)?;
@@ -73,8 +76,13 @@ pub async fn enroll(
             refuse_loopback(&format!("node {}", node.id), &node.addresses)?;
         }
     }
-    let keys = join_keys(&*issuing_keyring(host)?)?;
-    match host.commit(Command::redeem_token(secret_hash, addresses, keys)).await? {
+    let redeem = RedeemToken {
+        secret_hash: secret_hash.to_vec().into(),
+        addresses: Some(addresses),
+        keys: Some(join_keys(&*issuing_keyring(host)?)?),
+        levels: Some(levels),
+    };
+    match host.commit(Command::from(redeem)).await? {
         (_, Reply::Node(node)) => Ok(Enrolled { node, is_repeated: false }),
         (_, other) => Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}"))),
     }

@@ -1,5 +1,5 @@
 //! What a node decides for administrators and for joining machines, before anything is in the log:
-//! authentication, certificates, enrollment, changes of the membership, and the handover of leadership.
+//! authentication, certificates, enrollment, changes of the membership, the handover of leadership, and upgrades.
 //!
 //! It does no cryptography. Where a step needs keys, the caller passes a function.
 
@@ -9,6 +9,7 @@ mod enrollment;
 mod membership;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub use clients::{
 };
 pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll};
 pub use membership::{change_membership, hand_over, remove_node, successor, transfer_leader};
+pub use upgrade::finalize_upgrade;
 
 use crate::host::Host;
 

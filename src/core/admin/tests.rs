@@ -41,8 +41,13 @@ fn with_token() -> Cluster {
 fn join(cluster: &Cluster, secret_hash: [u8; 32], host: &str) -> Result<Enrolled, Failure> {
     let at = |port: u16| format!("{host}:{port}");
     let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 };
-    let enrollment =
-        Enrollment { secret_hash, key_hash: KEY, addresses, is_from_other_machine: true };
+    let enrollment = Enrollment {
+        secret_hash,
+        key_hash: KEY,
+        addresses,
+        is_from_other_machine: true,
+        levels: crate::types::Release::THIS.levels,
+    };
     cluster.machine.run(enroll(&cluster.host(), enrollment, |keyring| {
         let (rotations, key) = (keyring.rotations, KEY.to_vec().into());
         Ok(JoinKeys { sponsor: 1, rotations, key, ..JoinKeys::default() })

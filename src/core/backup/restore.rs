@@ -34,7 +34,7 @@ use crate::proto::internal::v1::{
 };
 use crate::state::{State, StateError, backups, files};
 use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Moment};
+use crate::types::{Code, Failure, Moment, Release};
 
 /// Concurrent reads of large objects.
 const READS: usize = 4;
@@ -80,6 +80,8 @@ impl Restore {
         let (position, wanted) = newest.ok_or_else(|| {
             Failure::new(Code::BackupNotFound, "no complete backup has this moment")
         })?;
+        let subject = format!("the restore point at index {}", wanted.index);
+        Release::THIS.require(subject, wanted.feature_level)?;
         let (timeline, lost) = store.load(manifest.points[..=position].to_vec()).await?;
         let (point, wanted, store) = (wanted.clone(), wanted.clone(), store.clone());
         let mut plan = Restore { point, wanted, store, timeline, lost: lost.into() };

@@ -48,7 +48,7 @@ use crate::raft::{Answer, ClientRequest, logged_entry};
 use crate::recovery;
 use crate::snapshots::PartReader;
 use crate::state::{backups, read};
-use crate::types::{Code, Failure, Index};
+use crate::types::{Code, Failure, FeatureLevel, Index};
 
 /// The parts of a snapshot are cut into objects of this many chunks.
 const PIECE_CHUNKS: usize = 8;
@@ -373,11 +373,13 @@ impl Writer {
         // Only the first backup yields to clients. Later ones must keep up with their writes.
         self.uploader.yields_to_clients =
             self.host.is_busy() && restore_points(&self.timeline.summaries()).is_empty();
-        if self.pending.is_none() && self.needs_snapshot(keep_ms) {
+        let feature_level = read::feature_level(&*self.host.state()?)?;
+        if self.pending.is_none() && self.needs_snapshot(keep_ms, feature_level) {
             let snapshot = PendingSnapshot::build(&self.host, &self.timeline).await?;
             let index = snapshot.index;
             let monotonic_ms = self.host.now().monotonic_ms;
-            self.add_point(BackupPoint { index, monotonic_ms, ..BackupPoint::default() }).await?;
+            let point = BackupPoint { index, monotonic_ms, feature_level, ..Default::default() };
+            self.add_point(point).await?;
             self.pending = Some(snapshot);
         }
         let Some(snapshot) = &mut self.pending else { return Ok(()) };
@@ -401,8 +403,8 @@ impl Writer {
     }
 
     /// Whether there is no usable snapshot, or the last one is too old or has too much log after
-    /// it.
-    fn needs_snapshot(&self, keep_ms: u64) -> bool {
+    /// it. After an upgrade, a new one lets releases without the old feature level restore the backup.
+    fn needs_snapshot(&self, keep_ms: u64, feature_level: FeatureLevel) -> bool {
         let [base, later @ ..] = self.timeline.since_snapshot() else { return true };
         let segments = later.iter().flat_map(|point| &point.contents.log);
         let log_bytes: u64 = segments.map(|segment| segment.bytes).sum();
@@ -410,7 +412,8 @@ impl Writer {
         // Deleted records leave the store only together with their snapshot and its log.
         let is_expired = base.summary.monotonic_ms + keep_ms < self.host.now().monotonic_ms;
         let is_log_too_long = log_bytes > LOG_BYTES_MIN.max(snapshot_bytes / 2);
-        self.timeline.head().is_some() && (is_expired || is_log_too_long)
+        let is_outdated = base.summary.feature_level < feature_level;
+        self.timeline.head().is_some() && (is_expired || is_log_too_long || is_outdated)
     }
 
     /// Adds a point for the present state, with its log, and stores some packs.
@@ -422,6 +425,8 @@ impl Writer {
             unix_ms: time.unix_ms,
             monotonic_ms: time.monotonic_ms,
             fingerprint: backups::fingerprint(&*view)?,
+            feature_level: read::feature_level(&*view)?,
+            version: self.host.live().release().version.to_owned(),
             ..BackupPoint::default()
         };
         self.add_point(summary).await?;

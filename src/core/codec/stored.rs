@@ -41,14 +41,12 @@ macro_rules! rows {
     };
 }
 
-// A node reads the counters when it starts, and most other rows only when they are needed. So the
-// format of the counters changes with that of any other row: a node then refuses data of another
-// release before it serves requests.
+// These formats are released. A new one needs a new feature level, and the old one must stay readable.
 rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 16;
+    Counters = "counters row", 17;
     Namespace = "namespace row", 2;
     Quota = "quota row", 1;
     CollectionEntry = "collection row", 5;
@@ -140,9 +138,10 @@ pub struct Gap {
     pub epoch: u64,
 }
 
-/// Numbers that would otherwise have to be counted.
+/// The feature level, and numbers that would otherwise have to be counted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Counters {
+    pub feature_level: u32,
     pub namespaces: u64,
     /// Without dropped ones.
     pub collections: u64,

@@ -60,6 +60,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
     );
     golden(
         &Counters {
+            feature_level: 1,
             namespaces: 1,
             collections: 2,
             next_layer: 5,
@@ -73,7 +74,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "1001020506070809010203010161090102000304010506",
+        "110101020506070809010203010161090102000304010506",
         &mut Vec::new(),
     );
     let quota =

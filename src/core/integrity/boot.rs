@@ -11,9 +11,9 @@ use crate::health::Health;
 use crate::kv::{KvError, StoreFault};
 use crate::raft::{Boot, LogStore, Offer};
 use crate::replica::{Live, ReplicaError};
-use crate::state::{State, StateError};
+use crate::state::{State, StateError, load_supported};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
-use crate::types::{Index, Register};
+use crate::types::{Index, Register, Release};
 
 pub struct OpenedState<S> {
     /// The database and its health, as the threads of the node share them.
@@ -55,6 +55,7 @@ impl<S: StateStorage> OpenedState<S> {
 /// generation.
 pub fn open_state<D: Storage>(
     storage: &D,
+    release: Release,
     seed_keys: &Arc<Register>,
     is_alone: bool,
     open: impl FnOnce(u64) -> Result<D::State, StorageError>,
@@ -75,7 +76,7 @@ pub fn open_state<D: Storage>(
     health.lock().damage.clone_from(&damage);
     let loaded = generation.map(|generation| {
         let db = open(generation)?;
-        Ok((State::load(&*db.view())?, (generation, db)))
+        Ok((load_supported(&*db.view(), &release)?, (generation, db)))
     });
     let (state, database) = match loaded.transpose() {
         Ok(Some((state, database))) => (Some(state), Some(database)),
@@ -87,10 +88,13 @@ pub fn open_state<D: Storage>(
         Err(error) => return Err(error),
     };
 
+    if let Some(state) = &state {
+        directory.raise_feature_level(state.feature_level())?;
+    }
     health.note_applied(state.as_ref().map(State::mark).as_slice());
     let trusted_keys = state.as_ref().map_or(seed_keys, State::register).clone();
     let mut live = Live::new(database, trusted_keys);
-    live.health = health;
+    (live.health, live.release) = (health, release);
     let applied = state.as_ref().map_or(*logged.start(), State::applied);
     Ok(OpenedState {
         live: live.into(),

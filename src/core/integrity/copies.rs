@@ -68,6 +68,8 @@ pub(super) struct Tally {
     pub damaged: BTreeSet<NodeId>,
     /// Nodes that differ from the majority, each with the first such range and its right sum.
     pub outvoted: BTreeMap<NodeId, (RowRange, RowSum)>,
+    /// Nodes that run another release than this one, each with its version.
+    pub other_releases: BTreeMap<NodeId, String>,
     pub wire_bytes: u64,
     /// The longest time that a node took for one call.
     pub work_ms: u64,
@@ -211,6 +213,9 @@ impl<'a> Copies<'a> {
         };
         if answer.is_damaged {
             tally.damaged.insert(node);
+        }
+        if answer.version != self.host.live().release().version {
+            tally.other_releases.insert(node, answer.version.clone());
         }
         tally.work_ms = tally.work_ms.max(answer.work_ms);
         if node != self.host.id() {

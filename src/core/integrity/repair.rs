@@ -12,6 +12,9 @@
 //! next one checks that part first. If an operator has declared a node *trusted*, its rows replace
 //! the vote.
 //!
+//! If nodes of different releases disagree, the majority need not be right: it may only share a bug. The repair
+//! then waits until all nodes run one release, or until an operator trusts one node.
+//!
 //! The start, the failures and the end of a repair are committed as *events*, which operators can
 //! list.
 
@@ -24,7 +27,7 @@ use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
 use super::ranges::{Sweep, hash_of};
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
-use super::{Host, own_view};
+use super::{Cause, Host, own_view};
 use crate::fault::{self, Point};
 use crate::host::{Job, JobStep, Rebuild};
 use crate::kv::{Batch, Family};
@@ -90,6 +93,24 @@ impl Job for Repair {
         host.restart();
         Ok(JobStep::Finished)
     }
+}
+
+/// Rows that this node cannot read may come from any release, as long as the nodes agree.
+fn require_one_release_in_dispute(copies: &Copies<'_>) -> Result<(), Failure> {
+    let live = copies.host.live();
+    let cause = live.health().lock().damage.as_ref().map(|damage| damage.cause());
+    let is_disputed = cause == Some(Cause::Outvoted) || copies.quorum.is_forked;
+    let tally = copies.tally();
+    let Some((node, version)) = tally.other_releases.first_key_value().filter(|_| is_disputed)
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "the nodes differ, and node {node} runs {version} while this one runs {}; the repair \
+         waits until all run one release",
+        live.release().version
+    );
+    Err(Failure::new(Code::Diverged, message))
 }
 
 impl Running {
@@ -169,6 +190,9 @@ impl Running {
             }
         };
         copies.add_stale().await;
+        if trusted.is_none() {
+            require_one_release_in_dispute(&copies)?;
+        }
         copies.patience_ms = LONG_PATIENCE_MS;
         // The log is checked before and after the copying. If it fails now, copying would be in
         // vain.

@@ -10,6 +10,7 @@
 //! | `Outvoted` | learns that its rows differ from those of the majority |
 //! | `Trust` | learns that an operator has declared one node's data right |
 //! | `Chain` | sends recent values of the running hash of all its writes |
+//! | `Release` | sends only its version and its feature levels, as in every answer |
 //!
 //! A *view* is the read-only snapshot of the state that this node kept when it applied the entry at
 //! `call.index`. If it cannot reach that entry, the caller marks its calls as *stale*. The view is
@@ -64,6 +65,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
             }
         }
         CallKind::Trust(trust) => health.note_trust(host.id(), trust),
+        CallKind::Release(_) => {}
         CallKind::Chain(count) => {
             let findings = health.lock();
             answer.chain = findings.chain.back_from(index).take(count as usize).collect();
@@ -74,7 +76,10 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
         }
     }
     host.live().note_failed_reads();
+    let release = host.live().release();
     Ok(ScrubAnswer {
+        version: release.version.to_owned(),
+        levels: Some(release.levels),
         work_ms: host.elapsed_ms() - began_ms,
         is_damaged: health.mark().is_none(),
         ..answer

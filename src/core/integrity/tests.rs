@@ -12,9 +12,15 @@ use crate::state::testing::*;
 use crate::storage::StateStorage;
 use crate::storage::memory::Flip;
 
+const OTHER_RELEASE: Release = Release { version: "other", ..Release::THIS };
+
 /// Three voters with enough records for several ranges, whose self-checks are over.
 fn filled() -> Cluster {
-    let cluster = Cluster::of(3).with_jobs();
+    filled_with_third(Release::THIS)
+}
+
+fn filled_with_third(release: Release) -> Cluster {
+    let cluster = Cluster::of_releases(&[Release::THIS, Release::THIS, release]).with_jobs();
     for number in 0..60 {
         cluster.edit(&format!("{number:02}={}", "v".repeat(200)));
     }
@@ -75,6 +81,29 @@ fn each_kind_of_damage_is_found_and_repaired_from_the_majority() {
         assert!(cluster.nodes[2].reports.lock().iter().any(quarantine));
         cluster.until(|| stored::status(&*cluster.view()).unwrap().completed_repairs == 1);
     }
+}
+
+#[test]
+fn a_node_that_another_release_has_outvoted_waits_for_the_operator() {
+    let cluster = filled_with_third(OTHER_RELEASE);
+    cluster.damage(2, 31, Flip::Value(0));
+    assert_eq!(cluster.scrub().damaged_nodes, [3]);
+    cluster.machine.pass(120_000);
+    assert!(repair_failure(&cluster.nodes[2]).ends_with("until all run one release"));
+    assert!(cluster.nodes[2].rebuilt.lock().is_none());
+    assert_eq!(cluster.conditions()[2], Condition::Quarantined);
+    let trust = CallKind::Trust(Trust { node: 1, client: "admin".into() });
+    let call = ScrubCall { kind: Some(trust), ..ScrubCall::default() };
+    cluster.machine.run(ask(&cluster.host(), NodeId(3), &call, 0)).unwrap();
+    assert_eq!(cluster.repaired(2), cluster.shown());
+}
+
+#[test]
+fn unreadable_rows_are_repaired_from_any_release() {
+    let cluster = filled_with_third(OTHER_RELEASE);
+    cluster.damage(2, 31, Flip::Unreadable);
+    cluster.scrub();
+    assert_eq!(cluster.repaired(2), cluster.shown());
 }
 
 #[test]

@@ -34,7 +34,7 @@ use crate::storage::memory::{MemoryState, MemoryStorage};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
 use crate::types::{
     Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
-    NodeId, Now, Payload, RegisteredClient, Reply,
+    NodeId, Now, Payload, RegisteredClient, Release, Reply,
 };
 
 const FOUNDER: NodeId = NodeId(1);
@@ -80,6 +80,7 @@ impl Machine {
             keyring: Keyring::of_node((FOUNDER, [cluster; 32])),
             created_unix_ms: CREATED_UNIX_MS,
             client: RegisteredClient::first([0; 32]),
+            feature_level: Release::THIS.levels.highest,
         }
     }
 
@@ -93,7 +94,7 @@ impl Machine {
     /// Starts a cluster with this state, which must have one node.
     pub fn resume(&self, db: MemoryState) -> Arc<MemoryHost> {
         let node = read::nodes(&*db.view()).expect("the state is intact")[0].id;
-        self.start_node(node, db, Arc::default())
+        self.start_node(node, Release::THIS, db, Arc::default())
     }
 
     /// Stands for the cluster secret. Each rotation changes it, and each take-over.
@@ -112,21 +113,24 @@ impl Machine {
     }
 
     /// Starts another node of the cluster of `member`, with a copy of its state.
-    pub fn add_node(&self, member: &MemoryHost, id: NodeId) -> Arc<MemoryHost> {
+    pub fn add_node(&self, member: &MemoryHost, id: NodeId, release: Release) -> Arc<MemoryHost> {
         let checkpoint = member.db.checkpoint().expect("memory does not fail");
-        self.start_node(id, MemoryState::from_checkpoint(&checkpoint), member.members.clone())
+        let db = MemoryState::from_checkpoint(&checkpoint);
+        self.start_node(id, release, db, member.members.clone())
     }
 
     fn start_node(
         &self,
         id: NodeId,
+        release: Release,
         db: MemoryState,
         members: Arc<Mutex<Vec<Weak<MemoryHost>>>>,
     ) -> Arc<MemoryHost> {
         let state = State::load(&*db.view()).expect("the state is intact");
         let start = LogStart { index: state.applied(), term: state.applied_term() };
         let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
-        let live = Live::new(Some((1, db.clone())), state.register().clone());
+        let mut live = Live::new(Some((1, db.clone())), state.register().clone());
+        live.release = release;
         live.health.note_applied(&[state.mark()]);
         let is_first = members.lock().is_empty();
         let host = Arc::new(MemoryHost {

@@ -54,17 +54,24 @@ pub fn shown_in(view: &dyn View, name: &str) -> Result<String, Failure> {
 impl Cluster {
     /// Voters with the empty collection `default/c`. No jobs run.
     pub fn of(voters: u64) -> Cluster {
-        let cluster = Cluster::on(Rc::default(), 1, voters);
+        Cluster::of_releases(&vec![Release::THIS; voters as usize])
+    }
+
+    /// The same, with a voter for each release. The first must be this one.
+    pub fn of_releases(releases: &[Release]) -> Cluster {
+        let cluster = Cluster::on(Rc::default(), 1, releases);
         cluster.run(create_with_history("c", 0)).unwrap();
         cluster
     }
 
     /// Another cluster with the same clock and stores. It has one node, and no collection.
     pub fn neighbour(&self) -> Cluster {
-        Cluster::on(self.machine.clone(), 2, 1)
+        Cluster::on(self.machine.clone(), 2, &[Release::THIS])
     }
 
-    fn on(machine: Rc<Machine>, id: u8, voters: u64) -> Cluster {
+    fn on(machine: Rc<Machine>, id: u8, releases: &[Release]) -> Cluster {
+        assert_eq!(releases[0], Release::THIS);
+        let voters = releases.len() as u64;
         let store = machine.found(id).db.clone();
         let state = State::load(&*store.view()).unwrap();
         let mut founder = Replica { store, state, clock_ms: 0, ..Replica::new() };
@@ -76,8 +83,8 @@ impl Cluster {
         }
         founder.write_batch();
         let mut nodes = vec![machine.resume(founder.store)];
-        for number in 2..=voters {
-            nodes.push(machine.add_node(&nodes[0], NodeId(number)));
+        for (number, release) in (2..).zip(&releases[1..]) {
+            nodes.push(machine.add_node(&nodes[0], NodeId(number), *release));
         }
         Cluster { machine, nodes, supervisors: Vec::new() }
     }

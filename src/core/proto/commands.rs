@@ -109,11 +109,13 @@ impl Command {
         Command::RevokeToken(internal::RevokeToken { id: Bytes::copy_from_slice(&id.0) })
     }
 
+    /// For a node of this release.
     pub fn redeem_token(secret_hash: [u8; 32], addresses: Addresses, keys: JoinKeys) -> Command {
         Command::RedeemToken(internal::RedeemToken {
             secret_hash: Bytes::copy_from_slice(&secret_hash),
             addresses: Some(addresses),
             keys: Some(keys),
+            levels: Some(crate::types::Release::THIS.levels),
         })
     }
 

@@ -8,7 +8,7 @@ use super::{Live, Prepared, ReplicaError};
 use crate::kv::{Batch, View};
 use crate::limits::KIB;
 use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
-use crate::state::State;
+use crate::state::{State, require_supported};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
 use crate::types::{Committed, Index};
 
@@ -105,7 +105,12 @@ impl<S: Storage> Applier<S> {
         let (mut digests, mut marks) = (Vec::new(), Vec::with_capacity(entries.len()));
         let (mut pins, mut nodes) = (false, false);
         for entry in entries {
+            let level = state.feature_level();
             let outcome = state.apply(&view, &mut batch, entry)?;
+            if state.feature_level() != level {
+                require_supported(&self.live.release, state.feature_level())?;
+                self.storage.directory().raise_feature_level(state.feature_level())?;
+            }
             pins |= outcome.pins_changed;
             nodes |= outcome.nodes_changed;
             let is_digest_due = outcome.digest_due
@@ -159,6 +164,7 @@ impl<S: Storage> Applier<S> {
         let Prepared { db, state, .. } = prepared
             .take_if(|prepared| prepared.generation == plan.generation)
             .ok_or(ReplicaError::NotPrepared(plan.generation))?;
+        self.storage.directory().raise_feature_level(state.feature_level())?;
         self.storage.directory().begin_install(plan)?;
         drop(prepared);
         self.storage.log().reset_to(plan.start, plan.hard_state)?;

@@ -10,11 +10,13 @@ use crate::kv::{StoreFault, View};
 use crate::proto::internal::v1::damage::Cause;
 use crate::state::{State, StateError, scrub};
 use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Register, SnapshotId};
+use crate::types::{Code, Failure, Register, Release, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
     pub health: Health,
+    /// That of this build. The simulation and tests let nodes stand for other releases.
+    pub release: Release,
     current: RwLock<Option<(u64, S)>>,
     register: RwLock<Arc<Register>>,
     prepared: Mutex<Option<Prepared<S>>>,
@@ -32,7 +34,8 @@ impl<S: StateStorage> Live<S> {
     /// `register`: that of the state; without a state, the one that the node received when it joined.
     pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
         let (current, register) = (RwLock::new(current), RwLock::new(register));
-        Live { health: Health::default(), current, register, prepared: Mutex::new(None) }
+        let (health, prepared) = (Health::default(), Mutex::new(None));
+        Live { health, release: Release::THIS, current, register, prepared }
     }
 
     /// The keys that this node accepts. They are never older than the rows of the live state.
@@ -110,6 +113,7 @@ impl<S: StateStorage> Live<S> {
 /// What jobs use of `Live`, whatever stores the state.
 pub trait LiveState: Send + Sync {
     fn health(&self) -> &Health;
+    fn release(&self) -> Release;
     fn register(&self) -> Arc<Register>;
     /// Changes when a snapshot is installed. None: there is no state.
     fn generation(&self) -> Option<u64>;
@@ -124,6 +128,10 @@ pub trait LiveState: Send + Sync {
 impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
     fn health(&self) -> &Health {
         &self.health
+    }
+
+    fn release(&self) -> Release {
+        self.release
     }
 
     fn register(&self) -> Arc<Register> {

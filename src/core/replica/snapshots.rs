@@ -14,7 +14,7 @@ use crate::manifest::Manifest;
 use crate::proto::internal::v1::{EmbeddedSnapshot, Envelope};
 use crate::raft::{Offer, SnapshotMeta};
 use crate::snapshots::{Retained, SnapshotStore, StoreError};
-use crate::state::State;
+use crate::state::{StateError, load_supported};
 use crate::storage::{Generations, StateStorage, Storage, StorageError};
 use crate::types::{ClusterId, Index, NodeId, Pin, SnapshotId};
 
@@ -25,6 +25,8 @@ pub enum PrepareError {
     Unusable(String),
     /// A local failure: a full disk, or too many open files. Retry: the pulled data is valid.
     Local(String),
+    /// This release lacks its feature level, and no other snapshot would help. Halt.
+    Unsupported(StateError),
 }
 
 pub struct Snapshots<S: Storage, T: ?Sized> {
@@ -143,8 +145,11 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         let generation = self.storage.directory().next_generation().map_err(local)?;
         let db = open(generation)?;
         let unusable = |problem: String| Err(PrepareError::Unusable(problem));
-        let state = match State::load(&*db.view()) {
+        let state = match load_supported(&*db.view(), &self.live.release) {
             Ok(state) => state,
+            Err(error @ StateError::Unsupported(_)) => {
+                return Err(PrepareError::Unsupported(error));
+            }
             Err(error) => return unusable(error.to_string()),
         };
         let promised = (manifest.index, manifest.term, &manifest.conf_state);

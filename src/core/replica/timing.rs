@@ -20,7 +20,7 @@ const SCRUB_CALL_MS_MAX: u64 = 50_000;
 
 pub fn scrub_call_ms_max(call: &ScrubCall) -> u64 {
     match call.kind {
-        Some(Kind::Open(_) | Kind::Chain(_)) => SCRUB_OPEN_MS_MAX,
+        Some(Kind::Open(_) | Kind::Chain(_) | Kind::Release(_)) => SCRUB_OPEN_MS_MAX,
         _ => SCRUB_CALL_MS_MAX,
     }
 }

@@ -28,6 +28,9 @@ pub enum StateError {
     /// Halt, and upgrade the node: a newer release wrote an entry or a row.
     #[error("this release is too old for the state: {problem}")]
     TooOld { problem: String },
+    /// Halt, and start another release: this one lacks the feature level of the state.
+    #[error("{}", .0.message)]
+    Unsupported(Failure),
 }
 
 impl StateError {
@@ -82,6 +85,7 @@ impl From<StateError> for Failure {
             }
             StateError::Corrupt { .. } => Code::Corrupt,
             StateError::Missing => Code::NotReady,
+            StateError::Unsupported(failure) => return failure.clone(),
             StateError::OutOfOrder { .. } | StateError::TooOld { .. } => Code::Internal,
         };
         Failure::new(code, error.to_string())

@@ -7,7 +7,9 @@ use crate::codec::keys::encode_keyring;
 use crate::codec::stored::{self, Applied, ClockSteps, CommitTime, Counters};
 use crate::kv::Batch;
 use crate::limits::ADDRESS_BYTES_MAX;
-use crate::types::{ClusterId, ConfState, Index, Keyring, Name, Node, RegisteredClient, Term};
+use crate::types::{
+    ClusterId, ConfState, FeatureLevel, Index, Keyring, Name, Node, RegisteredClient, Term,
+};
 
 use super::commits::time_row;
 use super::key::Key;
@@ -28,12 +30,13 @@ pub struct Genesis {
     pub created_unix_ms: u64,
     /// The first client, which needs the grant admin.
     pub client: RegisteredClient,
+    pub feature_level: FeatureLevel,
 }
 
 /// All rows of the genesis state, for an empty store: index 1, term 1, one voter, and the namespace
 /// `default`.
 pub fn genesis(genesis: &Genesis) -> Batch {
-    let Genesis { cluster, node, keyring, created_unix_ms, client } = genesis;
+    let Genesis { cluster, node, keyring, created_unix_ms, client, feature_level } = genesis;
     assert!(client.is_administrator(), "the first client is an administrator");
     assert!(node.id.0 != 0, "id 0 means no node in raft");
     assert!(keyring.node(node.id).is_some() && keyring.last_node == node.id.0);
@@ -57,7 +60,12 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));
     put(
         Key::Counters,
-        stored::encode(&Counters { namespaces: 1, next_layer: 1, ..Counters::default() }),
+        stored::encode(&Counters {
+            feature_level: *feature_level,
+            namespaces: 1,
+            next_layer: 1,
+            ..Counters::default()
+        }),
     );
     put(Key::Node(node.id), stored::encode(&stored::Node::from(node)));
     put(Key::Client(client.name.clone()), stored::encode(&stored::Client::from(client)));

@@ -21,6 +21,7 @@
 //! | count the chunks of files, and know where they are | `files/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
+//! | know which formats entries write | `feature_level.rs` |
 //! | continue a restored or recovered state | `epochs.rs` |
 //! | find the rows of all this | `key.rs`, `rows.rs`, `catalog.rs` |
 
@@ -40,6 +41,7 @@ mod deadlines;
 mod digest;
 pub mod epochs;
 mod error;
+mod feature_level;
 pub mod files;
 mod gc;
 mod genesis;
@@ -77,13 +79,14 @@ use crate::codec::stored::{self, Counters};
 use crate::kv::{Batch, View};
 use crate::proto::internal::v1::ChainMark;
 use crate::types::{
-    ClusterId, CommitTime, Committed, ConfState, Failure, Index, Node, NodeId, Pin, Register,
-    Reply, Term,
+    ClusterId, CommitTime, Committed, ConfState, Failure, FeatureLevel, Index, Node, NodeId, Pin,
+    Register, Release, Reply, Term,
 };
 
 pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
+pub use feature_level::{load_supported, require_supported};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
 pub use rehearsal::rehearse;
@@ -129,6 +132,9 @@ pub struct Outcome {
 impl State {
     /// The state machine at the applied index of `view`.
     pub fn load(view: &dyn View) -> Result<State, StateError> {
+        // First, because other rows of a higher level may be unreadable.
+        let counters: Counters = rows::required(view, &Key::Counters)?;
+        require_supported(&Release::THIS, counters.feature_level)?;
         let mut session_uses: BTreeMap<String, BTreeSet<(Index, u64)>> = BTreeMap::new();
         for row in rows::sessions().rows(view) {
             let (id, session) = row?;
@@ -142,7 +148,7 @@ impl State {
             cluster,
             applied: rows::required(view, &Key::Applied)?,
             conf_state: read::conf_state(view)?,
-            counters: rows::required(view, &Key::Counters)?,
+            counters,
             nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
             pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
             register: Arc::new(Register { keyring: Arc::new(keyring), clients, access_tokens }),
@@ -167,6 +173,10 @@ impl State {
 
     pub fn applied(&self) -> Index {
         self.applied.index
+    }
+
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.counters.feature_level
     }
 
     pub fn mark(&self) -> ChainMark {

@@ -66,6 +66,7 @@ impl Replica {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
+            feature_level: Release::THIS.levels.highest,
         });
         store.write(&batch).unwrap();
         let state = State::load(&store.latest()).unwrap();

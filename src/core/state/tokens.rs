@@ -11,7 +11,8 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
 use crate::types::{
-    Addresses, Code, Failure, JoinKeys, Name, Node, NodeId, Reply, Retry, ShownDuration, TokenId,
+    Addresses, Code, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Reply, Retry,
+    ShownDuration, TokenId,
 };
 
 use super::apply::Execution;
@@ -110,12 +111,14 @@ impl Execution<'_> {
         secret_hash: &[u8; 32],
         addresses: &Addresses,
         keys: &JoinKeys,
+        levels: FeatureLevels,
     ) -> Result<Reply, RequestError> {
         validate_addresses(addresses)?;
         let joined = check_token(&self.transaction, secret_hash, addresses, &keys.key, self.time());
         if let Some(node) = joined? {
             return Ok(Reply::Node(node));
         }
+        levels.require("the release of the new node", "the cluster", self.state.feature_level())?;
         let key = Key::Token(*secret_hash);
         let token: Token = rows::required(&self.transaction, &key)?;
         if self.state.nodes.len() >= NODES_MAX {

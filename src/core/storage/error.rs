@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use crate::kv::{KvError, StoreFault};
 use crate::raft::LogError;
+use crate::types::Failure;
 
 #[derive(Debug, Error)]
 pub enum StorageError {
@@ -34,6 +35,9 @@ pub enum StorageError {
         path: PathBuf,
         reason: String,
     },
+    /// Halt, and start another release: this one lacks the feature level of the directory.
+    #[error("{}", .0.message)]
+    Unsupported(Failure),
     /// Halt: the disk is full. Restart the node once there is free space.
     #[error("{attempted}: the disk is full: {cause}")]
     DiskFull { attempted: String, cause: String },

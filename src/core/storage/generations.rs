@@ -9,7 +9,7 @@ use super::{LogStorage, StorageError};
 use crate::fault::{self, Point};
 use crate::proto::internal::v1::Damage;
 use crate::raft::InstallPlan;
-use crate::types::Index;
+use crate::types::{FeatureLevel, Index};
 
 /// The directory with the states of a node. Each install creates a state with the next generation
 /// number.
@@ -41,6 +41,19 @@ pub trait Generations {
     fn adopt_rebuilt(&self) -> Result<(), StorageError>;
     /// Deletes what a repair has built, finished or not.
     fn discard_rebuilt(&self) -> Result<(), StorageError>;
+    /// No state here has a higher level. So a release can refuse the directory before it opens a database, which
+    /// would change files. None: it is unknown.
+    fn feature_level(&self) -> Result<Option<FeatureLevel>, StorageError>;
+    /// Durable on return.
+    fn set_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError>;
+
+    /// Call it before a state with this level is written or installed.
+    fn raise_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        match self.feature_level()? < Some(level) {
+            true => self.set_feature_level(level),
+            false => Ok(()),
+        }
+    }
 
     /// Makes the first state live, after it was flushed and before the raft log is created. Refused
     /// if a generation is already live: later generations come from installs.

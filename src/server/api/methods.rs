@@ -99,6 +99,7 @@ const CLUSTER: &[Row] = &[
     ("TrustNode", Administrator, Administration),
     ("RotateAuthority", Administrator, Administration),
     ("ConfirmClock", Administrator, Administration),
+    ("FinalizeUpgrade", Administrator, Administration),
 ];
 
 const COLLECTIONS: &[Row] = &[

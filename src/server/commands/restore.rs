@@ -386,11 +386,24 @@ pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Resul
     let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
         let kind = if it.is_manual { "requested" } else { "scheduled" };
         (
-            json!({"index": it.index, "unix_ms": it.unix_ms, "kind": kind}),
-            vec![it.index.to_string(), text::time(it.unix_ms), kind.to_owned()],
+            json!({
+                "index": it.index,
+                "unix_ms": it.unix_ms,
+                "kind": kind,
+                "version": it.version,
+                "feature_level": it.feature_level,
+            }),
+            vec![
+                it.index.to_string(),
+                text::time(it.unix_ms),
+                kind.to_owned(),
+                it.version.clone(),
+                it.feature_level.to_string(),
+            ],
         )
     });
     let (documents, rows): (Vec<_>, _) = points.unzip();
     let document = json!({"cluster_id": data_encoding::HEXLOWER.encode(&manifest.cluster), "points": documents});
-    context.output.result(document, &text::table(&["INDEX", "TIME", "KIND"], &[0], rows))
+    let columns = ["INDEX", "TIME", "KIND", "RELEASE", "LEVEL"];
+    context.output.result(document, &text::table(&columns, &[0], rows))
 }

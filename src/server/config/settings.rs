@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use ratoon_core::limits::{self, GIB, MIB};
+use ratoon_core::types::{FeatureLevel, Release};
 use serde::{Deserialize, Serialize};
 
 pub struct Setting {
@@ -210,6 +211,22 @@ settings! {
     membership: Membership {
         /// Promote learners to voters automatically once they have caught up.
         promote: bool = true;
+    }
+
+    /// How a cluster comes into being.
+    bootstrap: Bootstrap {
+        /// The feature level of a cluster that this node creates; 0: the highest that it supports.
+        feature_level: u32 = 0, in 0..=Release::THIS.levels.highest as u64;
+    }
+}
+
+impl Bootstrap {
+    /// The feature level of a new cluster.
+    pub fn first_level(&self) -> FeatureLevel {
+        match self.feature_level {
+            0 => Release::THIS.levels.highest,
+            level => level,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::net::{PublicKey, is_own_address};
 use ratoon_core::admin::{self, Enrolled, Enrollment, NewToken, TokenFacts};
 use ratoon_core::codec::keys::encode_join_register;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Addresses, Digest, Failure, JoinToken, RegisteredClient};
+use ratoon_core::types::{Addresses, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient};
 
 /// A join request, validated as far as possible without the state.
 pub struct Joining {
@@ -17,6 +17,7 @@ pub struct Joining {
     pub addresses: Addresses,
     pub certificate_request: Bytes,
     pub encryption_key: Bytes,
+    pub levels: FeatureLevels,
 }
 
 impl Handle {
@@ -57,6 +58,7 @@ impl Handle {
             key_hash: key.hash(),
             addresses: joining.addresses,
             is_from_other_machine: !is_own_address(caller),
+            levels: joining.levels,
         };
         let Enrolled { node, is_repeated } = admin::enroll(&self.host(), enrollment, |keyring| {
             Ok(self.authority(keyring)?.join_keys(shared.id(), &key, joining.encryption_key)?)
@@ -71,6 +73,7 @@ impl Handle {
             certificates_der: chain.into_iter().map(Bytes::from).collect(),
             register: encode_join_register(&shared.live.register()).into(),
             nodes: status::nodes(shared),
+            feature_level: status::feature_level(shared),
         })
     }
 }

@@ -215,6 +215,7 @@ impl Snapshots {
                         shared.snapshots.log_if_dropped(rejected);
                         break Input::PrepareFailed { id, reason };
                     }
+                    Ok(Err(PrepareError::Unsupported(error))) => return shared.fail(error),
                     Err(error) if error.is_panic() => {
                         break Input::PrepareFailed { id, reason: error.to_string() };
                     }

@@ -47,7 +47,7 @@ use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
-    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, ShownDuration,
+    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Release, ShownDuration,
 };
 
 /// Queued inbound frames and calls.
@@ -194,10 +194,12 @@ pub fn make_first(
     db: StateDb,
     options: &storage::Options,
 ) -> Result<(), NodeError> {
-    let (index, term) = State::load(&*db.view()).map(|it| (it.applied(), it.applied_term()))?;
+    let state = State::load(&*db.view())?;
+    let (index, term) = (state.applied(), state.applied_term());
     db.flush()?;
     db.close()?;
     fault::point(Point::GenesisFlushed);
+    data.set_feature_level(state.feature_level())?;
     data.set_first_generation(generation)?;
     let databases = storage::Shared::new(options, Logger::root(slog::Discard, slog::o!()));
     databases.stop_waiting();
@@ -599,10 +601,10 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
             "index" => plan.start.index, "generation" => plan.generation);
     }
     let (was_clean, storage) = (data.begin_run()?, NodeStorage { data, log });
-    let opened =
-        open_state(&storage, &options.seed_keys, options.seeds.is_empty(), |generation| {
-            StateDb::open(&storage.data.generation(generation), &databases, &options.storage)
-        })?;
+    let is_alone = options.seeds.is_empty();
+    let opened = open_state(&storage, Release::THIS, &options.seed_keys, is_alone, |generation| {
+        StateDb::open(&storage.data.generation(generation), &databases, &options.storage)
+    })?;
     if opened.is_rebuilt {
         slog::info!(logger, "the repaired state is live"; "index" => opened.applied);
     }

@@ -14,7 +14,7 @@ use ratoon_core::replica;
 use ratoon_core::replica::LiveState;
 use ratoon_core::state::{files, read};
 use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ConfState, Index, Node, NodeId, Role};
+use ratoon_core::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role};
 
 /// Polling interval while the entry that requests a digest is being replicated to this node.
 const DIGEST_POLL: Duration = Duration::from_millis(20);
@@ -50,7 +50,9 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         state_bytes,
         matched_index: 0,
         uptime_ms: shared.clock.now().monotonic_ms,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: shared.live.release.version.to_owned(),
+        supported_levels: Some(shared.live.release.levels),
+        feature_level: feature_level(shared),
         transfers: transfers(shared),
         elections: published.raft_status.elections,
         resident_bytes: memory.resident_bytes,
@@ -99,6 +101,12 @@ fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
         shared.jobs.join.lock().add_to(shared.clock.now(), transfer);
     }
     transfers
+}
+
+pub(super) fn feature_level(shared: &Shared) -> FeatureLevel {
+    let Some((_, db)) = shared.live.current() else { return 0 };
+    // The status shows the damage if the state cannot be read.
+    read::feature_level(&*db.view()).unwrap_or(0)
 }
 
 fn pack_bytes(shared: &Shared) -> u64 {

@@ -83,6 +83,7 @@ pub(super) fn of_storage(error: StorageError) -> Failure {
         StorageError::Exists { .. } => (Code::AlreadyExists, OTHER_DIRECTORY),
         StorageError::Failed { cause, .. } => (Code::LocalFault, local_hint(cause)),
         StorageError::Refused { .. } => (Code::Internal, ""),
+        StorageError::Unsupported(failure) => return failure.clone(),
     };
     failure(code, &error, hint)
 }
@@ -124,7 +125,9 @@ pub(super) fn of_node(error: NodeError) -> Failure {
             "it may have writes that the new cluster lacks: `ratoon recover` without --take-over \
              makes them readable. To use the machine again, join with an empty data directory",
         ),
-        NodeError::AddressRefused(failure) => failure,
+        NodeError::AddressRefused(failure) | NodeError::State(StateError::Unsupported(failure)) => {
+            failure
+        }
         other => {
             failure(Code::Internal, &other, "this is a bug; please report it with the log above")
         }

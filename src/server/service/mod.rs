@@ -48,7 +48,7 @@ use ratoon_core::state::StepSizes;
 use ratoon_core::storage::Generations;
 use ratoon_core::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
-    RegisteredClient, Retry,
+    RegisteredClient, Release, Retry,
 };
 
 /// A client's request fails with an unknown outcome after this time.
@@ -122,6 +122,7 @@ async fn create_cluster(
         keyring: authority.keyring().clone(),
         created_unix_ms: unix_ms(),
         client,
+        feature_level: config.bootstrap.first_level(),
     };
     // Write the profile first, so that there is never a cluster without a usable key.
     profile.stage_in(&options.config_directory, cluster)?;
@@ -230,6 +231,9 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
         })
         .collect();
     data.save_seeds(&seeds, &keys).map_err(of_storage)?;
+    // A sponsor that cannot read its state reports 0.
+    let level = answer.feature_level.max(Release::THIS.levels.lowest);
+    data.set_feature_level(level).map_err(of_storage)?;
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
     data.remove_join_key().map_err(of_storage)?;
@@ -285,6 +289,7 @@ async fn ask_to_join(
             addresses: Some(advertised(config.addresses(), &[probed.address], None)),
             certificate_request: key.request().map_err(of_net)?.into(),
             encryption_key: encryption_key(key).map_err(of_net)?.into(),
+            supported_levels: Some(Release::THIS.levels),
         };
         let options = ClientOptions {
             timeout: JOIN_TIMEOUT,

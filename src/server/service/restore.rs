@@ -347,6 +347,7 @@ impl<'a> BackupReader<'a> {
         let (index, term) = (state.applied(), state.applied_term());
         let (start, hard_state) =
             (LogStart { index, term }, HardState { term, vote: 0, commit: index });
+        data.raise_feature_level(state.feature_level()).map_err(of_storage)?;
         // The start of the node completes the install.
         let id = Digest::of(&plan.point.fingerprint);
         data.begin_install(&InstallPlan { id, start, hard_state, generation })

@@ -4,6 +4,7 @@
 //! ```text
 //! DATA/
 //!   LOCK                 locked by the running process (flock)
+//!   LEVEL                the feature level; a release without it refuses the directory, and changes nothing
 //!   JOINING              the key of a node whose join has not finished
 //!   SEEDS                addresses and keys of the other nodes, for a start without a readable state
 //!   CLEAN                the node was stopped in order, and has read all its data since its last crash
@@ -45,7 +46,7 @@ use ratoon_core::fault::{self, Point};
 use ratoon_core::integrity::{Cause, Damage};
 use ratoon_core::raft::InstallPlan;
 use ratoon_core::storage::{Generations, StorageError};
-use ratoon_core::types::{Index, Node, NodeId, Register};
+use ratoon_core::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]
@@ -58,7 +59,7 @@ pub struct DataDir {
 pub(super) const IDENTITY: &str = "identity";
 /// What belongs to one node besides its identity. The rest belongs to the machine: the settings, the lock,
 /// the reserve, and whatever the operator keeps here.
-pub(super) const NODE_FILES: [&str; 16] = [
+pub(super) const NODE_FILES: [&str; 17] = [
     "identity.partial",
     "raft",
     "raft.creating",
@@ -68,6 +69,7 @@ pub(super) const NODE_FILES: [&str; 16] = [
     "packs",
     "cache",
     "clients",
+    "LEVEL",
     "SEEDS",
     "JOINING",
     "CLEAN",
@@ -80,6 +82,11 @@ pub(super) const NODE_FILES: [&str; 16] = [
 const CURRENT_PLACE: &[u8] = b"current generation";
 const CURRENT_VERSION: u8 = 1;
 const CURRENT_BYTES_MAX: usize = 64;
+
+/// Every release must be able to read this file, so its format never changes.
+const LEVEL_PLACE: &[u8] = b"feature level";
+const LEVEL_VERSION: u8 = 1;
+const LEVEL_BYTES_MAX: usize = 64;
 
 const LOST_BYTES_MAX: usize = 64 * 1024;
 const DAMAGED_BYTES_MAX: usize = 64 * 1024;
@@ -96,7 +103,8 @@ const SEEDS_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 impl DataDir {
     /// Opens and locks the data directory at `path`; creates missing subdirectories. Fails with
-    /// `InUse` if another process, or another `DataDir` in this one, holds the lock.
+    /// `InUse` if another process, or another `DataDir` in this one, holds the lock, and with `Unsupported` if
+    /// this release lacks its feature level.
     pub fn open(path: &Path) -> Result<DataDir, StorageError> {
         // Only the node's user may read records, whatever the umask. Existing directories keep
         // their mode.
@@ -120,6 +128,9 @@ impl DataDir {
             Err(errno) => return Err(StorageError::io_at("locking", &lock_path)(errno.into())),
         }
         let directory = DataDir { path: path.to_owned(), _lock: Some(lock) };
+        if let Some(level) = directory.feature_level()? {
+            Release::THIS.require(path.display(), level).map_err(StorageError::Unsupported)?;
+        }
         super::recovery::swap(path)?;
         for (subdirectory, mode) in [
             (directory.state(), 0o755),
@@ -422,6 +433,10 @@ impl DataDir {
         self.state().join("CURRENT")
     }
 
+    fn level(&self) -> PathBuf {
+        self.path.join("LEVEL")
+    }
+
     fn plan(&self) -> PathBuf {
         self.state().join("PLAN")
     }
@@ -474,6 +489,24 @@ impl Generations for DataDir {
         durable_file::replace(&self.current(), &bytes, Point::CurrentStaged)?;
         fault::point(Point::CurrentFlipped);
         Ok(())
+    }
+
+    /// A damaged file counts as none: the state has the level, too, and the node writes the file again.
+    fn feature_level(&self) -> Result<Option<FeatureLevel>, StorageError> {
+        let bytes = match durable_file::read(&self.level(), LEVEL_BYTES_MAX) {
+            Err(StorageError::Corrupt { .. }) => None,
+            read => read?,
+        };
+        let decode = |bytes: Vec<u8>| {
+            let [level] = frame::decode_integers(LEVEL_VERSION, LEVEL_PLACE, &bytes).ok()?;
+            FeatureLevel::try_from(level).ok()
+        };
+        Ok(bytes.and_then(decode))
+    }
+
+    fn set_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        let bytes = frame::encode_integers(LEVEL_VERSION, LEVEL_PLACE, [level.into()]);
+        durable_file::replace(&self.level(), &bytes, Point::LevelStaged)
     }
 
     fn install_plan(&self) -> Result<Option<InstallPlan>, StorageError> {
@@ -574,6 +607,25 @@ impl Generations for DataDir {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_at_an_unsupported_level_is_refused_before_anything_is_changed() {
+        let root = tempfile::tempdir().unwrap();
+        let data = DataDir::open(root.path()).unwrap();
+        data.raise_feature_level(Release::THIS.levels.highest + 1).unwrap();
+        data.raise_feature_level(Release::THIS.levels.lowest).unwrap();
+        fs::remove_dir(data.incoming()).unwrap();
+        drop(data);
+        assert!(matches!(DataDir::open(root.path()), Err(StorageError::Unsupported(_))));
+        assert!(!root.path().join("incoming").exists());
+    }
+
+    #[test]
+    fn a_damaged_note_of_the_level_does_not_prevent_a_start() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("LEVEL"), "damaged").unwrap();
+        assert_eq!(DataDir::open(root.path()).unwrap().feature_level().unwrap(), None);
+    }
 
     #[test]
     fn a_disk_that_can_hold_no_more_files_is_full() {

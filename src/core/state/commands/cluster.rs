@@ -1,4 +1,4 @@
-//! Commands on the cluster itself: tokens, nodes, pins, the clock and scrubs.
+//! Commands on the cluster itself: tokens, nodes, pins, the clock, the feature level and scrubs.
 
 use bytes::Bytes;
 
@@ -45,9 +45,20 @@ pub fn redeem_token(message: internal::RedeemToken) -> Result<Plan, DecodeError>
         Reply::Node(node) => Some(format!("{node} with token {}", TokenId::of(&secret_hash))),
         _ => None,
     });
+    let levels = message.levels.unwrap_or_default();
     Ok(Rules::admin()
         .audit(audit)
-        .call(move |execution| execution.redeem_token(&secret_hash, &addresses, &keys)))
+        .call(move |execution| execution.redeem_token(&secret_hash, &addresses, &keys, levels)))
+}
+
+pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Result<Plan, DecodeError> {
+    let internal::RaiseFeatureLevel { level, confirmed } = message;
+    let audit = Audit::by_reply(AuditPart::Access, "finalize upgrade", move |reply| {
+        (*reply == Reply::Started).then(|| format!("feature level {level}"))
+    });
+    Ok(Rules::admin()
+        .audit(audit)
+        .call(move |execution| execution.raise_feature_level(level, &confirmed)))
 }
 
 /// Replaces the certificate authority and the cluster secret with those of an encoded keyring.

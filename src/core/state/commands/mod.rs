@@ -123,6 +123,7 @@ commands! {
     SetPin(internal::SetPin) => cluster::set_pin;
     ReleasePin(internal::ReleasePin) => cluster::release_pin;
     StepClock(internal::StepClock) => cluster::step_clock;
+    RaiseFeatureLevel(internal::RaiseFeatureLevel) => cluster::raise_feature_level;
     ComputeDigest(internal::ComputeDigest) => cluster::compute_digest;
     Scrub(internal::ScrubCommand) => cluster::scrub;
 }

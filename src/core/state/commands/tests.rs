@@ -182,6 +182,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::release_pin(node), "admin"),
         (Command::step_clock(1, false), "admin"),
         (Command::step_clock(0, true), "admin, Access of clients: confirm clock <>"),
+        (internal::RaiseFeatureLevel { level: 2, confirmed: vec![1] }.into(), "admin, Access of all: finalize upgrade <feature level 2>"),
         (Command::COMPUTE_DIGEST, "operate"),
         (ScrubCommand::Start(Default::default()).into(), "operate, Data of all: start scrub <all data>"),
         (ScrubCommand::Advance(Default::default()).into(), "operate"),

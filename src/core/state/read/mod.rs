@@ -30,8 +30,8 @@ use crate::kv::{Family, View};
 use crate::limits::{AUDIT_PAGE_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
-    ClusterId, CollectionName, CommitTime, ConfState, Index, Keyring, Moment, Name, Node, NodeId,
-    Pin, Record, RegisteredClient, TokenId,
+    ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Index, Keyring, Moment, Name,
+    Node, NodeId, Pin, Record, RegisteredClient, TokenId,
 };
 
 use super::deadlines::deadline_of;
@@ -67,6 +67,10 @@ pub use usage::{UsageOptions, usage};
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
     Ok(rows::required::<Applied>(view, &Key::Applied)?.index)
+}
+
+pub fn feature_level(view: &dyn View) -> Result<FeatureLevel, StateError> {
+    Ok(rows::required::<stored::Counters>(view, &Key::Counters)?.feature_level)
 }
 
 /// Commit time of the last applied entry.

@@ -7,7 +7,7 @@ use super::{Fuse, MemoryLog, MemoryState};
 use crate::proto::internal::v1::Damage;
 use crate::raft::{HardState, InstallPlan, LogStart};
 use crate::storage::{Generations, Storage, StorageError};
-use crate::types::Index;
+use crate::types::{FeatureLevel, Index};
 
 /// Clones share the disk.
 #[derive(Clone)]
@@ -69,6 +69,7 @@ struct Inner {
     states: BTreeMap<u64, MemoryState>,
     damage: Option<Damage>,
     rebuilt: Option<(Index, MemoryState)>,
+    feature_level: Option<FeatureLevel>,
 }
 
 impl MemoryDirectory {
@@ -102,6 +103,14 @@ impl Generations for MemoryDirectory {
 
     fn set_current_generation(&self, generation: u64) -> Result<(), StorageError> {
         self.change(|inner| (inner.current, inner.damage) = (Some(generation), None))
+    }
+
+    fn feature_level(&self) -> Result<Option<FeatureLevel>, StorageError> {
+        Ok(self.lock().feature_level)
+    }
+
+    fn set_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        self.change(|inner| inner.feature_level = Some(level))
     }
 
     fn install_plan(&self) -> Result<Option<InstallPlan>, StorageError> {

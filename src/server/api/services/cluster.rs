@@ -7,11 +7,11 @@ use super::reads::Reads;
 use super::{client_of, propose, refuse};
 use crate::api::grpc::cluster_server::Cluster;
 use crate::node::{Handle, StateView};
-use ratoon_core::limits;
 use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::read;
 use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId, Reply};
+use ratoon_core::{admin, limits};
 
 pub(in crate::api) struct ClusterService {
     pub(super) handle: Handle,
@@ -195,6 +195,14 @@ impl Cluster for ClusterService {
             )));
         }
         Ok(Response::new(self.handle.rotate_authority(&client, grace_ms).await.map_err(refuse)?))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<FinalizeUpgradeRequest>,
+    ) -> Result<Response<FinalizeUpgradeResponse>, Status> {
+        let (host, client) = (self.handle.host(), client_of(&request)?);
+        admin::finalize_upgrade(&host, &client).await.map(Response::new).map_err(refuse)
     }
 
     async fn confirm_clock(

@@ -43,6 +43,7 @@ pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joinin
         addresses: addresses_from(request.addresses)?,
         certificate_request: request.certificate_request,
         encryption_key: request.encryption_key,
+        levels: request.supported_levels.unwrap_or_default(),
     })
 }
 
@@ -86,6 +87,7 @@ mod tests {
             }),
             certificate_request: vec![0x30; 200].into(),
             encryption_key: vec![9; 32].into(),
+            supported_levels: None,
         }
     }
 

@@ -185,6 +185,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         cluster_id: CLUSTER.to_string(),
         addresses: Some(addresses),
         certificate_request: vec![0x30; 50].into(),
+        supported_levels: None,
     };
     let history = HistoryRequest {
         collection: collection(),

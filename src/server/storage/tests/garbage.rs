@@ -47,6 +47,7 @@ impl Replica {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: 1_000,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
+            feature_level: ratoon_core::types::Release::THIS.levels.highest,
         }))
         .unwrap();
         let state = State::load(&*db.view()).unwrap();

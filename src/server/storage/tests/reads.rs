@@ -77,6 +77,7 @@ fn apply_commands(store: &impl StateStorage) {
         keyring: Keyring::of_node((NodeId(1), [0; 32])),
         created_unix_ms: FOUNDED_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
+        feature_level: ratoon_core::types::Release::THIS.levels.highest,
     });
     store.write(&genesis).unwrap();
     let mut state = State::load(&store.latest()).unwrap();

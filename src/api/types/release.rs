@@ -1,0 +1,96 @@
+//! Releases and feature levels. docs/compatibility.md explains them.
+//!
+//! A cluster has one *feature level*, which says what its entries write. Each release supports a range of levels.
+
+use std::fmt;
+
+use super::{Code, Failure};
+
+pub use crate::v1::FeatureLevels;
+
+/// The formats and the behaviour that all nodes of a cluster have agreed on. The first is 1.
+pub type FeatureLevel = u32;
+
+/// A version of the program.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Release {
+    /// Like `0.2.0`.
+    pub version: &'static str,
+    /// The levels at which it can run a node, and restore a backup.
+    pub levels: FeatureLevels,
+}
+
+impl Release {
+    /// The release of this build.
+    pub const THIS: Release = Release {
+        version: env!("CARGO_PKG_VERSION"),
+        levels: FeatureLevels { lowest: 1, highest: 1 },
+    };
+
+    /// Fails with [`Code::Incompatible`] unless it supports the level of `subject`, like "the backup".
+    pub fn require(&self, subject: impl fmt::Display, level: FeatureLevel) -> Result<(), Failure> {
+        self.levels.require(format_args!("ratoon {}", self.version), subject, level)
+    }
+}
+
+impl FeatureLevels {
+    /// Whether `level` is one of them.
+    pub fn contains(&self, level: FeatureLevel) -> bool {
+        (self.lowest..=self.highest).contains(&level)
+    }
+
+    /// Like [`Release::require`], for a `program` of which only the levels are known.
+    pub fn require(
+        &self,
+        program: impl fmt::Display,
+        subject: impl fmt::Display,
+        level: FeatureLevel,
+    ) -> Result<(), Failure> {
+        if self.contains(level) {
+            return Ok(());
+        }
+        let hint = if level > self.highest {
+            format!(
+                "use a newer release, which supports level {level}; after `ratoon upgrade \
+                 finalize`, an older one can only restore an earlier backup"
+            )
+        } else {
+            format!(
+                "use an older release, which supports level {level}, and run `ratoon upgrade \
+                 finalize` with it first"
+            )
+        };
+        let message = format!("{subject} has feature level {level}, but {program} supports {self}");
+        Err(Failure::new(Code::Incompatible, message).hint(hint))
+    }
+}
+
+/// Like "level 1", or "levels 1 to 3".
+impl fmt::Display for FeatureLevels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            FeatureLevels { lowest, highest } if lowest == highest => write!(f, "level {lowest}"),
+            FeatureLevels { lowest, highest } => write!(f, "levels {lowest} to {highest}"),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_level_outside_the_range_is_refused_with_the_way_out() {
+        let release = Release { version: "7.0.0", levels: FeatureLevels { lowest: 2, highest: 3 } };
+        let require = |level| release.require("the backup", level);
+        assert_eq!([require(2), require(3)], [Ok(()), Ok(())]);
+        let too_new = require(4).unwrap_err();
+        assert_eq!(
+            too_new.message,
+            "the backup has feature level 4, but ratoon 7.0.0 supports levels 2 to 3"
+        );
+        assert!(too_new.hint.starts_with("use a newer release"));
+        assert!(require(1).unwrap_err().hint.starts_with("use an older release"));
+    }
+}

@@ -1,0 +1,122 @@
+//! Finalizes an upgrade: raises the feature level of the cluster once every node runs a release that supports it.
+//!
+//! The entry names the nodes that have confirmed the level, and is refused if another one has joined meanwhile.
+//! After it, a node without that level cannot join.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+use crate::host::Host;
+use crate::proto::internal::v1::{RaiseFeatureLevel, ScrubCall, scrub_call};
+use crate::proto::v1::FinalizeUpgradeResponse;
+use crate::state::read;
+use crate::types::{
+    Code, Consistency, Failure, FeatureLevel, FeatureLevels, NodeId, RegisteredClient, Request,
+};
+
+/// What a node runs now.
+pub(super) struct Running {
+    version: String,
+    levels: FeatureLevels,
+}
+
+type Answers = BTreeMap<NodeId, Result<Running, Failure>>;
+
+/// Raises the level to the highest one that any node supports. Fails, and changes nothing, unless all support it.
+pub async fn finalize_upgrade(
+    host: &Arc<dyn Host>,
+    client: &RegisteredClient,
+) -> Result<FinalizeUpgradeResponse, Failure> {
+    let view = host.view(Consistency::Linearizable).await?.view;
+    let previous_level = read::feature_level(&*view)?;
+    let nodes = read::nodes(&*view)?;
+    drop(view);
+    let calls = nodes.iter().map(async |node| (node.id, ask_release(host, node.id).await));
+    let answers: Answers = join_all(calls).await.into_iter().collect();
+    let running = answers.values().flatten();
+    let level = running.map(|node| node.levels.highest).fold(previous_level, FeatureLevel::max);
+    require_support(&answers, level)?;
+    if level > previous_level {
+        require_agreement(host)?;
+        let confirmed = answers.keys().map(|node| node.0).collect();
+        let command = RaiseFeatureLevel { level, confirmed }.into();
+        host.commit(Request { session: None, client: Some(client.principal()), command }).await?;
+    }
+    Ok(FinalizeUpgradeResponse { previous_level, level })
+}
+
+pub(super) async fn ask_release(host: &Arc<dyn Host>, node: NodeId) -> Result<Running, Failure> {
+    if node == host.id() {
+        let own = host.live().release();
+        return Ok(Running { version: own.version.to_owned(), levels: own.levels });
+    }
+    let call = ScrubCall { kind: Some(scrub_call::Kind::Release(true)), ..ScrubCall::default() };
+    let answer = host.call(node, call).await?;
+    Ok(Running { version: answer.version, levels: answer.levels.unwrap_or_default() })
+}
+
+/// Names every node that keeps the cluster from this level.
+fn require_support(answers: &Answers, level: FeatureLevel) -> Result<(), Failure> {
+    let obstacles = answers.iter().filter_map(|(node, answer)| match answer {
+        Ok(running) if running.levels.contains(level) => None,
+        Ok(Running { version, levels }) => {
+            Some(format!("node {node} runs {version}, which supports only {levels}"))
+        }
+        Err(_) => Some(format!("node {node} does not answer")),
+    });
+    let obstacles: Vec<String> = obstacles.collect();
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    let message = format!("not all nodes confirm feature level {level}: {}", obstacles.join("; "));
+    Err(Failure::new(Code::Incompatible, message).hint(
+        "start each of them with the new release; if one is gone for good: `ratoon node remove`",
+    ))
+}
+
+/// The new release may be the reason why replicas differ, and then the old one must be able to return.
+fn require_agreement(host: &Arc<dyn Host>) -> Result<(), Failure> {
+    let Some(doubt) = host.live().doubt() else { return Ok(()) };
+    let message = format!("the data of the nodes may differ: {doubt}");
+    Err(Failure::new(Code::ConditionFailed, message).hint("`ratoon status` shows what to do first"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::memory::testing::Cluster;
+    use crate::types::Release;
+
+    const LEVEL: FeatureLevel = Release::THIS.levels.highest;
+    const NEXT: Release =
+        Release { version: "next", levels: FeatureLevels { lowest: LEVEL, highest: LEVEL + 1 } };
+
+    fn finalize(cluster: &Cluster) -> Result<FinalizeUpgradeResponse, Failure> {
+        cluster.machine.run(finalize_upgrade(&cluster.host(), &RegisteredClient::first([0; 32])))
+    }
+
+    #[test]
+    fn a_cluster_at_its_highest_level_gets_no_entry() {
+        let cluster = Cluster::of(3);
+        let applied = read::applied(&*cluster.view());
+        let unchanged = FinalizeUpgradeResponse { previous_level: LEVEL, level: LEVEL };
+        assert_eq!(finalize(&cluster), Ok(unchanged));
+        assert_eq!(read::applied(&*cluster.view()), applied);
+    }
+
+    #[test]
+    fn the_refusal_names_every_node_that_is_old_or_silent() {
+        let cluster = Cluster::of_releases(&[Release::THIS, NEXT, NEXT]);
+        cluster.cut_off(2, true);
+        let Release { version, levels } = Release::THIS;
+        let expected = format!(
+            "not all nodes confirm feature level {}: node 1 runs {version}, which supports only \
+             {levels}; node 3 does not answer",
+            LEVEL + 1
+        );
+        assert_eq!(finalize(&cluster).unwrap_err().message, expected);
+    }
+}
