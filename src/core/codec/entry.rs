@@ -53,7 +53,12 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
             )));
         }
     }
+    let length = bytes.len();
     let message = decode_message::<wire::Request>("request", bytes)?;
+    // Nodes encode requests without redundant bytes, so the decoder has dropped a field that it does not know.
+    if message.encoded_len() != length {
+        return Err(DecodeError::unknown("a command", "with these fields"));
+    }
     // A command that only a newer release knows decodes as None.
     let command =
         message.command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))?;

@@ -88,6 +88,15 @@ fn commands_and_replies_round_trip() {
 }
 
 #[test]
+fn a_request_with_a_field_of_a_newer_release_is_not_decoded_without_it() {
+    let field_99 = [0x98, 0x06, 1];
+    for command in commands() {
+        let bytes = [&encode_request(&command.into())[..], &field_99].concat();
+        assert!(matches!(decode_request(bytes.into()), Err(DecodeError::Unknown { .. })));
+    }
+}
+
+#[test]
 fn the_encoding_of_an_entry_is_stable() {
     let request = encode_request(&Request {
         client: Some(crate::types::Principal { name: client(), key: [7; 8] }),

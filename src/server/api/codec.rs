@@ -6,12 +6,13 @@
 use std::any::TypeId;
 use std::marker::PhantomData;
 
-use prost::Message;
 use prost::bytes::Buf;
+use prost::{Message, Name};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
+use super::unknown_fields;
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::{KIB, MESSAGE_FIELDS_MAX};
 use ratoon_core::proto::fields::{Fields, count_nested};
@@ -37,7 +38,7 @@ impl<Sent, Received> Default for BoundedCodec<Sent, Received> {
 impl<Sent, Received> Codec for BoundedCodec<Sent, Received>
 where
     Sent: Message + Send + 'static,
-    Received: Message + Default + Send + 'static,
+    Received: Name + Default + Send + 'static,
 {
     type Encode = Sent;
     type Decode = Received;
@@ -66,7 +67,7 @@ pub struct BoundedDecoder<Inner> {
     inner: Inner,
 }
 
-impl<Inner: Decoder<Item: 'static, Error = Status>> Decoder for BoundedDecoder<Inner> {
+impl<Inner: Decoder<Item: Name + 'static, Error = Status>> Decoder for BoundedDecoder<Inner> {
     type Item = Inner::Item;
     type Error = Status;
 
@@ -77,6 +78,8 @@ impl<Inner: Decoder<Item: 'static, Error = Status>> Decoder for BoundedDecoder<I
         if TypeId::of::<Inner::Item>() == TypeId::of::<MultiplexRequest>() {
             check_nested_writes(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
         }
+        unknown_fields::refuse_in_writes(Inner::Item::NAME, buffer.chunk())
+            .map_err(|failure| failure_to_status(&failure))?;
         self.inner.decode(buffer)
     }
 

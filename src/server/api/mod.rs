@@ -16,6 +16,7 @@ mod middleware;
 mod server;
 mod services;
 mod shares;
+mod unknown_fields;
 
 #[cfg(test)]
 mod tests;

@@ -162,14 +162,18 @@ impl Config {
             "# Configuration of a ratoon node. Flags take precedence over RATOON_SECTION_NAME in the\n\
              # environment, which takes precedence over this file. Unknown keys are rejected.\n",
         );
-        let (table, mut present) = (self.table(), "");
+        let (table, defaults) = (self.table(), Config::defaults(self.data.clone()).table());
+        let mut present = "";
         for setting in SETTINGS {
             let (section, name) = setting.path();
             if section != present {
                 present = section;
                 write!(text, "\n[{section}]\n").expect("writing to a string never fails");
             }
-            write!(text, "#{}\n{name} = {}\n", setting.meaning, setting.value(&table))
+            // An older release must still be able to read the file, and a newer one may have other defaults.
+            let value = setting.value(&table);
+            let comment = if value == setting.value(&defaults) { "# " } else { "" };
+            write!(text, "#{}\n{comment}{name} = {value}\n", setting.meaning)
                 .expect("writing to a string never fails");
         }
         text

@@ -129,5 +129,5 @@ async fn a_profile_survives_a_change_of_an_address_that_was_only_found() {
     assert_eq!(made.endpoints[0], format!("127.0.0.1:{free}"));
     assert!(!made.endpoints.iter().any(|endpoint| endpoint.starts_with("0.0.0.0")));
     let text = std::fs::read_to_string(found.data.join(FILE_NAME)).unwrap();
-    assert!(text.contains("\nraft = \"\"\n"), "nobody chose an address: {text}");
+    assert!(text.contains("\n# raft = \"\"\n"), "nobody chose an address: {text}");
 }
