@@ -69,6 +69,15 @@ impl Client {
         })
     }
 
+    /// Asks for a join token with a proof of the bootstrap secret. The profile needs no client certificate.
+    #[doc(hidden)]
+    pub async fn request_token(
+        &self,
+        request: v1::RequestTokenRequest,
+    ) -> Result<v1::RequestTokenResponse, Failure> {
+        self.call(Kind::Once, request, method!(enrollment.request_token)).await
+    }
+
     /// Stops a node whose cluster has been taken over, and returns the API addresses that it knows. Only the
     /// nodes of the new cluster have valid notices. The profile needs no client certificate.
     ///

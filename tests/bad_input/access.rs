@@ -271,7 +271,11 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
         }
         // The requests on the stream need grants of their own: see tests/multiplexing.rs.
         "Multiplexer": { Multiplex(Nothing): MultiplexRequest::default(); }
-        "Enrollment": { Join(Nothing): JoinRequest::default(); AnnounceTakeOver(Nothing): AnnounceTakeOverRequest::default(); }
+        "Enrollment": {
+            Join(Nothing): JoinRequest::default();
+            RequestToken(Nothing): RequestTokenRequest::default();
+            AnnounceTakeOver(Nothing): AnnounceTakeOverRequest::default();
+        }
     }
     all
 }

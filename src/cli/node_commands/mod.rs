@@ -144,7 +144,8 @@ pub struct RecoverArguments {
 const START_EXAMPLES: &str = "\
 Logs go to stderr. SIGTERM or Ctrl-C shuts the node down in order; a second signal stops it at once,
 without losing acknowledged writes. With --join-file, a machine that has not joined yet joins first, so
-the same command works for every start.
+the same command works for every start. With the settings bootstrap.peers and bootstrap.secret_file, it
+needs no token either: machines without data form a cluster, or join the one that exists.
 
 Examples:
   ratoon start --data /var/lib/ratoon

@@ -3,14 +3,19 @@
 use std::sync::Arc;
 
 use super::issuing_keyring;
-use crate::host::Host;
+use super::upgrade::ask_release;
+use crate::host::{Host, Route};
 use crate::proto::internal::v1::RedeemToken;
+use crate::raft::ClientRequest;
 use crate::replica::{StateView, refuse_loopback};
-use crate::state::read;
+use crate::state::{files, read};
 use crate::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
-    NodeId, RegisteredClient, Reply, Request,
+    MembershipChange, Node, NodeId, Principal, RegisteredClient, Reply, Request,
 };
+
+/// A machine that has asked for a token uses it at once.
+const READMISSION_MS: u64 = 60_000;
 
 pub struct NewToken {
     pub secret_hash: [u8; 32],
@@ -49,9 +54,48 @@ pub async fn create_token(
     client: &RegisteredClient,
     token: NewToken,
 ) -> Result<TokenFacts, Failure> {
+    commit_token(host, Some(client.principal()), token).await
+}
+
+/// Creates a token for a machine that has the bootstrap secret and no data. If a node has advertised its
+/// address, the machine has lost that node's data, and with it its votes. So that node is removed first.
+pub async fn readmit(
+    host: &Arc<dyn Host>,
+    api_address: &str,
+    secret_hash: [u8; 32],
+) -> Result<TokenFacts, Failure> {
+    let nodes = read::nodes(&*host.view(Consistency::Linearizable).await?.view)?;
+    let mut learner = false;
+    for old in nodes.iter().filter(|node| node.addresses.api == api_address) {
+        remove_lost(host, old).await?;
+        learner = old.learner;
+    }
+    let token = NewToken { secret_hash, ttl_ms: READMISSION_MS, learner, host: String::new() };
+    commit_token(host, None, token).await
+}
+
+async fn remove_lost(host: &Arc<dyn Host>, old: &Node) -> Result<(), Failure> {
+    if ask_release(host, old.id).await.is_ok() {
+        let message = format!("node {} still runs, and advertises {}", old.id, old.addresses.api);
+        return Err(Failure::new(Code::MembershipRefused, message)
+            .hint("give each machine its own advertise.api"));
+    }
+    files::require_removable(&*host.state()?, old.id)?;
+    let removal = ClientRequest::Membership(MembershipChange::Remove(old.id), None);
+    host.request(removal, Route::AnyLeader).await?;
+    slog::warn!(host.logger(), "removed a node whose machine has returned without data";
+        "removed" => old.id.0, "address" => &old.addresses.api);
+    Ok(())
+}
+
+async fn commit_token(
+    host: &Arc<dyn Host>,
+    client: Option<Principal>,
+    token: NewToken,
+) -> Result<TokenFacts, Failure> {
     let command = Command::create_token(token.secret_hash, token.ttl_ms, token.learner, token.host);
     // Afterwards this node knows the authority that the token must name.
-    host.commit(Request { session: None, client: Some(client.principal()), command }).await?;
+    host.commit(Request { session: None, client, command }).await?;
     Ok(TokenFacts {
         ca_fingerprint: Digest::of(&host.live().register().keyring.ca_certificate).0,
         expires_unix_ms: host.now().after(token.ttl_ms).unix_ms,

@@ -22,7 +22,7 @@ pub use certificates::{
 pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
 };
-pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll};
+pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll, readmit};
 pub use membership::{change_membership, hand_over, remove_node, successor, transfer_leader};
 pub use upgrade::finalize_upgrade;
 

@@ -72,6 +72,19 @@ fn another_machine_may_not_join_with_a_loopback_address() {
 }
 
 #[test]
+fn a_machine_without_data_gets_a_token_unless_a_running_node_has_its_address() {
+    let cluster = Cluster::of(3);
+    let readmit = |address: &str| {
+        cluster.machine.run(readmit(&cluster.host(), address, SECRET_HASH)).map(drop)
+    };
+    for node in read::nodes(&*cluster.view()).unwrap() {
+        assert_eq!(readmit(&node.addresses.api).unwrap_err().code, Code::MembershipRefused);
+    }
+    readmit("new:3").unwrap();
+    assert_eq!(join(&cluster, SECRET_HASH, "new").unwrap().node, NodeId(4));
+}
+
+#[test]
 fn a_local_administrator_takes_its_name_back() {
     let (cluster, name) = (Cluster::of(1), Name::of_local_administrator(NodeId(1)));
     cluster.run(Command::create_client(name.clone(), [1; 32], Grants::default())).unwrap();

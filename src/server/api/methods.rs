@@ -131,6 +131,12 @@ const COLLECTIONS: &[Row] = &[
     ("ListLeases", Client, Nothing),
 ];
 
+const ENROLLMENT: &[Row] = &[
+    ("Join", Anyone, Administration),
+    ("RequestToken", Anyone, Administration),
+    ("AnnounceTakeOver", Anyone, Administration),
+];
+
 const FILES: &[Row] = &[
     ("PutFile", Client, Data),
     ("ReadFile", Client, Nothing),
@@ -186,10 +192,7 @@ const SERVICES: [(&str, &[Row]); 14] = [
     ("ratoon.v1.Clients", CLIENTS),
     ("ratoon.v1.Cluster", CLUSTER),
     ("ratoon.v1.Collections", COLLECTIONS),
-    (
-        "ratoon.v1.Enrollment",
-        &[("Join", Anyone, Administration), ("AnnounceTakeOver", Anyone, Administration)],
-    ),
+    ("ratoon.v1.Enrollment", ENROLLMENT),
     ("ratoon.v1.Files", FILES),
     ("ratoon.v1.Links", LINKS),
     // Each request on the stream follows the rules of its own method.
@@ -283,7 +286,8 @@ mod tests {
             [
                 "/grpc.health.v1.Health/Check",
                 "/ratoon.v1.Enrollment/AnnounceTakeOver",
-                "/ratoon.v1.Enrollment/Join"
+                "/ratoon.v1.Enrollment/Join",
+                "/ratoon.v1.Enrollment/RequestToken"
             ]
         );
     }

@@ -134,6 +134,13 @@ struct OpenEnrollment;
 
 #[tonic::async_trait]
 impl Enrollment for OpenEnrollment {
+    async fn request_token(
+        &self,
+        _: Request<v1::RequestTokenRequest>,
+    ) -> Result<Response<v1::RequestTokenResponse>, Status> {
+        Err(Status::unimplemented("no test calls it"))
+    }
+
     async fn announce_take_over(
         &self,
         _: tonic::Request<v1::AnnounceTakeOverRequest>,

@@ -9,12 +9,13 @@ use tokio_util::sync::CancellationToken;
 use super::join::{enrol, read_token};
 use super::settings;
 use super::{logging, restore};
-use crate::config;
-use crate::service::{self, Ended};
+use crate::config::{self, Config};
+use crate::service::{self, Ended, InitOptions, Place};
 use ratoon_cli::context::Context;
 use ratoon_cli::end::first_signal;
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::StartArguments;
+use ratoon_core::types::Retry;
 
 const EXIT_TERMINATED: u8 = EXIT_SIGNAL + libc::SIGTERM as u8;
 
@@ -38,6 +39,10 @@ pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), Cli
             };
             info!(logger, "enrolled"; "node" => joined.0);
         }
+        match shutdown.run_until_cancelled(take_place(context, &config, &logger)).await {
+            Some(placed) => placed?,
+            None => return Ok(Ended::Stopped),
+        }
         let Some(news) = shutdown
             .run_until_cancelled(restore::bootstrap(context, &arguments.backup, &config))
             .await
@@ -56,6 +61,28 @@ pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), Cli
         Ok(Some(signal)) if signal != EXIT_TERMINATED => Err(CliError::silent(signal)),
         _ => Ok(()),
     }
+}
+
+/// Founds or joins the cluster of `bootstrap.peers`, if there are any and the directory has no node.
+async fn take_place(context: &Context, config: &Config, logger: &Logger) -> Result<(), CliError> {
+    while config.bootstrap.peers().next().is_some() && !config.data.join("identity").exists() {
+        match service::find_place(config, logger).await? {
+            Place::Founder => {
+                let profile = context.global.profile.clone();
+                let options =
+                    InitOptions { profile, config_directory: context.config_directory()? };
+                let founded = service::init(config, &options).await?;
+                info!(logger, "founded a new cluster, because no peer has data";
+                    "cluster" => %founded.cluster, "profile" => %founded.profile_path.display());
+            }
+            Place::Joiner(token) => match service::join(config, &token).await {
+                Ok(node) => info!(logger, "enrolled"; "node" => node.0),
+                Err(failure) if failure.retry == Retry::Never => return Err(failure.into()),
+                Err(failure) => warn!(logger, "the join is repeated"; "error" => &failure.message),
+            },
+        }
+    }
+    Ok(())
 }
 
 /// Runs this command again in the same process, so that a supervisor sees no exit. To the node this is a

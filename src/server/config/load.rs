@@ -309,6 +309,19 @@ impl Config {
         }
     }
 
+    fn validate_bootstrap(&self) -> Result<(), ConfigError> {
+        for peer in self.bootstrap.peers() {
+            check_address(peer).map_err(|problem| {
+                ConfigError::Conflict(format!("bootstrap.peers has {peer:?}: {problem}"))
+            })?;
+            if self.bootstrap.secret_file.is_empty() || self.advertise.api.is_empty() {
+                let text = "bootstrap.peers also needs bootstrap.secret_file and advertise.api";
+                return Err(ConfigError::Conflict(text.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
     /// Rejects settings that contradict each other, and values that cannot work.
     fn validate(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
@@ -339,6 +352,7 @@ impl Config {
             ));
         }
         self.validate_web()?;
+        self.validate_bootstrap()?;
         let (rate, least) = (self.bulk.bytes_per_second_max, limits::BULK_RATE_MIN);
         if (1..least).contains(&rate) {
             return conflict(format!(

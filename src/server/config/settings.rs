@@ -213,14 +213,24 @@ settings! {
         promote: bool = true;
     }
 
-    /// How a cluster comes into being.
+    /// How a cluster forms without `init` and tokens, as in Kubernetes.
     bootstrap: Bootstrap {
+        /// A file with a random secret that all nodes share. Whoever has it can join, and so gets all data.
+        secret_file: String = String::new();
+        /// The advertise.api of all nodes, separated by commas. A machine without data joins them; if all
+        /// have none, the first founds the cluster.
+        peers: String = String::new();
         /// The feature level of a cluster that this node creates; 0: the highest that it supports.
         feature_level: u32 = 0, in 0..=Release::THIS.levels.highest as u64;
     }
 }
 
 impl Bootstrap {
+    /// The items of `peers`.
+    pub fn peers(&self) -> impl Iterator<Item = &str> {
+        self.peers.split(',').map(str::trim).filter(|peer| !peer.is_empty())
+    }
+
     /// The feature level of a new cluster.
     pub fn first_level(&self) -> FeatureLevel {
         match self.feature_level {

@@ -53,7 +53,7 @@ fn every_setting_can_be_set_by_environment_and_flag() {
         assert_eq!(load(&[(&name, &value)], &[]).unwrap(), defaults, "{name}");
         assert_eq!(load(&[], &[(setting.key, &value)]).unwrap(), defaults, "{name}");
         // An invalid value is rejected, which proves that the setting was read.
-        if !setting.key.starts_with("advertise") {
+        if !setting.key.starts_with("advertise") && setting.key != "bootstrap.secret_file" {
             assert!(load(&[(&name, "bad value")], &[]).is_err(), "{name}");
         }
     }

@@ -5,6 +5,7 @@
 
 mod api_tls;
 mod authority;
+mod bootstrap;
 mod certificate;
 mod certificate_files;
 mod channel;
@@ -29,6 +30,7 @@ mod tls;
 
 pub use api_tls::{ApiCertificate, ClientCertificate, api_tls};
 pub use authority::CertificateAuthority;
+pub use bootstrap::{BootstrapSecret, Proof};
 pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_certificate};
 pub use certificate_files::{CertificateFiles, ServedCertificate};
 pub use channel::Channel;
@@ -41,7 +43,7 @@ pub use host::{advertised, is_own_address};
 pub use identity::Identity;
 pub use idle::IdleStream;
 pub use log_limit::{LogLimit, shortened};
-pub use probe::{Probed, probe_ca};
+pub use probe::{PresentedCluster, Probed, probe_ca, probe_cluster};
 pub use ratoon_core::admin::Validity;
 pub use secrets::encryption_key;
 pub use slots::{Slot, Slots};

@@ -5,11 +5,13 @@ use std::net::IpAddr;
 use bytes::Bytes;
 
 use super::{Handle, status};
-use crate::net::{PublicKey, is_own_address};
+use crate::net::{BootstrapSecret, Proof, PublicKey, is_own_address};
 use ratoon_core::admin::{self, Enrolled, Enrollment, NewToken, TokenFacts};
 use ratoon_core::codec::keys::encode_join_register;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Addresses, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient};
+use ratoon_core::types::{
+    Addresses, Code, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient,
+};
 
 /// A join request, validated as far as possible without the state.
 pub struct Joining {
@@ -29,19 +31,50 @@ impl Handle {
         learner: bool,
         host: String,
     ) -> Result<(JoinToken, u64), Failure> {
-        let shared = &self.shared;
         let secret: [u8; 32] = rand::random();
         let token = NewToken { secret_hash: Digest::of(&secret).0, ttl_ms, learner, host };
         let TokenFacts { ca_fingerprint, expires_unix_ms } =
             admin::create_token(&self.host(), client, token).await?;
+        Ok((self.token(secret, ca_fingerprint), expires_unix_ms))
+    }
+
+    /// Creates a join token for a machine that proves that it has the bootstrap secret.
+    pub async fn grant_token(
+        &self,
+        request: &v1::RequestTokenRequest,
+    ) -> Result<v1::RequestTokenResponse, Failure> {
+        let (bootstrap_secret, proof) = self.verify_request(request)?;
+        let (host, secret): (_, [u8; 32]) = (self.host(), rand::random());
+        let facts = admin::readmit(&host, &request.api_address, Digest::of(&secret).0).await?;
+        let token = self.token(secret, facts.ca_fingerprint).to_string();
+        let proof = bootstrap_secret.prove_token(proof, &token).to_bytes();
+        Ok(v1::RequestTokenResponse { token, proof })
+    }
+
+    /// The file is read for each request, so that the secret can be replaced without a restart.
+    fn verify_request(
+        &self,
+        request: &v1::RequestTokenRequest,
+    ) -> Result<(BootstrapSecret, Proof), Failure> {
+        let refusal = || {
+            Failure::new(Code::Unauthenticated, "it has another bootstrap secret, or none")
+                .hint("give all nodes the same bootstrap.secret_file")
+        };
+        let path = self.shared.options.bootstrap_secret_file.as_deref().ok_or_else(refusal)?;
+        // An anonymous caller learns nothing about the file.
+        let secret = BootstrapSecret::read(path).map_err(|_| refusal())?;
+        let register = self.shared.live.register();
+        let proof = secret.prove_request(&register.keyring.ca_certificate, &request.api_address);
+        proof.matches(&request.proof).then_some((secret, proof)).ok_or_else(refusal)
+    }
+
+    fn token(&self, secret: [u8; 32], ca_fingerprint: [u8; 32]) -> JoinToken {
+        let shared = &self.shared;
         let mut endpoints = vec![shared.options.addresses.api.clone()];
         let nodes = shared.nodes.borrow();
         let others = nodes.iter().filter(|node| node.id != shared.id());
         endpoints.extend(others.map(|node| node.addresses.api.clone()));
-        Ok((
-            JoinToken { cluster: self.cluster(), ca_fingerprint, secret, endpoints },
-            expires_unix_ms,
-        ))
+        JoinToken { cluster: self.cluster(), ca_fingerprint, secret, endpoints }
     }
 
     /// Redeems a token, and signs the new node's certificate. `caller`: the address from which the

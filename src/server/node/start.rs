@@ -70,6 +70,8 @@ pub struct Options {
     pub seed_keys: Arc<Register>,
     /// More addresses where nodes of the cluster may be, `host:port`.
     pub peers: Vec<String>,
+    /// Machines that have its content get join tokens.
+    pub bootstrap_secret_file: Option<PathBuf>,
     pub raft: RaftOptions,
     pub storage: storage::Options,
     pub snapshots: super::snapshots::Options,

@@ -2,6 +2,7 @@
 //!
 //! Connects config, identity, node, API and HTTP.
 
+mod bootstrap;
 mod failure;
 mod profile;
 mod recover;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use slog::{Discard, Logger, info, o, warn};
 use tokio_util::sync::CancellationToken;
 
+pub use self::bootstrap::{Place, find_place};
 use self::failure::{of_api, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
@@ -442,6 +444,9 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
         seeds,
         seed_keys: Arc::new(seed_keys),
         peers: Vec::new(),
+        bootstrap_secret_file: Some(&config.bootstrap.secret_file)
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from),
         raft: RaftOptions {
             tick_ms: raft.tick_ms,
             election_ticks: raft.election_ticks as usize,

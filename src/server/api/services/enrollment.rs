@@ -56,6 +56,13 @@ impl Enrollment for EnrollmentService {
         Ok(Response::new(enrolled))
     }
 
+    async fn request_token(
+        &self,
+        request: Request<RequestTokenRequest>,
+    ) -> Result<Response<RequestTokenResponse>, Status> {
+        self.handle.grant_token(request.get_ref()).await.map(Response::new).map_err(refuse)
+    }
+
     async fn announce_take_over(
         &self,
         request: Request<AnnounceTakeOverRequest>,

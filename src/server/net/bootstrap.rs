@@ -1,0 +1,174 @@
+//! The bootstrap secret, with which machines that have no data yet recognise each other and their cluster.
+//!
+//! The secret is never sent. Each message has a *proof* instead: a hash of its content, keyed with the secret.
+//!
+//! | proof | says | is bound to |
+//! |---|---|---|
+//! | of emptiness | "I have no data, and wait" | a random challenge, and the address of the sender |
+//! | of a request | "give me a join token" | the CA of the called node, so that an impostor cannot pass it on |
+//! | of a token | "this cluster has the secret, too" | the request |
+//!
+//! A machine without data has no certificate, so it proves its emptiness over plain TCP, at the port of its API.
+
+use std::convert::Infallible;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use ratoon_core::types::{Code, Failure};
+
+const KEY_CONTEXT: &str = "ratoon bootstrap secret 1";
+/// Anyone who reaches a waiting machine can test guesses against its proofs, so the secret must be random.
+const SECRET_BYTES_MIN: usize = 32;
+const GREETING: &[u8; 16] = b"ratoon is-empty\n";
+const EXCHANGE_TIME_MAX: Duration = Duration::from_secs(2);
+const EXCHANGES_MAX: usize = 64;
+
+pub struct BootstrapSecret([u8; 32]);
+
+/// Compared in constant time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Proof(blake3::Hash);
+
+impl Proof {
+    pub fn to_bytes(self) -> Bytes {
+        Bytes::copy_from_slice(self.0.as_bytes())
+    }
+
+    pub fn matches(self, bytes: &[u8]) -> bool {
+        blake3::Hash::from_slice(bytes).is_ok_and(|other| other == self.0)
+    }
+}
+
+impl BootstrapSecret {
+    /// White space around the secret is ignored.
+    pub fn read(path: &Path) -> Result<BootstrapSecret, Failure> {
+        let refuse = |problem: String| {
+            let message = format!("the bootstrap secret in {} {problem}", path.display());
+            Failure::new(Code::LocalFault, message)
+                .hint("give all nodes the same file with the output of `openssl rand -hex 32`")
+        };
+        let content =
+            std::fs::read(path).map_err(|error| refuse(format!("cannot be read: {error}")))?;
+        match content.trim_ascii() {
+            short if short.len() < SECRET_BYTES_MIN => {
+                Err(refuse(format!("has fewer than {SECRET_BYTES_MIN} characters")))
+            }
+            secret => Ok(BootstrapSecret(blake3::derive_key(KEY_CONTEXT, secret))),
+        }
+    }
+
+    fn prove(&self, parts: [&[u8]; 3]) -> Proof {
+        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        for part in parts {
+            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+        }
+        Proof(hasher.finalize())
+    }
+
+    /// `address` is that of the API of the machine that asks.
+    pub fn prove_request(&self, ca_certificate_der: &[u8], address: &str) -> Proof {
+        self.prove([b"request", ca_certificate_der, address.as_bytes()])
+    }
+
+    pub fn prove_token(&self, request: Proof, token: &str) -> Proof {
+        self.prove([b"token", request.0.as_bytes(), token.as_bytes()])
+    }
+
+    fn prove_emptiness(&self, challenge: &[u8], address: &str) -> Proof {
+        self.prove([b"empty", challenge, address.as_bytes()])
+    }
+
+    /// Tells every caller that the machine at `address` has no data, until the future is dropped.
+    pub async fn announce_emptiness(&self, listener: TcpListener, address: &str) -> Infallible {
+        let mut exchanges = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if exchanges.len() < EXCHANGES_MAX => match accepted {
+                    Ok((stream, _)) => {
+                        exchanges.push(timeout(EXCHANGE_TIME_MAX, self.answer(stream, address)));
+                    }
+                    // For example, the process has too many open files.
+                    Err(_) => tokio::time::sleep(EXCHANGE_TIME_MAX).await,
+                },
+                // Most callers that fail have tried TLS, and close the connection.
+                Some(_ended) = exchanges.next() => {}
+            }
+        }
+    }
+
+    async fn answer(&self, mut stream: TcpStream, address: &str) -> io::Result<()> {
+        let (mut greeting, mut challenge) = ([0; GREETING.len()], [0; 32]);
+        stream.read_exact(&mut greeting).await?;
+        if greeting != *GREETING {
+            return Ok(());
+        }
+        stream.read_exact(&mut challenge).await?;
+        stream.write_all(&self.prove_emptiness(&challenge, address).to_bytes()).await
+    }
+
+    /// Whether the machine that advertises `address` proves, with this secret, that it has no data.
+    pub async fn is_empty(&self, address: &str) -> io::Result<bool> {
+        let (challenge, mut proof): ([u8; 32], _) = (rand::random(), [0; 32]);
+        let exchange = async {
+            let mut stream = TcpStream::connect(address).await?;
+            stream.write_all(&[&GREETING[..], &challenge].concat()).await?;
+            stream.read_exact(&mut proof).await
+        };
+        timeout(EXCHANGE_TIME_MAX, exchange).await??;
+        Ok(self.prove_emptiness(&challenge, address).matches(&proof))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn read(content: &str) -> Result<BootstrapSecret, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        BootstrapSecret::read(file.path())
+    }
+
+    fn secret(letter: &str) -> BootstrapSecret {
+        read(&letter.repeat(SECRET_BYTES_MIN)).unwrap()
+    }
+
+    #[test]
+    fn a_short_secret_is_refused_and_a_line_end_is_ignored() {
+        assert!(read("password\n").is_err());
+        assert_eq!(read(&format!("{}\n", "a".repeat(32))).unwrap().0, secret("a").0);
+    }
+
+    #[test]
+    fn a_request_is_valid_only_for_its_secret_its_authority_and_its_address() {
+        let proof = secret("a").prove_request(b"ca", "n:1");
+        assert!(proof.matches(&proof.to_bytes()) && !proof.matches(b""));
+        assert_ne!(proof, secret("b").prove_request(b"ca", "n:1"));
+        assert_ne!(proof, secret("a").prove_request(b"impostor", "n:1"));
+        assert_ne!(proof, secret("a").prove_request(b"ca", "n:2"));
+    }
+
+    #[tokio::test]
+    async fn only_the_machine_of_an_address_proves_that_it_is_empty() {
+        let is_empty = async |own: BootstrapSecret, advertised: Option<&str>| {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let (address, caller) = (listener.local_addr().unwrap().to_string(), secret("a"));
+            tokio::select! {
+                never = own.announce_emptiness(listener, advertised.unwrap_or(&address)) => match never {},
+                answer = caller.is_empty(&address) => answer.unwrap(),
+            }
+        };
+        assert!(is_empty(secret("a"), None).await);
+        assert!(!is_empty(secret("b"), None).await);
+        assert!(!is_empty(secret("a"), Some("another:7402")).await);
+    }
+}
