@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import json
 import os
 import shutil
@@ -43,9 +44,10 @@ class DevCluster:
 def cluster(nodes: int = 1, settings: Mapping[str, str] | None = None) -> Iterator[DevCluster]:
     """Runs ``ratoon dev`` until the context or this process ends, and then deletes its data.
 
-    The program is ``$RATOON_PROGRAM``, or ``ratoon`` on the PATH. `settings` are those of ratoon.toml.
+    The program is ``$RATOON_PROGRAM``, or else the one that was installed with this package, or else ``ratoon`` on
+    the PATH. `settings` are those of ratoon.toml.
     """
-    program = shutil.which(os.environ.get("RATOON_PROGRAM") or "ratoon")
+    program = shutil.which(os.environ.get("RATOON_PROGRAM") or _bundled_program() or "ratoon")
     if program is None:
         raise Error("local_fault", "the program `ratoon` was not found", "add it to PATH, or set RATOON_PROGRAM")
     flags = [f"--set={key}={value}" for key, value in (settings or {}).items()]
@@ -64,3 +66,15 @@ def cluster(nodes: int = 1, settings: Mapping[str, str] | None = None) -> Iterat
         finally:
             # A child of `fork` may keep stdin open.
             process.terminate()
+
+
+def _bundled_program() -> str | None:
+    """Reads the list of installed files, because a virtual environment is on the PATH only if it is activated."""
+    try:
+        files = importlib.metadata.files("ratoon") or []
+    except importlib.metadata.PackageNotFoundError:
+        return None
+    for file in files:
+        if file.name == "ratoon":
+            return shutil.which(str(file.locate()))
+    return None
