@@ -58,6 +58,14 @@ wheel: prepare ## Build the wheel of the Python package.
 	$(BUILD) --bin ratoon --lib
 	@wheel=$$(src/python/build-wheel "$(BIN)/libratoon_python.so" "$(WHEELS)"); echo "built: $$wheel"
 
+PACKAGING := "$(BIN)/ratoon" "$(BIN)/libratoon_python.so" "$(CARGO_TARGET_DIR)/packages"
+
+.PHONY: package
+package: prepare ## Build a tarball, a Debian package, a wheel with the program, and a container image.
+	@.ci/prepare --package
+	$(BUILD) --bin ratoon --lib
+	src/packaging/build $(PACKAGING)
+
 .PHONY: demo
 demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='--checks --report out.json'.
 	$(BUILD) --bin ratoon --bin ratoon-chaos

@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# Shared by the scripts that build packages: an environment that gives the same bytes in each run, and the temporary
+# directory $work.
+
+REPOSITORY=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$REPOSITORY" log -1 --format=%ct)}
+export SOURCE_DATE_EPOCH LC_ALL=C TZ=UTC
+umask 022
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+version_of() { "$1" --version | cut -d ' ' -f 2; }
+
+reproducible_tar() { tar --create --format gnu --sort name --mtime "@$SOURCE_DATE_EPOCH" --numeric-owner "$@"; }
