@@ -66,6 +66,11 @@ package: prepare ## Build a tarball, a Debian package, a wheel with the program,
 	$(BUILD) --bin ratoon --lib
 	src/packaging/build $(PACKAGING)
 
+.PHONY: package-test
+package-test: package ## Install, run, upgrade and remove the packages. Needs root. Arguments: ARGS=PATH/TO/OLDER.deb.
+	@.ci/prepare --package-test
+	tests/packages/run $(PACKAGING) $(ARGS)
+
 .PHONY: demo
 demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='--checks --report out.json'.
 	$(BUILD) --bin ratoon --bin ratoon-chaos
