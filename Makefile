@@ -196,6 +196,11 @@ fuzz: prepare ## Fuzz every parser, SECONDS=60 each.
 fuzz-corpus: prepare ## Update the valid examples of every parser in the corpus.
 	FUZZ_WRITE_CORPUS=1 $(FUZZ)
 
+.PHONY: record
+record: prepare ## Record the formats of this release, for the tests of later ones. Writes to the tree.
+	$(BUILD) --bin ratoon --bin ratoon-record
+	"$(BIN)/ratoon-record" "tests/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
+
 .PHONY: wordnet
 wordnet: prepare ## Import a dictionary, change a clone of it, and check the differences.
 	$(BUILD) --bin ratoon

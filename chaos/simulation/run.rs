@@ -6,7 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use anyhow::{Context, Result, anyhow, bail};
+use ratoon_core::state::Genesis;
+use ratoon_core::types::Committed;
 
+use crate::cluster::Cluster;
 use crate::figures::Figures;
 use crate::random::Random;
 use crate::trace::Listener;
@@ -44,6 +47,21 @@ pub struct Report {
 
 /// Runs one seed. A panic inside a cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
+    run_world(options).0
+}
+
+/// Runs one seed, and returns the first state and the committed entries of each cluster. There are none if a
+/// take-over gives a cluster two histories.
+pub fn committed_logs(seed: u64) -> Result<Vec<(Genesis, Vec<Committed>)>> {
+    let (report, world) = run_world(&Options { seed, ..Options::default() });
+    if let Some(violation) = report.violation {
+        bail!("seed {seed} fails: {violation}");
+    }
+    let clusters = world.clusters.iter().filter(|_| !report.features.take_over);
+    Ok(clusters.map(Cluster::committed_log).collect())
+}
+
+fn run_world(options: &Options) -> (Report, World) {
     let mut random = Random::new(options.seed);
     // They are drawn in any case, so that naming them repeats the run.
     let drawn = Features::draw(&mut random);
@@ -52,7 +70,8 @@ pub fn run(options: &Options) -> Report {
     let steps = if options.steps == 0 { STEPS_DEFAULT } else { options.steps };
     let result = catch(|| play(&mut world, features, steps * features.length()));
     let violation = result.err().map(|error| format!("{error:#}"));
-    Report { features, figures: world.figures(), trace_hash: world.trace_hash(), violation }
+    let (figures, trace_hash) = (world.figures(), world.trace_hash());
+    (Report { features, figures, trace_hash, violation }, world)
 }
 
 /// Finds the shortest phase of faults with which a seed still fails, by bisection from `steps`

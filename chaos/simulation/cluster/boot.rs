@@ -22,7 +22,7 @@ use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_core::transfer::{RateLimit, Sender, receiver, sender};
-use ratoon_core::types::{Addresses, Node, NodeId, NodeKey, Register};
+use ratoon_core::types::{Addresses, Committed, Node, NodeId, NodeKey, Register, Release};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -58,7 +58,7 @@ pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
         keyring: keys::first_keyring(),
         created_unix_ms: EPOCH_MS,
         client: ratoon_core::types::RegisteredClient::first([0; 32]),
-        feature_level: ratoon_core::types::Release::THIS.levels.highest,
+        feature_level: Release::THIS.levels.highest,
     }
 }
 
@@ -69,6 +69,12 @@ impl Cluster {
         state.write(&state::genesis(&genesis(self.id))).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
+    }
+
+    /// The first state of a cluster that was founded anew, and all that it has committed.
+    pub fn committed_log(&self) -> (Genesis, Vec<Committed>) {
+        let entries = (2..).map_while(|index| self.checks.entry(index).cloned());
+        (genesis(self.id), entries.collect())
     }
 
     /// Starts the only node, the operator and the faults.
@@ -169,15 +175,10 @@ impl Cluster {
         let redone = data.directory().redo_install_at_boot(data.log());
         let disk = &self.machine(node).disk;
         // Only damage excuses a state that cannot be loaded.
-        let opened = open_state(
-            &data,
-            ratoon_core::types::Release::THIS,
-            &disk.seed_keys,
-            !disk.taint.differs,
-            |generation| {
+        let opened =
+            open_state(&data, Release::THIS, &disk.seed_keys, !disk.taint.differs, |generation| {
                 Ok(data.directory().state(generation).expect("the current generation exists"))
-            },
-        );
+            });
         if self.machine(node).disk.data.fuse().is_blown() {
             // The next start repeats everything that this one did.
             self.figures.halts += 1;
