@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import http.client
 import itertools
 import json
@@ -92,6 +93,12 @@ def unusable(directory: Path) -> Iterator[None]:
     away.rename(directory)
 
 
+def build_faults(directory: Path) -> Path:
+    library, source = directory / "faults.so", Path(__file__).with_name("faults.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-pthread", "-o", library, source, "-ldl"], check=True)
+    return library
+
+
 class Faults:
     """Controls faults.c in the processes that have this environment."""
 
@@ -151,9 +158,12 @@ class Lab:
 
 
 class Cluster:
-    """With `relayed`, nodes reach each other through relays. With `disk_bytes`, each has a disk of this size."""
+    """With `relayed`, nodes reach each other through relays. With `disk_bytes`, each has a disk of this size.
+    `program` runs the commands, and is the first program of each new node."""
 
-    def __init__(self, lab: Lab, name: str, settings: dict | None = None, relayed: bool = False, disk_bytes: int = 0):
+    def __init__(
+        self, lab: Lab, name: str, settings: dict | None = None, relayed: bool = False, disk_bytes: int = 0, program: str = PROGRAM
+    ):
         self.lab, self.name, self.relayed, self.disk_bytes = lab, name, relayed, disk_bytes
         self.settings = SETTINGS | (settings or {})
         self.directory = lab.directory / name
@@ -162,18 +172,33 @@ class Cluster:
         self.links: dict[str, dict[str, Link]] = {"raft": {}, "bulk": {}}
         self.token = ""
         self.numbers = itertools.count()
+        self.program = program
+        self.environment: dict[str, str] = {}
+        self.clock_seconds = 0
+
+    def shift_clock(self, seconds: int) -> None:
+        """Applies to all later commands and new nodes."""
+        faults = Faults(self.directory / "commands.faults", self.lab.library)
+        faults.set(clock_seconds=seconds)
+        self.environment, self.clock_seconds = faults.environment, seconds
+
+    def using(self, program: str) -> Cluster:
+        """The same cluster, for commands of another program."""
+        other = copy.copy(self)
+        other.program = program
+        return other
 
     def run(self, command: str, *arguments: object) -> subprocess.CompletedProcess:
         """Runs ratoon as the administrator. `command` is split at spaces."""
-        line = self._line(command, arguments)
-        return subprocess.run(line, env={}, cwd=self.directory, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
+        line, environment = self._line(command, arguments), self.environment
+        return subprocess.run(line, env=environment, cwd=self.directory, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
 
-    def begin(self, command: str, *arguments: object) -> None:
+    def begin(self, command: str, *arguments: object) -> subprocess.Popen:
         """Does not wait for the end of the command."""
-        self.lab.spawn(self._line(command, arguments), self.directory / "commands.log")
+        return self.lab.spawn(self._line(command, arguments), self.directory / "commands.log", self.environment)
 
     def _line(self, command: str, arguments: tuple) -> list[str]:
-        return [PROGRAM, f"--config-dir={self.directory}/config", *command.split(), *map(str, arguments)]
+        return [self.program, f"--config-dir={self.directory}/config", *command.split(), *map(str, arguments)]
 
     def ok(self, command: str, *arguments: object) -> str:
         done = self.run(command, *arguments)
@@ -257,25 +282,30 @@ class Node:
         self.data = cluster.directory / f"node{number}"
         self.log = self.data.with_suffix(".log")
         self.faults = Faults(self.data.with_suffix(".faults"), cluster.lab.library)
-        self.settings = dict(cluster.settings)
+        self.faults.set(clock_seconds=cluster.clock_seconds)
+        self.program, self.settings = cluster.program, dict(cluster.settings)
         self.process: subprocess.Popen | None = None
         self.raft_link = cluster.links["raft"][self.host] = Link()
         self.bulk_link = cluster.links["bulk"][self.host] = Link()
 
-    def enrol(self) -> None:
-        flags = [f"--data={self.data}", *(f"--listen-{name}={self.host}:{port}" for name, port in PORTS.items())]
+    def flags(self) -> list[str]:
+        """Its directory and its addresses."""
+        return [f"--data={self.data}", *(f"--listen-{name}={self.host}:{port}" for name, port in PORTS.items())]
+
+    def enrol(self, *more_flags: object) -> None:
+        flags = [*self.flags(), *more_flags]
         if self.cluster.relayed:
             for channel, links in self.cluster.links.items():
                 UdpRelay((self.host, RELAY_PORTS[channel]), (self.host, PORTS[channel]), links)
                 flags.append(f"--advertise-{channel}={self.host}:{RELAY_PORTS[channel]}")
         if self.id == 1:
-            self.cluster.ok("init", *flags)
+            self.cluster.using(self.program).ok("init", *flags)
         else:
-            self.cluster.ok("join", self.cluster.json("token create")["token"], *flags)
+            self.cluster.using(self.program).ok("join", self.cluster.json("token create")["token"], *flags)
 
     def launch(self) -> None:
         settings = [f"--set={name}={value}" for name, value in self.settings.items()]
-        line = [PROGRAM, "start", f"--data={self.data}", *settings]
+        line = [self.program, "start", f"--data={self.data}", *settings]
         if self.cluster.disk_bytes:
             line = [*self._on_small_disk(), *line]
         self.process = self.cluster.lab.spawn(line, self.log, self.faults.environment)
@@ -304,6 +334,12 @@ class Node:
 
     def wait_until_voter(self) -> None:
         wait_for(f"node {self.id} to vote", lambda: self.metric("ratoon_raft_voters") >= self.id)
+
+    def wait_for_role(self, *roles: str) -> None:
+        def has_role() -> bool:
+            return any(node["id"] == self.id and node["role"] in roles for node in self.cluster.json("node list")["nodes"])
+
+        wait_for(f"node {self.id} to be one of {roles}", has_role)
 
     def stop(self) -> None:
         self.process.terminate()

@@ -54,10 +54,10 @@ class UdpRelay:
 
 
 class TcpRelay:
-    """While it is cut, it closes each connection when bytes arrive."""
+    """While it is cut, it closes each connection when bytes arrive. It counts the bytes of both directions."""
 
     def __init__(self, address: Address, target: Address):
-        self.target, self.is_cut = target, False
+        self.target, self.is_cut, self.relayed_bytes = target, False, 0
         self.address = "{}:{}".format(*address)
         # The event loop has only weak references to its tasks.
         self.connections: set[asyncio.Task] = set()
@@ -74,6 +74,7 @@ class TcpRelay:
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while (data := await reader.read(1 << 16)) and not self.is_cut:
+                self.relayed_bytes += len(data)
                 writer.write(data)
                 await writer.drain()
         finally:
