@@ -22,7 +22,7 @@ from relay import Link, TcpRelay, UdpRelay
 
 T = TypeVar("T")
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = os.path.abspath(os.environ["RATOON_PROGRAM"])
 DEADLINE_SECONDS = 180
 """Only a test that fails waits this long."""
