@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ratoon_api::files::{
-    Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Partials, Piece, Upload, damaged_content,
-    digest_from, first_chunks, pieces,
+    Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Partials, Piece, Upload, chunk_pieces,
+    damaged_content, digest_from, first_chunks,
 };
 use ratoon_api::types::{Code, Failure, Name};
 use ratoon_api::v1;
@@ -74,7 +74,8 @@ impl RemoteChunks {
 
     fn request<'a>(&self, chunks: impl IntoIterator<Item = &'a ChunkRef>) -> v1::ChunksRequest {
         let chunks = chunks.into_iter().cloned().collect();
-        v1::ChunksRequest { namespace: self.namespace.clone(), chunks, offset: 0 }
+        let namespace = self.namespace.clone();
+        v1::ChunksRequest { namespace, chunks, offset: 0, accepts_zstd: true }
     }
 
     async fn send_missing(self, chunks: Vec<Chunk>) -> Result<(), Failure> {
@@ -82,7 +83,9 @@ impl RemoteChunks {
         let request = self.request(chunks.iter().map(|chunk| &chunk.reference));
         let mut found = self.transfer.call(request.clone(), method!(files.find_chunks)).await?;
         let (mut turn, mut unsent_before) = (None, chunks.len());
+        let mut accepts_zstd = true;
         loop {
+            accepts_zstd &= found.accepts_zstd;
             let unsent = unsent(&chunks, found)?;
             remainder.set(unsent.iter().map(Unsent::bytes).sum());
             if unsent.is_empty() {
@@ -94,8 +97,14 @@ impl RemoteChunks {
             if turn.is_none() && unsent.iter().any(|unsent| !unsent.chunk.reference.is_list()) {
                 turn = Some(self.turn.lock().await);
             }
-            match self.send(unsent, &mut turn, &mut remainder).await {
+            match self.send(unsent, accepts_zstd, &mut turn, &mut remainder).await {
                 Ok(()) => return Ok(()),
+                // During an upgrade, the pieces may reach an older node than the question has.
+                Err(Interruption::Refused(Failure { code: Code::Incompatible, .. }))
+                    if accepts_zstd =>
+                {
+                    accepts_zstd = false;
+                }
                 Err(interruption) => self.transfer.tolerate(interruption, &mut retries)?,
             }
             sleep(RESEND_PAUSE).await;
@@ -107,13 +116,14 @@ impl RemoteChunks {
     async fn send(
         &self,
         unsent: Vec<Unsent>,
+        accepts_zstd: bool,
         turn: &mut Option<MutexGuard<'_, ()>>,
         remainder: &mut Remainder<'_>,
     ) -> Result<(), Interruption> {
         let mut messages = Vec::new();
-        for Unsent { chunk: Chunk { reference, bytes, .. }, offset } in unsent {
-            let is_list = reference.is_list();
-            messages.extend(pieces(reference.digest, bytes, offset).map(|piece| {
+        for Unsent { chunk, offset } in unsent {
+            let is_list = chunk.reference.is_list();
+            messages.extend(chunk_pieces(chunk, offset, accepts_zstd).map(|piece| {
                 let namespace = self.namespace.clone();
                 v1::PutChunksRequest { namespace, piece: Some(piece), is_list }
             }));
@@ -146,14 +156,16 @@ impl RemoteChunks {
     ) -> Result<Chunk, Interruption> {
         let damaged = || Interruption::Refused(damaged_content());
         loop {
-            let piece = Piece::try_from(next(stream).await?).map_err(|_| damaged())?;
+            let message = next(stream).await?;
+            let wire_bytes = message.data.len();
+            let piece = Piece::try_from(message).map_err(|_| damaged())?;
             if wanted.digest != piece.digest.0[..] || piece.size as u64 > wanted.bytes_max() {
                 return Err(damaged());
             }
             let bytes = piece.bytes.len();
             let content =
                 partials.add(&(), piece, self.transfer.now_ms()).map_err(|_| damaged())?;
-            self.transfer.pace(bytes).await;
+            self.transfer.pace(wire_bytes).await;
             self.transfer.moved(bytes as u64);
             if let Some(content) = content {
                 return wanted.verify(content).ok_or_else(damaged);

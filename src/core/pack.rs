@@ -1,18 +1,23 @@
-//! A pack is an index, followed by the bytes of its chunks. The index has a version byte, the number of
-//! chunks, and the digest and size of each; numbers have 32 bits, big-endian.
+//! A pack is an index, followed by the bytes of its chunks. The index has a version byte, the number of chunks, and
+//! an entry for each. Numbers have 32 bits, big-endian.
+//!
+//! | version | entry | written |
+//! |---|---|---|
+//! | 1 | digest, size | if no chunk is compressed |
+//! | 2 | digest, size, stored size | from feature level 2 on; a chunk that is stored in fewer bytes is a zstd frame |
 
 use std::fmt;
+use std::ops::Range;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
+use ratoon_api::files::compression::{compress, decompress, is_compressible};
 use ratoon_api::files::{Chunk, ChunkRef};
 
 use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX};
-use crate::types::Digest;
+use crate::types::{COMPRESSED_PACKS, Digest, FeatureLevel};
 
-const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 5;
-const ENTRY_BYTES: usize = 36;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PackId {
@@ -50,6 +55,97 @@ impl fmt::Display for PackId {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IndexVersion {
+    Plain = 1,
+    Compressed = 2,
+}
+
+impl IndexVersion {
+    /// That of a pack in which compression has saved this many bytes.
+    pub fn saving(bytes: u64) -> IndexVersion {
+        if bytes == 0 { IndexVersion::Plain } else { IndexVersion::Compressed }
+    }
+
+    /// The version and the number of chunks, from the beginning of an index.
+    fn read_head(mut bytes: &[u8]) -> Option<(IndexVersion, u32)> {
+        let version = match bytes.try_get_u8().ok()? {
+            1 => IndexVersion::Plain,
+            2 => IndexVersion::Compressed,
+            _ => return None,
+        };
+        Some((version, bytes.try_get_u32().ok()?))
+    }
+
+    pub fn index_bytes(self, chunks: u32) -> u64 {
+        let entry_bytes = if self == IndexVersion::Plain { 36 } else { 40 };
+        HEAD_BYTES as u64 + u64::from(chunks) * entry_bytes
+    }
+}
+
+/// A chunk in the form that it has in a pack. It keeps that form when it moves to another pack.
+#[derive(Clone, PartialEq, Debug)]
+pub struct StoredChunk {
+    pub reference: ChunkRef,
+    /// Compressed, if they are fewer than its size.
+    bytes: Bytes,
+}
+
+impl StoredChunk {
+    /// Compressed if the feature level of the cluster permits that, and it pays.
+    pub fn new(chunk: Chunk, level: FeatureLevel) -> StoredChunk {
+        let may_pay = level >= COMPRESSED_PACKS && is_compressible(&chunk.bytes);
+        let compressed = may_pay.then(|| compress(&chunk.bytes)).flatten();
+        StoredChunk { reference: chunk.reference, bytes: compressed.unwrap_or(chunk.bytes) }
+    }
+}
+
+/// Without compression.
+impl From<Chunk> for StoredChunk {
+    fn from(chunk: Chunk) -> StoredChunk {
+        StoredChunk { reference: chunk.reference, bytes: chunk.bytes }
+    }
+}
+
+/// Where a chunk is in its pack.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Extent {
+    pub chunk: ChunkRef,
+    pub offset: u64,
+    /// The stored bytes.
+    pub length: u64,
+}
+
+impl Extent {
+    pub fn range(&self) -> Range<u64> {
+        self.offset..self.offset + self.length
+    }
+
+    pub fn saved_bytes(&self) -> u64 {
+        self.chunk.size - self.length
+    }
+
+    /// Its bytes, out of those of the pack that begin at `start`. None: they end too early.
+    pub fn slice(&self, bytes: &Bytes, start: u64) -> Option<Bytes> {
+        let range = (self.offset - start) as usize..(self.range().end - start) as usize;
+        (range.end <= bytes.len()).then(|| bytes.slice(range))
+    }
+
+    /// None if the stored bytes are not those of its chunk.
+    pub fn unpack(&self, stored: Bytes) -> Option<Chunk> {
+        match self.saved_bytes() {
+            0 => self.chunk.verify(stored),
+            _ => self.chunk.verify(decompress(&stored, self.chunk.size as usize)?),
+        }
+    }
+
+    /// Like `unpack`, but keeps the stored form.
+    pub fn verify(&self, stored: Bytes) -> Option<StoredChunk> {
+        let reference = self.unpack(stored.clone())?.reference;
+        Some(StoredChunk { reference, bytes: stored })
+    }
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub struct Pack {
     pub id: PackId,
@@ -58,35 +154,35 @@ pub struct Pack {
 }
 
 impl Pack {
+    /// A pack without compression.
     pub fn new(deadline_ms: u64, chunks: Vec<Chunk>) -> Pack {
-        let mut index = vec![VERSION];
-        index.put_u32(chunks.len() as u32);
-        for Chunk { reference, .. } in &chunks {
-            index.put_slice(&reference.digest);
-            index.put_u32(reference.size as u32);
-        }
-        let id = PackId { deadline_ms, digest: Digest::of(&index) };
-        Pack {
-            id,
-            pieces: [index.into()]
-                .into_iter()
-                .chain(chunks.into_iter().map(|it| it.bytes))
-                .collect(),
-        }
+        Pack::of_stored(deadline_ms, chunks.into_iter().map(StoredChunk::from).collect())
     }
 
-    /// None unless these are exactly the bytes of this pack.
+    pub fn of_stored(deadline_ms: u64, chunks: Vec<StoredChunk>) -> Pack {
+        let saved = chunks.iter().map(|chunk| chunk.reference.size - chunk.bytes.len() as u64);
+        let version = IndexVersion::saving(saved.sum());
+        let mut index = vec![version as u8];
+        index.put_u32(chunks.len() as u32);
+        for StoredChunk { reference, bytes } in &chunks {
+            index.put_slice(&reference.digest);
+            index.put_u32(reference.size as u32);
+            if version == IndexVersion::Compressed {
+                index.put_u32(bytes.len() as u32);
+            }
+        }
+        let id = PackId { deadline_ms, digest: Digest::of(&index) };
+        let contents = chunks.into_iter().map(|chunk| chunk.bytes);
+        Pack { id, pieces: [index.into()].into_iter().chain(contents).collect() }
+    }
+
+    /// None unless these bytes have the index and the content of this pack, and nothing else.
     pub fn verify(id: PackId, bytes: &Bytes) -> Option<Pack> {
-        let slice = |offset: u64, size: u64| {
-            let end = offset + size;
-            (end <= bytes.len() as u64).then(|| bytes.slice(offset as usize..end as usize))
-        };
-        let [_version, count @ ..] = bytes.first_chunk::<HEAD_BYTES>()?;
-        let index = slice(0, index_bytes(u32::from_be_bytes(*count)))?;
-        let chunks = parse_index(&index)?
-            .into_iter()
-            .map(|(offset, wanted)| wanted.verify(slice(offset, wanted.size)?));
-        let pack = Pack::new(id.deadline_ms, chunks.collect::<Option<_>>()?);
+        let (version, count) = IndexVersion::read_head(bytes)?;
+        let index = bytes.slice_ref(bytes.get(..version.index_bytes(count) as usize)?);
+        let extents = parse_index(&index)?;
+        let chunks = extents.iter().map(|extent| extent.verify(extent.slice(bytes, 0)?));
+        let pack = Pack::of_stored(id.deadline_ms, chunks.collect::<Option<_>>()?);
         (pack.id == id && pack.size() == bytes.len()).then_some(pack)
     }
 
@@ -96,27 +192,27 @@ impl Pack {
     }
 }
 
-pub(crate) fn index_bytes(chunks: u32) -> u64 {
-    HEAD_BYTES as u64 + u64::from(chunks) * ENTRY_BYTES as u64
-}
-
-/// The chunks of a pack, each with its offset. None: the index is malformed.
-pub fn parse_index(index: &Bytes) -> Option<Vec<(u64, ChunkRef)>> {
-    let ([VERSION, count @ ..], entries) = index.split_first_chunk::<HEAD_BYTES>()? else {
-        return None;
-    };
-    let (count, mut end) = (u32::from_be_bytes(*count), index.len() as u64);
-    if end != index_bytes(count) || count as usize > CHUNKS_PER_CALL_MAX {
+/// The chunks of a pack. None: the index is malformed.
+pub fn parse_index(index: &Bytes) -> Option<Vec<Extent>> {
+    let (version, count) = IndexVersion::read_head(index)?;
+    let mut offset = index.len() as u64;
+    if offset != version.index_bytes(count) || count as usize > CHUNKS_PER_CALL_MAX {
         return None;
     }
-    let chunks = entries.chunks(ENTRY_BYTES).map(|entry| {
-        let (digest, size) = entry.split_last_chunk()?;
-        let size = u64::from(u32::from_be_bytes(*size));
-        end += size;
-        let chunk = ChunkRef { digest: index.slice_ref(digest), size, level: 0 };
-        (1..=FILE_CHUNK_BYTES_MAX as u64).contains(&size).then_some((end - size, chunk))
-    });
-    chunks.collect()
+    let (mut entries, mut extents) = (index.slice(HEAD_BYTES..), Vec::new());
+    while !entries.is_empty() {
+        let digest = entries.split_to(size_of::<Digest>());
+        let size = u64::from(entries.get_u32());
+        let length = if version == IndexVersion::Plain { size } else { entries.get_u32().into() };
+        if size > FILE_CHUNK_BYTES_MAX as u64 || !(1..=size).contains(&length) {
+            return None;
+        }
+        extents.push(Extent { chunk: ChunkRef { digest, size, level: 0 }, offset, length });
+        offset += length;
+    }
+    // Readers derive the version from the row of the pack, which has this sum.
+    let saved_bytes = extents.iter().map(Extent::saved_bytes).sum();
+    (IndexVersion::saving(saved_bytes) == version).then_some(extents)
 }
 
 #[cfg(test)]
@@ -138,5 +234,50 @@ mod tests {
             damaged[at] ^= 1;
             assert_eq!((verify(damaged), verify(intact[..at].to_vec())), (None, None), "byte {at}");
         }
+    }
+
+    fn stored(level: FeatureLevel) -> (Vec<Chunk>, Pack) {
+        let contents = [Bytes::from("text ".repeat(100)), "short".into()];
+        let chunks = contents.map(|content| Chunk::new(content, false).unwrap()).to_vec();
+        let stored = chunks.iter().map(|chunk| StoredChunk::new(chunk.clone(), level));
+        let pack = Pack::of_stored(7, stored.collect());
+        (chunks, pack)
+    }
+
+    fn unpacked(pack: &Pack) -> Option<Vec<Chunk>> {
+        let (bytes, extents) = (pack.pieces.concat().into(), parse_index(&pack.pieces[0])?);
+        extents.iter().map(|extent| extent.unpack(extent.slice(&bytes, 0)?)).collect()
+    }
+
+    #[test]
+    fn only_from_its_feature_level_on_a_pack_is_compressed() {
+        let (chunks, plain) = stored(COMPRESSED_PACKS - 1);
+        assert_eq!(plain, Pack::new(7, chunks.clone()));
+        let (_, compressed) = stored(COMPRESSED_PACKS);
+        assert!(compressed.size() < plain.size() / 4);
+        assert_eq!(unpacked(&compressed), Some(chunks));
+    }
+
+    #[test]
+    fn no_damage_of_a_compressed_pack_gives_other_content() {
+        let (chunks, pack) = stored(COMPRESSED_PACKS);
+        let intact = pack.pieces.concat();
+        assert_eq!(Pack::verify(pack.id, &intact.clone().into()).as_ref(), Some(&pack));
+        for bit in 0..8 * intact.len() {
+            let mut damaged = intact.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            // A zstd frame has bits that mean nothing.
+            if let Some(accepted) = Pack::verify(pack.id, &damaged.into()) {
+                assert_eq!(unpacked(&accepted).as_ref(), Some(&chunks), "bit {bit}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_index_of_version_2_must_save_bytes() {
+        let index =
+            |length: u8| [&[2, 0, 0, 0, 1][..], &[7; 32], &[0, 0, 0, 9, 0, 0, 0, length]].concat();
+        let is_valid = |length| parse_index(&index(length).into()).is_some();
+        assert_eq!([0, 8, 9, 10].map(is_valid), [false, true, false, false]);
     }
 }

@@ -3,6 +3,7 @@
 //! The functions here are asynchronous, but need no runtime: all IO goes through traits, which clients,
 //! nodes and the simulation implement.
 
+pub mod compression;
 mod meter;
 mod partial;
 mod pieces;
@@ -31,7 +32,7 @@ use crate::v1::{ChunkList, S3Checksum};
 pub use crate::v1::{ChunkRef, File};
 pub use meter::{Meter, Progress};
 pub use partial::{PartialError, Partials, Piece};
-pub use pieces::{Assembly, damaged_content, digest_from, pieces};
+pub use pieces::{Assembly, chunk_pieces, damaged_content, digest_from, pieces};
 pub use reader::FileReader;
 pub use upload::Upload;
 pub use writer::{FileWriter, concatenate};

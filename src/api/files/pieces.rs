@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 
-use super::{PartialError, Partials, Piece};
+use super::compression::{compress, decompress, is_compressible};
+use super::{Chunk, PartialError, Partials, Piece};
 use crate::limits::PIECE_BYTES;
 use crate::types::{Code, Digest, Failure};
 use crate::v1;
@@ -66,6 +67,23 @@ pub fn pieces(
         size: size as u32,
         offset: offset as u32,
         data: content.slice(offset..size.min(offset + PIECE_BYTES)),
+        uncompressed_bytes: 0,
+    })
+}
+
+/// Like [`pieces`], but compressed if the receiver accepts that, and it pays. Each piece is compressed by itself,
+/// so a transfer can continue at any offset, and with any release.
+pub fn chunk_pieces(
+    chunk: Chunk,
+    offset: usize,
+    accepts_zstd: bool,
+) -> impl Iterator<Item = v1::Piece> + Send {
+    let may_pay = accepts_zstd && is_compressible(&chunk.bytes);
+    pieces(chunk.reference.digest, chunk.bytes, offset).map(move |piece| {
+        match may_pay.then(|| compress(&piece.data)).flatten() {
+            Some(data) => v1::Piece { uncompressed_bytes: piece.data.len() as u32, data, ..piece },
+            None => piece,
+        }
     })
 }
 
@@ -83,11 +101,17 @@ impl TryFrom<v1::Piece> for Piece {
     type Error = Failure;
 
     fn try_from(piece: v1::Piece) -> Result<Piece, Failure> {
+        let bytes = match piece.uncompressed_bytes as usize {
+            0 => Some(piece.data),
+            size @ ..=PIECE_BYTES => decompress(&piece.data, size),
+            _ => None,
+        };
+        let malformed = || Failure::new(Code::InvalidArgument, "a compressed piece is malformed");
         Ok(Piece {
             digest: digest_from(&piece.digest)?,
             size: piece.size as usize,
             offset: piece.offset as usize,
-            bytes: piece.data,
+            bytes: bytes.ok_or_else(malformed)?,
         })
     }
 }
@@ -142,6 +166,24 @@ mod tests {
         assert_eq!(stream(&mut store, &from(0)), Ok(Some(content())));
         slow.add(&mut store, &(), second, 0).unwrap();
         assert_eq!(slow.add(&mut store, &(), third, 0), Ok(Some(content())));
+    }
+
+    #[test]
+    fn compressed_pieces_continue_plain_ones() {
+        let compressed = chunk_pieces(Chunk::new(content(), false).unwrap(), PIECE_BYTES, true);
+        let compressed: Vec<v1::Piece> = compressed.collect();
+        assert!(compressed[0].data.len() < PIECE_BYTES / 10);
+        let rest = compressed.into_iter().map(|piece| piece.try_into().unwrap());
+        let all: Vec<Piece> = from(0).into_iter().take(1).chain(rest).collect();
+        assert_eq!(stream(&mut Partials::default(), &all), Ok(Some(content())));
+    }
+
+    #[test]
+    fn a_compressed_piece_cannot_grow_beyond_the_size_of_a_piece() {
+        let (size, digest) = (PIECE_BYTES + 1, digest_of(b""));
+        let (data, uncompressed_bytes) = (compress(&vec![0; size]).unwrap(), size as u32);
+        let bomb = v1::Piece { digest, data, uncompressed_bytes, ..v1::Piece::default() };
+        assert!(Piece::try_from(bomb).is_err());
     }
 
     #[test]

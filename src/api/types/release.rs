@@ -11,6 +11,9 @@ pub use crate::v1::FeatureLevels;
 /// The formats and the behaviour that all nodes of a cluster have agreed on. The first is 1.
 pub type FeatureLevel = u32;
 
+/// From this level on, the chunks in a pack may be compressed. Since 0.3.0.
+pub const COMPRESSED_PACKS: FeatureLevel = 2;
+
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Release {
@@ -24,7 +27,7 @@ impl Release {
     /// The release of this build.
     pub const THIS: Release = Release {
         version: env!("CARGO_PKG_VERSION"),
-        levels: FeatureLevels { lowest: 1, highest: 1 },
+        levels: FeatureLevels { lowest: 1, highest: COMPRESSED_PACKS },
     };
 
     /// Fails with [`Code::Incompatible`] unless it supports the level of `subject`, like "the backup".

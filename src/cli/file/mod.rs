@@ -196,7 +196,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 pub fn storage_text(storage: &FileStorage) -> String {
     let [nodes, stores, dead] =
         [storage.bytes, storage.store_bytes, storage.dead_bytes].map(text::size);
-    format!("{nodes} on each node, {stores} in object stores; {dead} of this is deleted content")
+    let saved = match storage.saved_bytes {
+        0 => String::new(),
+        bytes => format!("; compression saves {}", text::size(bytes)),
+    };
+    format!(
+        "{nodes} on each node, {stores} in object stores; {dead} of this is deleted content{saved}"
+    )
 }
 
 fn missing_packs(storage: &FileStorage) -> Vec<String> {

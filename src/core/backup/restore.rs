@@ -245,9 +245,10 @@ impl ChunkSource for RestoredChunks {
         let (id, _, run) = files::locate(&*self.view, wanted)?;
         let pack = self.pack(id).await?;
         let mut chunks = Vec::new();
-        for (offset, wanted) in run.iter() {
-            let bytes = pack.get(*offset as usize..(offset + wanted.size) as usize);
-            let chunk = bytes.and_then(|bytes| wanted.verify(Bytes::copy_from_slice(bytes)));
+        for extent in run {
+            // The copy lets the cache free the pack.
+            let stored = extent.slice(&pack, 0).map(|bytes| Bytes::copy_from_slice(&bytes));
+            let chunk = stored.and_then(|stored| extent.unpack(stored));
             chunks.push(chunk.ok_or_else(|| lacks_pack(id))?);
         }
         Ok(chunks)

@@ -20,7 +20,7 @@ mod upkeep;
 
 pub use ratoon_api::files::*;
 
-pub use crate::pack::{Pack, PackId, parse_index};
+pub use crate::pack::{Pack, PackId, StoredChunk};
 pub use local::LocalChunks;
 pub use replica::{Packs, User};
 pub use upkeep::Upkeep;

@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::host::Place;
 use crate::limits::CHUNKS_READ_BYTES_MAX;
 use crate::objects::PutMode;
-use crate::pack::{Pack, PackId, index_bytes, parse_index};
+use crate::pack::{Extent, Pack, PackId, StoredChunk, parse_index};
 use crate::proto::internal::v1::PackRow;
 use crate::types::{Code, Digest, Failure, NodeId};
 
@@ -32,9 +32,8 @@ const FETCH_READS: usize = 2;
 const FETCH_ATTEMPTS: usize = 3;
 const FETCH_PAUSE_MS: u64 = 1_000;
 
-/// Chunks that are adjacent in a pack, so that one read gets them all. Each has its offset in the
-/// pack.
-type Run = [(u64, ChunkRef)];
+/// Chunks that are adjacent in a pack, so that one read gets them all.
+type Run = [Extent];
 
 impl Packs {
     /// Reads chunks that a client names by their digests. Fails unless the client may see them.
@@ -64,7 +63,7 @@ impl Packs {
         }
         let (id, row, run) = files::locate(&*view, wanted)?;
         if row.store.is_empty() {
-            return self.read_run(id, &row, &run).await;
+            return self.read_run(id, &row, &run, Extent::unpack).await;
         }
         // The pack is in an object store, so its chunks are cached on this node.
         let cache = self.host.objects(&Place::Cache)?;
@@ -73,7 +72,7 @@ impl Packs {
         {
             return Ok(vec![chunk]);
         }
-        let chunks = self.read_run(id, &row, &run).await?;
+        let chunks = self.read_run(id, &row, &run, Extent::unpack).await?;
         for Chunk { reference, bytes, .. } in &chunks {
             // A failure can be ignored: without the cached copy, the next read is only slower.
             let _cached = cache
@@ -83,16 +82,21 @@ impl Packs {
         Ok(chunks)
     }
 
-    /// Takes each chunk from the first place that has it intact.
-    async fn read_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
-        let start = run[0].0;
-        let end = start + run.iter().map(|(_, chunk)| chunk.size).sum::<u64>();
+    /// Takes each chunk from the first place whose bytes `verify` accepts.
+    async fn read_run<Verified: Clone>(
+        &self,
+        id: PackId,
+        row: &PackRow,
+        run: &Run,
+        verify: fn(&Extent, Bytes) -> Option<Verified>,
+    ) -> Result<Vec<Verified>, Failure> {
+        let start = run[0].offset;
+        let end = start + run.iter().map(|extent| extent.length).sum::<u64>();
         let mut chunks = vec![None; run.len()];
         self.read_range(id, row, start..end, |bytes| {
-            let unread = run.iter().zip(&mut chunks).filter(|(_, chunk)| chunk.is_none());
-            for ((offset, wanted), chunk) in unread {
-                let at = (offset - start) as usize;
-                *chunk = wanted.verify(bytes.slice(at..at + wanted.size as usize));
+            for (extent, chunk) in run.iter().zip(&mut chunks).filter(|(_, chunk)| chunk.is_none())
+            {
+                *chunk = extent.slice(&bytes, start).and_then(|stored| verify(extent, stored));
             }
             // This is None, and the next place is tried, as long as any chunk is missing.
             chunks.iter().cloned().collect()
@@ -166,15 +170,10 @@ impl Packs {
         Ok(nodes.into_iter().map(|node| Place::Node(NodeId(node))).collect())
     }
 
-    /// Reads the index of a pack: its chunks with their offsets. The id has the digest of the
-    /// index.
-    async fn fetch_index(
-        &self,
-        id: PackId,
-        row: &PackRow,
-    ) -> Result<Vec<(u64, ChunkRef)>, Failure> {
+    /// Reads the index of a pack. The id has its digest.
+    async fn fetch_index(&self, id: PackId, row: &PackRow) -> Result<Vec<Extent>, Failure> {
         let verify = |index: Bytes| parse_index(&index).filter(|_| Digest::of(&index) == id.digest);
-        self.read_range(id, row, 0..index_bytes(row.chunks), verify).await
+        self.read_range(id, row, 0..row.index_bytes(), verify).await
     }
 
     /// Like `fetch_chunks`, but omits the chunks that cannot be read.
@@ -183,11 +182,12 @@ impl Packs {
         id: PackId,
         row: &PackRow,
         is_wanted: impl Fn(&ChunkRef) -> bool,
-    ) -> Vec<Chunk> {
+    ) -> Vec<StoredChunk> {
         let mut chunks = Vec::new();
-        for entry in self.fetch_index(id, row).await.unwrap_or_default() {
-            if is_wanted(&entry.1) {
-                chunks.extend(self.read_run(id, row, &[entry]).await.unwrap_or_default());
+        for extent in self.fetch_index(id, row).await.unwrap_or_default() {
+            if is_wanted(&extent.chunk) {
+                let read = self.read_run(id, row, &[extent], Extent::verify).await;
+                chunks.extend(read.unwrap_or_default());
             }
         }
         chunks
@@ -199,26 +199,30 @@ impl Packs {
         id: PackId,
         row: &PackRow,
         is_wanted: impl Fn(&ChunkRef) -> bool,
-    ) -> Result<Vec<Chunk>, Failure> {
+    ) -> Result<Vec<StoredChunk>, Failure> {
         let mut index = self.fetch_index(id, row).await?;
-        index.retain(|(_, chunk)| is_wanted(chunk));
-        let runs =
-            index.chunk_by(|(offset, chunk), (next_offset, _)| offset + chunk.size == *next_offset);
+        index.retain(|extent| is_wanted(&extent.chunk));
+        let runs = index.chunk_by(|extent, next| extent.range().end == next.offset);
         let reads: Vec<_> = runs.map(|run| self.fetch_run(id, row, run)).collect();
         stream::iter(reads).buffered(FETCH_READS).try_concat().await
     }
 
     /// Like `read_run`, but tries again after a temporary failure.
-    async fn fetch_run(&self, id: PackId, row: &PackRow, run: &Run) -> Result<Vec<Chunk>, Failure> {
+    async fn fetch_run(
+        &self,
+        id: PackId,
+        row: &PackRow,
+        run: &Run,
+    ) -> Result<Vec<StoredChunk>, Failure> {
         for _ in 1..FETCH_ATTEMPTS {
-            match self.read_run(id, row, run).await {
+            match self.read_run(id, row, run, Extent::verify).await {
                 Err(failure) if failure.code != Code::Corrupt => {
                     self.host.sleep(FETCH_PAUSE_MS).await
                 }
                 result => return result,
             }
         }
-        self.read_run(id, row, run).await
+        self.read_run(id, row, run, Extent::verify).await
     }
 
     /// Reads this node's copy of a pack, if it should have one. False: it is damaged, and will be replaced.
@@ -232,12 +236,10 @@ impl Packs {
         let name = id.to_string();
         // None: some part is unreadable, missing or wrong.
         let verify_all = async {
-            let index = own.get(&name, Some(0..index_bytes(row.chunks))).await.ok().flatten()?;
+            let index = own.get(&name, Some(0..row.index_bytes())).await.ok().flatten()?;
             let entries = parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?;
-            for (offset, chunk) in entries {
-                let bytes =
-                    own.get(&name, Some(offset..offset + chunk.size)).await.ok().flatten()?;
-                chunk.verify(bytes)?;
+            for extent in entries {
+                extent.unpack(own.get(&name, Some(extent.range())).await.ok().flatten()?)?;
             }
             Some(())
         };
@@ -252,7 +254,7 @@ impl Packs {
 
     /// Reads and verifies a whole pack.
     pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
-        Ok(Pack::new(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
+        Ok(Pack::of_stored(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::host::{FileOptions, Host, Place};
 use crate::kv::View;
 use crate::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
 use crate::objects::PutMode;
-use crate::pack::{Pack, PackId};
+use crate::pack::{Pack, PackId, StoredChunk};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack};
 use crate::proto::v1::FileStorage;
 use crate::types::{Command, Failure, FileCommand, Name, NodeId, RegisteredClient, Request};
@@ -156,7 +156,7 @@ impl Packs {
         let view = self.host.state()?;
         let mut add = AddChunks::default();
         let mut new = Vec::new();
-        let store = user.store(&*view)?;
+        let (store, level) = (user.store(&*view)?, read::feature_level(&*view)?);
         for chunk in chunks {
             match reusable(&*view, &chunk.reference, &store)? {
                 Some(row) if user.can_see(&row) && !self.is_expiring(&row) => {}
@@ -164,7 +164,7 @@ impl Packs {
                 // the chunks in it.
                 _ if chunk.reference.is_list() => add.lists.push(chunk.bytes),
                 Some(_) => add.known.push(chunk.reference.digest),
-                None => new.push(chunk),
+                None => new.push(StoredChunk::new(chunk, level)),
             }
         }
         if !new.is_empty() {
@@ -192,13 +192,13 @@ impl Packs {
     pub(super) async fn write_pack(
         &self,
         store: String,
-        chunks: Vec<Chunk>,
+        chunks: Vec<StoredChunk>,
     ) -> Result<NewPack, Failure> {
         let mut allowed_ms = self.options().grace_ms.max(PACK_ADD_MS_MIN);
         loop {
             let began_ms = self.host.elapsed_ms();
             let deadline_ms = self.host.now().monotonic_ms + allowed_ms;
-            let pack = Pack::new(deadline_ms, chunks.clone());
+            let pack = Pack::of_stored(deadline_ms, chunks.clone());
             let holders = if store.is_empty() {
                 self.replicate(&pack).await?
             } else {

@@ -225,3 +225,23 @@ fn a_node_that_starts_finds_what_it_lacks_among_more_packs_than_one_step_reads()
     let took_ms = cluster.until(|| copies(&cluster)[2] == 1);
     assert!(took_ms < 5_000, "the inspection would need 50 s, and this took {took_ms} ms");
 }
+
+#[test]
+fn compressed_content_is_fetched_repaired_and_rewritten_in_its_stored_form() {
+    let content: Vec<u8> = noise(1, 8_000).into_iter().map(|byte| byte % 4).collect();
+    let cluster = Cluster::of(3);
+    cluster.cut_off(2, true);
+    cluster.write_file("a", &content);
+    let storage = || files::storage(&*cluster.view()).unwrap();
+    assert_eq!(storage().bytes + storage().saved_bytes, 8_000);
+    assert!(storage().bytes < 5_000, "{:?}", storage());
+    cluster.cut_off(2, false);
+    damage(&cluster.nodes[0].packs, 5);
+    assert_eq!(cluster.read_file("a").unwrap(), content);
+    let cluster = cluster.with_jobs();
+    let packs = |position: usize| cluster.nodes[position].packs.content().clone();
+    cluster.until(|| packs(0) == packs(1) && packs(2) == packs(1));
+    cluster.write_file("a", &content[..2_000]);
+    cluster.until(|| files::storage(&*cluster.view()).unwrap().bytes < 1_300);
+    assert_eq!(cluster.read_file("a").unwrap(), content[..2_000]);
+}

@@ -59,8 +59,16 @@ mod tests {
     #[test]
     fn the_level_never_falls() {
         let mut replica = Replica::new();
-        assert_eq!(replica.run(raise(0, &[1])), Ok(Reply::Done));
+        assert_eq!(replica.run(raise(Release::THIS.levels.lowest, &[1])), Ok(Reply::Done));
         assert_eq!(replica.state.feature_level(), Release::THIS.levels.highest);
+    }
+
+    #[test]
+    fn a_raised_level_survives_a_restart() {
+        let FeatureLevels { lowest, highest } = Release::THIS.levels;
+        let mut replica = Replica::at_level(lowest);
+        assert_eq!(replica.run(raise(highest, &[1])), Ok(Reply::Started));
+        assert_eq!(State::load(&replica.view()).unwrap().feature_level(), highest);
     }
 
     #[test]

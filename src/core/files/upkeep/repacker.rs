@@ -18,6 +18,8 @@ use crate::types::{CommitTime, Failure, FileCommand};
 const REPACK_MS_MAX: u64 = 10_000;
 /// A small pack fills at most an eighth of a rewritten one.
 const SMALL_SHARE: u64 = 8;
+/// Every node decompresses a pack to verify it. So chunks count as at least their content divided by this.
+const EXPANSION_MAX: u64 = 8;
 /// More candidates are ignored, until an inspection finds them again.
 const CANDIDATES_MAX: usize = 20_000;
 
@@ -43,7 +45,8 @@ struct Group {
 
 impl Content {
     fn with(self, row: &PackRow) -> Content {
-        Content { bytes: self.bytes + row.live_bytes, chunks: self.chunks + u64::from(row.chunks) }
+        let bytes = row.live_bytes.max((row.live_bytes + row.saved_bytes) / EXPANSION_MAX);
+        Content { bytes: self.bytes + bytes, chunks: self.chunks + u64::from(row.chunks) }
     }
 
     /// Whether it fills more than `1 / parts` of a rewritten pack, by bytes or by chunks.
@@ -245,6 +248,13 @@ mod tests {
         assert_eq!(group_sizes(&[small(4, ""), small(4, "s3://a")]), [0; 0]);
         assert_eq!(group_sizes(&[small(5, "")]), [5]);
         assert_eq!(group_sizes(&[small(19, "")]), [8, 8]);
+    }
+
+    #[test]
+    fn packs_that_are_small_only_by_compression_fill_a_pack_early() {
+        let (id, row) = pack(1, 1, "");
+        let compressed = (id, PackRow { saved_bytes: 799, ..row });
+        assert_eq!(group_sizes(&[vec![compressed; 16]]), [8, 8]);
     }
 
     #[test]

@@ -11,9 +11,9 @@
 //! A new pack comes either from an upload, or from the leader, which rewrites sparse packs and
 //! lists them in `replaces`.
 
-use crate::pack::{PackId, parse_index};
+use crate::pack::{Extent, PackId, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
-use crate::types::{Code, Digest, Failure, Name, Node, NodeId};
+use crate::types::{COMPRESSED_PACKS, Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_api::files::ChunkRef;
 
 use super::{is_majority, is_reusable, miscounted, pack, pack_of, storage, too_late};
@@ -37,7 +37,12 @@ impl Execution<'_> {
     /// pack.
     pub(super) fn add_pack(&mut self, new: &NewPack, add: &AddChunks) -> Result<(), RequestError> {
         let id = PackId { deadline_ms: new.deadline_ms, digest: Digest::of(&new.index) };
-        let index = parse_index(&new.index).ok_or_else(|| {
+        let saved_bytes = |index: &[Extent]| index.iter().map(Extent::saved_bytes).sum::<u64>();
+        // At an earlier level, the result must be that of a release that knows no compression.
+        let may_be_compressed = self.state.feature_level() >= COMPRESSED_PACKS;
+        let index =
+            parse_index(&new.index).filter(|index| may_be_compressed || saved_bytes(index) == 0);
+        let index = index.ok_or_else(|| {
             Failure::new(Code::InvalidArgument, "the index of a pack is malformed")
         })?;
         // After the deadline, nodes delete a pack that no row names.
@@ -49,7 +54,8 @@ impl Execution<'_> {
         }
         let mut row = pack(&self.transaction, id)?.unwrap_or_else(|| PackRow {
             chunks: index.len() as u32,
-            bytes: index.iter().map(|(_, chunk)| chunk.size).sum(),
+            bytes: index.iter().map(|extent| extent.length).sum(),
+            saved_bytes: saved_bytes(&index),
             holders: new.holders.clone(),
             store: new.store.clone(),
             ..PackRow::default()
@@ -57,9 +63,11 @@ impl Execution<'_> {
         let pack_id = id.to_bytes();
         let is_upload = add.replaces.is_empty();
         if is_upload {
-            self.charge_upload(&Name::parse("namespace", &add.namespace)?, row.bytes)?;
+            // A quota counts the sizes of files, however they are stored.
+            let content_bytes = row.bytes + row.saved_bytes;
+            self.charge_upload(&Name::parse("namespace", &add.namespace)?, content_bytes)?;
         }
-        for (offset, ChunkRef { digest, size, .. }) in index {
+        for Extent { chunk: ChunkRef { digest, size, .. }, offset, length } in index {
             let known = self.take_chunk(&digest)?;
             let joins_pack = match &known {
                 None if is_upload => true,
@@ -79,7 +87,8 @@ impl Execution<'_> {
             if joins_pack {
                 chunk.pack = pack_id.clone();
                 chunk.offset = offset;
-                row.live_bytes += size;
+                chunk.saved_bytes = size - length;
+                row.live_bytes += length;
             }
             if is_upload {
                 self.put_uploaded(&digest, chunk, &add.namespace);
@@ -108,7 +117,7 @@ impl Execution<'_> {
     /// Subtracts a chunk from the live bytes of the pack that it has belonged to.
     pub(super) fn leave_pack(&mut self, chunk: &ChunkRow) -> Result<(), StateError> {
         let (id, mut row) = pack_of(&self.transaction, chunk)?;
-        row.live_bytes = row.live_bytes.checked_sub(chunk.size).ok_or_else(miscounted)?;
+        row.live_bytes = row.live_bytes.checked_sub(chunk.stored_bytes()).ok_or_else(miscounted)?;
         self.put_pack(id, row)
     }
 

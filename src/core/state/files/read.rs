@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{miscounted, references};
 use crate::codec::stored::Encoded;
 use crate::kv::View;
-use crate::pack::PackId;
+use crate::pack::{Extent, IndexVersion, PackId};
 use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, S3Key, SweepChunks};
 use crate::proto::v1::FileStorage;
 use crate::state::error::{RequestError, StateError};
@@ -20,10 +20,15 @@ use crate::state::{read, rows};
 use crate::types::{ClusterId, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, Right};
 use ratoon_api::files::{Chunk, ChunkRef};
 
-/// A pack, and chunks that are adjacent in it, with their offsets.
-pub type Location = (PackId, PackRow, Vec<(u64, ChunkRef)>);
+/// A pack, and chunks that are adjacent in it.
+pub type Location = (PackId, PackRow, Vec<Extent>);
 
 impl ChunkRow {
+    /// Its bytes in its pack.
+    pub fn stored_bytes(&self) -> u64 {
+        self.size.saturating_sub(self.saved_bytes)
+    }
+
     /// Whether a client may read a namespace that has uploaded this chunk. None is a node, which
     /// sees all. Knowing a digest must reveal neither the content, nor that another client has
     /// stored it.
@@ -34,6 +39,10 @@ impl ChunkRow {
 }
 
 impl PackRow {
+    pub fn index_bytes(&self) -> u64 {
+        IndexVersion::saving(self.saved_bytes).index_bytes(self.chunks)
+    }
+
     /// Adds this pack to the totals if `sign` is 1, and removes it if `sign` is -1.
     pub(in crate::state) fn count_in(&self, totals: &mut FileStorage, sign: i64) {
         let add =
@@ -45,6 +54,7 @@ impl PackRow {
         };
         add(packs, 1);
         add(bytes, self.bytes);
+        add(&mut totals.saved_bytes, self.saved_bytes);
         if self.is_damaged {
             add(&mut totals.damaged_packs, 1);
         }
@@ -182,11 +192,10 @@ pub fn locate(view: &dyn View, wanted: &[ChunkRef]) -> Result<Location, RequestE
     let mut run = Vec::new();
     let mut offset = first.offset;
     for next in wanted {
-        if !chunk(view, next)?.is_some_and(|row| row.pack == first.pack && row.offset == offset) {
-            break;
-        }
-        run.push((offset, next.clone()));
-        offset += next.size;
+        let is_adjacent = |row: &ChunkRow| row.pack == first.pack && row.offset == offset;
+        let Some(row) = chunk(view, next)?.filter(is_adjacent) else { break };
+        run.push(Extent { chunk: next.clone(), offset, length: row.stored_bytes() });
+        offset += row.stored_bytes();
     }
     let (id, row) = pack_of(view, &first)?;
     Ok((id, row, run))
@@ -272,7 +281,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
         if chunk.is_list() {
             count(list(view, &chunk)?.children(), 1);
         } else {
-            *live.entry(row.pack).or_default() += row.size;
+            *live.entry(row.pack.clone()).or_default() += row.stored_bytes();
         }
         count(vec![chunk], -row.references.cast_signed());
     }

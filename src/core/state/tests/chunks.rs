@@ -4,8 +4,10 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::{Chunk, File};
 
-use crate::pack::{Pack, PackId};
-use crate::proto::internal::v1::{AddChunks, HoldPacks, NewPack, PackRow, SweepChunks};
+use crate::pack::{Pack, PackId, StoredChunk};
+use crate::proto::internal::v1::{
+    AddChunks, HoldPacks, NewPack, PackRow, RaiseFeatureLevel, SweepChunks,
+};
 use crate::proto::v1::ChunkList;
 use crate::state::files;
 use crate::state::testing::*;
@@ -173,4 +175,20 @@ fn the_last_holder_of_a_pack_stays_until_the_damage_is_certain() {
         let row = pack_row(&replica, id).unwrap();
         assert_eq!((row.holders, row.is_damaged), (holders, is_damaged));
     }
+}
+
+#[test]
+fn a_compressed_pack_is_malformed_until_the_level_is_raised() {
+    let mut replica = Replica::at_level(COMPRESSED_PACKS - 1);
+    let text = Chunk::new("text ".repeat(200).into(), false).unwrap();
+    let pack = Pack::of_stored(u64::MAX, vec![StoredChunk::new(text, COMPRESSED_PACKS)]);
+    let new = NewPack { index: pack.pieces[0].clone(), ..new_pack(u64::MAX, &[]).1 };
+    assert_refused(add_pack(&mut replica, new.clone()), Code::InvalidArgument);
+    let raise = RaiseFeatureLevel { level: COMPRESSED_PACKS, confirmed: vec![1] };
+    assert_eq!(replica.run(Command::from(raise)), Ok(Reply::Started));
+    add_pack(&mut replica, new).unwrap();
+    let (storage, stored) = (files::storage(&replica.view()).unwrap(), pack.pieces[1].len() as u64);
+    assert_eq!((storage.bytes, storage.saved_bytes), (stored, 1_000 - stored));
+    assert_eq!(sweep_after(&mut replica, UPLOAD_MS), 1);
+    assert_eq!(files::storage(&replica.view()).unwrap().saved_bytes, 0);
 }

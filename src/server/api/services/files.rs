@@ -8,7 +8,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::files::{
-    Chunk, ChunkSink, FILE_TYPE, FileReader, chunks_of, first_chunks, pieces,
+    Chunk, ChunkSink, FILE_TYPE, FileReader, chunk_pieces, chunks_of, first_chunks,
 };
 use ratoon_core::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
@@ -285,7 +285,7 @@ impl Files for FilesService {
         let missing = chunks.local().missing(&request.chunks).await.map_err(refuse)?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&chunks.user.namespace));
         let offsets = request.chunks.iter().map(|chunk| partials.offset(&chunk.digest)).collect();
-        Ok(Response::new(FindChunksResponse { missing, offsets }))
+        Ok(Response::new(FindChunksResponse { missing, offsets, accepts_zstd: true }))
     }
 
     async fn put_chunks(
@@ -322,9 +322,9 @@ impl Files for FilesService {
                 Ok(stream::iter(chunks).map(Ok::<_, Failure>))
             })
         });
-        let mut offset = request.offset as usize;
-        let cut = move |Chunk { reference, bytes, .. }| {
-            stream::iter(pieces(reference.digest, bytes, std::mem::take(&mut offset)).map(Ok))
+        let (mut offset, accepts_zstd) = (request.offset as usize, request.accepts_zstd);
+        let cut = move |chunk| {
+            stream::iter(chunk_pieces(chunk, std::mem::take(&mut offset), accepts_zstd).map(Ok))
         };
         self.download(&client, bytes, reads.buffered(2).try_flatten().map_ok(cut).try_flatten())
     }
@@ -384,6 +384,10 @@ impl Backups for FilesService {
     ) -> Result<Response<SetBackupResponse>, Status> {
         // A URL with a password must not reach the log.
         validate_store_url(&request.get_ref().url).map_err(refuse)?;
+        // Apply would execute the rest of the request, and that cannot change at its feature level.
+        if BackupAction::try_from(request.get_ref().action).is_err() {
+            return Err(refuse(Failure::new(Code::InvalidArgument, "the action is unknown")));
+        }
         let (client, command) = (client_of(&request)?, BackupCommand::Set(request.into_inner()));
         respond(
             self.execute(&client, Command::from(command))

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ratoon_client::status::failure_in_status;
 use ratoon_core::files::{Assembly, Partials, Piece, digest_from};
 use ratoon_core::limits::{
-    API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX,
+    API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
 };
 use ratoon_core::proto::v1::{self, PushState, Receipt};
 use ratoon_core::types::{Code, Digest, Failure, Name, Scope};
@@ -61,8 +61,11 @@ pub(super) struct Incoming {
     /// The number and the whole size of the contents that the call has begun.
     contents: usize,
     content_bytes: usize,
-    /// For the beginnings that earlier calls have brought. The request counts only its own bytes.
+    /// The request counts only its own bytes. This is for the beginnings that earlier calls have brought, and for
+    /// what decompression adds.
     memory: Vec<Units>,
+    /// The bytes that decompression has added, and that `memory` does not hold yet.
+    expanded_bytes: usize,
     received_bytes: Arc<AtomicU64>,
 }
 
@@ -131,6 +134,7 @@ impl Incoming {
             contents: 0,
             content_bytes: 0,
             memory: Vec::new(),
+            expanded_bytes: 0,
             received_bytes: Arc::default(),
         }
     }
@@ -140,7 +144,10 @@ impl Incoming {
         &mut self,
         piece: Option<v1::Piece>,
     ) -> Result<Option<(Digest, Bytes)>, Failure> {
-        let piece = Piece::try_from(piece.unwrap_or_default())?;
+        let message = piece.unwrap_or_default();
+        let wire_bytes = message.data.len();
+        let piece = Piece::try_from(message)?;
+        self.count_expansion(piece.bytes.len().saturating_sub(wire_bytes))?;
         let (digest, bytes) = (piece.digest, piece.bytes.len() as u64);
         let piece = Piece { digest: self.partials.key(digest), ..piece };
         if !self.assembly.is_continued_by(&piece) {
@@ -182,6 +189,14 @@ impl Incoming {
             Ok(Receipt { received_bytes: received_bytes.load(Ordering::Relaxed), ..receipt? })
         };
         receipts.map(counted).boxed()
+    }
+
+    fn count_expansion(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.expanded_bytes += bytes;
+        if self.expanded_bytes >= PIECE_BYTES {
+            self.memory.push(self.client.budget.hold(std::mem::take(&mut self.expanded_bytes))?);
+        }
+        Ok(())
     }
 
     fn admit(&mut self, first: &Piece) -> Result<(), Failure> {

@@ -22,6 +22,8 @@ use crate::types::Index;
 const READ_BYTES_MAX: u64 = 64 * MIB as u64;
 /// What a row or a reference costs at least.
 const ITEM_BYTES: u64 = 40;
+/// The row of a chunk is read only if packs are compressed. A measurement then covers about 100 GB.
+const CHUNK_ROW_BYTES: u64 = 120;
 
 pub(super) struct Content<'a> {
     view: &'a dyn View,
@@ -45,11 +47,13 @@ struct Found {
     on_node: u64,
     in_store: u64,
     seen_before: u64,
+    /// By compression. `on_node` and `in_store` are without them.
+    saved: u64,
 }
 
 impl Found {
     fn total(&self) -> u64 {
-        (self.on_node + self.in_store).saturating_add(self.seen_before)
+        (self.on_node + self.in_store + self.saved).saturating_add(self.seen_before)
     }
 }
 
@@ -150,13 +154,24 @@ impl<'a> Content<'a> {
                 found.seen_before = found.seen_before.saturating_add(chunk.size);
             } else if chunk.is_list() {
                 waiting.extend(files::list(self.view, &chunk).map_err(unreadable)?.children());
-            } else if self.is_in_store(&chunk)? {
-                found.in_store += chunk.size;
             } else {
-                found.on_node += chunk.size;
+                let stored_bytes = self.stored_bytes(&chunk)?;
+                found.saved += chunk.size - stored_bytes;
+                match self.is_in_store(&chunk)? {
+                    true => found.in_store += stored_bytes,
+                    false => found.on_node += stored_bytes,
+                }
             }
         }
         Ok(found)
+    }
+
+    fn stored_bytes(&mut self, chunk: &ChunkRef) -> Result<u64, StateError> {
+        if self.storage.saved_bytes == 0 {
+            return Ok(chunk.size);
+        }
+        self.spend(CHUNK_ROW_BYTES);
+        Ok(files::chunk(self.view, chunk)?.map_or(chunk.size, |row| row.stored_bytes()))
     }
 
     fn is_in_store(&mut self, chunk: &ChunkRef) -> Result<bool, StateError> {

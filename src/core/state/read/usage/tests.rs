@@ -2,7 +2,7 @@ use bytes::Bytes;
 use ratoon_api::files::{Chunk, File};
 
 use super::*;
-use crate::pack::Pack;
+use crate::pack::{Pack, StoredChunk};
 use crate::proto::internal::v1::{AddChunks, NewPack};
 use crate::state::testing::*;
 
@@ -22,12 +22,22 @@ fn of(replica: &Replica, name: &str) -> (UsedBytes, Vec<String>) {
 
 /// Each letter is a chunk of 1,000 bytes.
 fn put_file(replica: &mut Replica, collection: &str, letters: &str) -> Result<Reply, Failure> {
+    put_file_as(replica, collection, letters, StoredChunk::from)
+}
+
+fn put_file_as(
+    replica: &mut Replica,
+    collection: &str,
+    letters: &str,
+    store: fn(Chunk) -> StoredChunk,
+) -> Result<Reply, Failure> {
     let chunks: Vec<Chunk> = letters
         .bytes()
         .map(|letter| Chunk::new(Bytes::from(vec![letter; 1_000]), false).unwrap())
         .collect();
     let deadline_ms = replica.clock_ms + replica.state.applied();
-    let index = Pack::new(deadline_ms, chunks.clone()).pieces[0].clone();
+    let stored = chunks.iter().cloned().map(store).collect();
+    let index = Pack::of_stored(deadline_ms, stored).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
     replica.run(FileCommand::Add(AddChunks {
         namespace: "default".into(),
@@ -110,4 +120,14 @@ fn an_upload_beyond_the_quota_is_refused_before_its_record() {
     assert_refused(put_file(&mut replica, "c", "cd"), Code::QuotaExceeded);
     assert_eq!(files::storage(&replica.view()).unwrap().bytes, 2_000);
     put_file(&mut replica, "c", "e").unwrap();
+}
+
+#[test]
+fn compressed_files_count_with_their_stored_bytes() {
+    let mut replica = Replica::with_collection();
+    put_file_as(&mut replica, "c", "ab", |chunk| StoredChunk::new(chunk, COMPRESSED_PACKS))
+        .unwrap();
+    let stored_bytes = files::storage(&replica.view()).unwrap().bytes;
+    assert!(stored_bytes < 100);
+    assert_eq!(of(&replica, "c").0.file_bytes, stored_bytes);
 }
