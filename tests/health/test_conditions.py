@@ -159,6 +159,14 @@ def test_a_slot_exceeds_its_size(lab):
     ends(cluster, "slot_lost")
 
 
+@proves("upgrade_unfinalized")
+def test_a_cluster_runs_below_the_level_of_its_release(lab):
+    cluster = lab.cluster(settings={"bootstrap.feature_level": 1})
+    begins(cluster, "upgrade_unfinalized")
+    cluster.ok("upgrade finalize")
+    ends(cluster, "upgrade_unfinalized")
+
+
 # Clocks and certificates
 
 

@@ -161,6 +161,9 @@ conditions! {
     /// A namespace uses 95 % of its quota or more.
     QuotaReached = "quota_reached", Warning, after 0 s,
         "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace quota`";
+    /// A node supports a higher feature level than the cluster has.
+    UpgradeUnfinalized = "upgrade_unfinalized", Notice, after 0 s,
+        "the old release can still return, and new formats are not used; `ratoon upgrade status` shows the next step";
     /// A background job keeps failing.
     JobFailing = "job_failing", Warning, after 30 s,
         "it is repeated by itself; `ratoon status --jobs` shows all jobs";

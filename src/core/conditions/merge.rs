@@ -22,6 +22,8 @@ pub fn of_cluster(status: &StatusResponse) -> Vec<HealthCondition> {
         (
             Reverse(condition.severity),
             ConditionCode::parse(&condition.code),
+            // A newer node may report codes that this release does not know.
+            condition.code.clone(),
             condition.subject.clone(),
         )
     };

@@ -26,6 +26,7 @@ pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     node.clock();
     node.certificates(now.unix_ms);
     node.integrity();
+    node.upgrade();
     node.jobs();
     node.found
 }
@@ -67,6 +68,18 @@ impl Node<'_> {
                 "only {heard} of {all} voters are reachable: one more loss stops the cluster"
             );
             self.found.push(Finding::new(Code::MajorityAtRisk, "", message));
+        }
+    }
+
+    fn upgrade(&mut self) {
+        let level = self.status.feature_level;
+        let supported = self.status.supported_levels.unwrap_or_default().highest;
+        if (1..supported).contains(&level) {
+            let message = format!(
+                "an upgrade is not finalized: the cluster has feature level {level}, and a node \
+                 supports level {supported}"
+            );
+            self.found.push(Finding::new(Code::UpgradeUnfinalized, "", message));
         }
     }
 
