@@ -19,8 +19,8 @@ pub(super) struct Compaction {
     pub backed_up: Index,
     pub log_bytes: u64,
     pub state_bytes: u64,
-    /// A compaction is running; `log_bytes` does not reflect it yet.
-    pub is_running: bool,
+    /// The compactions that `log_bytes` does not reflect yet. On a slow disk, several wait.
+    running: usize,
     /// Last index and bytes of each group of entries that are applied or being applied, but not
     /// flushed; oldest first.
     unflushed: VecDeque<(Index, u64)>,
@@ -44,7 +44,7 @@ impl Compaction {
             backed_up: Index::MAX,
             log_bytes,
             state_bytes,
-            is_running: false,
+            running: 0,
             unflushed: VecDeque::new(),
             is_flushing: false,
             requests: Vec::new(),
@@ -95,12 +95,16 @@ impl Compaction {
     pub fn note_installed(&mut self, index: Index) {
         self.flushed = index;
         self.unflushed.clear();
-        self.note_compacted(0);
+        (self.log_bytes, self.running) = (0, 0);
     }
 
     pub fn note_compacted(&mut self, log_bytes: u64) {
         self.log_bytes = log_bytes;
-        self.is_running = false;
+        self.running = self.running.saturating_sub(1);
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running > 0
     }
 
     /// A client requests compaction as far as possible, whatever the budgets.
@@ -132,7 +136,7 @@ impl Compaction {
             let start = LogStart { index, term };
             writes.persist_commit(cx, index);
             cx.raw.mut_store().compact(start);
-            self.is_running = true;
+            self.running += 1;
             cx.outputs.push_back(Output::CompactLog { start });
         }
         let start = cx.log_start();
@@ -177,6 +181,15 @@ mod tests {
         assert_eq!(compaction.flushable_bytes(9), 70);
         compaction.note_flushed(9, 0);
         assert_eq!((compaction.flushed, compaction.flushable_bytes(9)), (9, 0));
+    }
+
+    #[test]
+    fn the_size_of_the_log_is_outdated_until_the_last_compaction_has_ended() {
+        let mut compaction = Compaction { running: 2, ..Compaction::new(0, 900, 0) };
+        compaction.note_compacted(600);
+        assert!(compaction.is_running());
+        compaction.note_compacted(100);
+        assert!(!compaction.is_running());
     }
 
     #[test]

@@ -238,7 +238,7 @@ impl SnapshotProgress {
         // Only the oldest pin prevents compaction. The next one is checked after the log was
         // compacted and measured again.
         let oldest = self.pins.iter().map(|pin| pin.index).min();
-        let blocking = oldest.filter(|index| *index <= cx.log_start() && !compaction.is_running);
+        let blocking = oldest.filter(|index| *index <= cx.log_start() && !compaction.is_running());
         for pin in self.pins.clone() {
             let node = pin.receiver;
             let is_pulling = self.receivers.get(&node).is_some_and(|receiver| receiver.is_pulling);
