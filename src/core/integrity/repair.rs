@@ -13,7 +13,7 @@
 //! the vote.
 //!
 //! If nodes of different releases disagree, the majority need not be right: it may only share a bug. The repair
-//! then waits until all nodes run one release, or until an operator trusts one node.
+//! then waits until an operator trusts one node, or restarts this one after all run one release.
 //!
 //! The start, the failures and the end of a repair are committed as *events*, which operators can
 //! list.
@@ -35,7 +35,7 @@ use crate::proto::internal::v1::{OpenedView, RowRange};
 use crate::proto::v1;
 use crate::state::State;
 use crate::types::REPAIR_COMPLETED;
-use crate::types::{Code, Command, Failure, ScrubCommand};
+use crate::types::{Code, Command, Failure, NodeId, ScrubCommand};
 
 const POLL_MS: u64 = 250;
 const REPLACED: &str = "a snapshot has replaced the state";
@@ -57,6 +57,10 @@ struct Running {
     published: Vec<Code>,
     /// The earliest time of the next attempt, by `Clock::elapsed_ms`.
     next_attempt_ms: u64,
+    /// The last attempt failed because this node had compacted its log meanwhile.
+    has_outrun_log: bool,
+    /// A node that ran another release during the dispute, with its version.
+    other_release: Option<(NodeId, String)>,
 }
 
 impl Repair {
@@ -95,24 +99,6 @@ impl Job for Repair {
     }
 }
 
-/// Rows that this node cannot read may come from any release, as long as the nodes agree.
-fn require_one_release_in_dispute(copies: &Copies<'_>) -> Result<(), Failure> {
-    let live = copies.host.live();
-    let cause = live.health().lock().damage.as_ref().map(|damage| damage.cause());
-    let is_disputed = cause == Some(Cause::Outvoted) || copies.quorum.is_forked;
-    let tally = copies.tally();
-    let Some((node, version)) = tally.other_releases.first_key_value().filter(|_| is_disputed)
-    else {
-        return Ok(());
-    };
-    let message = format!(
-        "the nodes differ, and node {node} runs {version} while this one runs {}; the repair \
-         waits until all run one release",
-        live.release().version
-    );
-    Err(Failure::new(Code::Diverged, message))
-}
-
 impl Running {
     async fn start(host: Arc<dyn Host>, reason: String) -> Running {
         let running = Running {
@@ -121,9 +107,29 @@ impl Running {
             obstacle: None,
             published: Vec::new(),
             next_attempt_ms: 0,
+            has_outrun_log: false,
+            other_release: None,
         };
         running.publish("started", reason).await;
         running
+    }
+
+    /// Rows that this node cannot read may come from any release, as long as the nodes agree.
+    fn require_one_release_in_dispute(&mut self, copies: &Copies<'_>) -> Result<(), Failure> {
+        let live = self.host.live();
+        let cause = live.health().lock().damage.as_ref().map(|damage| damage.cause());
+        let is_disputed = cause == Some(Cause::Outvoted) || copies.quorum.is_forked;
+        // It is not forgotten: nodes that are taken back keep the rows that a faulty release has written.
+        if is_disputed && self.other_release.is_none() {
+            self.other_release = copies.tally().other_releases.clone().pop_first();
+        }
+        let Some((node, version)) = &self.other_release else { return Ok(()) };
+        let message = format!(
+            "the nodes differ, and node {node} ran {version} while this one runs {}; the repair \
+             waits until all run one release and this node is restarted",
+            live.release().version
+        );
+        Err(Failure::new(Code::Diverged, message))
     }
 
     /// Cleans up after the attempt that began at `began_ms`, and reports its failure.
@@ -182,6 +188,11 @@ impl Running {
             health.update(|findings| findings.repair_failure = "there is no other node".to_owned());
             self.obstacle = self.first_unreadable().await?;
         }
+        if std::mem::take(&mut self.has_outrun_log) {
+            // After a failure the node serves clients, and compacts its log. Under steady writes, every attempt
+            // would fail like the last. This quarantines the node again, which keeps the log.
+            health.update(|findings| findings.repair_failure.clear());
+        }
         let mut copies = match trusted {
             Some(node) => Copies::open_trusted(host, node).await?,
             None => {
@@ -191,11 +202,12 @@ impl Running {
         };
         copies.add_stale().await;
         if trusted.is_none() {
-            require_one_release_in_dispute(&copies)?;
+            self.require_one_release_in_dispute(&copies)?;
         }
         copies.patience_ms = LONG_PATIENCE_MS;
         // The log is checked before and after the copying. If it fails now, copying would be in
         // vain.
+        self.has_outrun_log = host.disk().log().start().index > copies.opened.index;
         self.await_log(&copies.opened).await?;
         let rebuilt = self.rebuild(&copies).await;
         self.wire_bytes += copies.tally().wire_bytes;

@@ -89,7 +89,7 @@ fn a_node_that_another_release_has_outvoted_waits_for_the_operator() {
     cluster.damage(2, 31, Flip::Value(0));
     assert_eq!(cluster.scrub().damaged_nodes, [3]);
     cluster.machine.pass(120_000);
-    assert!(repair_failure(&cluster.nodes[2]).ends_with("until all run one release"));
+    assert!(repair_failure(&cluster.nodes[2]).contains("until all run one release"));
     assert!(cluster.nodes[2].rebuilt.lock().is_none());
     assert_eq!(cluster.conditions()[2], Condition::Quarantined);
     let trust = CallKind::Trust(Trust { node: 1, client: "admin".into() });
