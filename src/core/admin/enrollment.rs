@@ -16,6 +16,9 @@ use crate::types::{
 
 /// A machine that has asked for a token uses it at once.
 const READMISSION_MS: u64 = 60_000;
+/// A node counts as lost after this many failed calls.
+const PROBES: usize = 2;
+const PROBE_PAUSE_MS: u64 = 1_000;
 
 pub struct NewToken {
     pub secret_hash: [u8; 32],
@@ -64,18 +67,21 @@ pub async fn readmit(
     api_address: &str,
     secret_hash: [u8; 32],
 ) -> Result<TokenFacts, Failure> {
-    let nodes = read::nodes(&*host.view(Consistency::Linearizable).await?.view)?;
+    let view = host.view(Consistency::Linearizable).await?.view;
+    let (nodes, voters) = (read::nodes(&*view)?, read::conf_state(&*view)?.voters);
+    drop(view);
     let mut learner = false;
     for old in nodes.iter().filter(|node| node.addresses.api == api_address) {
         remove_lost(host, old).await?;
-        learner = old.learner;
+        // It may have joined as a learner, and have been promoted by hand.
+        learner = old.learner && !voters.contains(&old.id.0);
     }
     let token = NewToken { secret_hash, ttl_ms: READMISSION_MS, learner, host: String::new() };
     commit_token(host, None, token).await
 }
 
 async fn remove_lost(host: &Arc<dyn Host>, old: &Node) -> Result<(), Failure> {
-    if ask_release(host, old.id).await.is_ok() {
+    if is_running(host, old.id).await {
         let message = format!("node {} still runs, and advertises {}", old.id, old.addresses.api);
         return Err(Failure::new(Code::MembershipRefused, message)
             .hint("give each machine its own advertise.api"));
@@ -86,6 +92,17 @@ async fn remove_lost(host: &Arc<dyn Host>, old: &Node) -> Result<(), Failure> {
     slog::warn!(host.logger(), "removed a node whose machine has returned without data";
         "removed" => old.id.0, "address" => &old.addresses.api);
     Ok(())
+}
+
+/// One failed call proves nothing: the node may be busy, or its connection may have just broken.
+async fn is_running(host: &Arc<dyn Host>, node: NodeId) -> bool {
+    for _ in 0..PROBES {
+        match ask_release(host, node).await {
+            Ok(_) | Err(Failure { code: Code::Overloaded, .. }) => return true,
+            Err(_) => host.sleep(PROBE_PAUSE_MS).await,
+        }
+    }
+    false
 }
 
 async fn commit_token(

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use crate::host::Host;
-use crate::proto::internal::v1::{RaiseFeatureLevel, ScrubCall, scrub_call};
+use crate::proto::internal::v1::{RaiseFeatureLevel, ScrubAnswer, ScrubCall, scrub_call};
 use crate::proto::v1::FinalizeUpgradeResponse;
 use crate::state::read;
 use crate::types::{
@@ -20,6 +20,7 @@ use crate::types::{
 pub(super) struct Running {
     version: String,
     levels: FeatureLevels,
+    is_damaged: bool,
 }
 
 type Answers = BTreeMap<NodeId, Result<Running, Failure>>;
@@ -39,7 +40,7 @@ pub async fn finalize_upgrade(
     let level = running.map(|node| node.levels.highest).fold(previous_level, FeatureLevel::max);
     require_support(&answers, level)?;
     if level > previous_level {
-        require_agreement(host)?;
+        require_agreement(host, &answers)?;
         let confirmed = answers.keys().map(|node| node.0).collect();
         let command = RaiseFeatureLevel { level, confirmed }.into();
         host.commit(Request { session: None, client: Some(client.principal()), command }).await?;
@@ -49,19 +50,19 @@ pub async fn finalize_upgrade(
 
 pub(super) async fn ask_release(host: &Arc<dyn Host>, node: NodeId) -> Result<Running, Failure> {
     if node == host.id() {
-        let own = host.live().release();
-        return Ok(Running { version: own.version.to_owned(), levels: own.levels });
+        let (own, is_damaged) = (host.live().release(), host.live().health().mark().is_none());
+        return Ok(Running { version: own.version.to_owned(), levels: own.levels, is_damaged });
     }
     let call = ScrubCall { kind: Some(scrub_call::Kind::Release(true)), ..ScrubCall::default() };
-    let answer = host.call(node, call).await?;
-    Ok(Running { version: answer.version, levels: answer.levels.unwrap_or_default() })
+    let ScrubAnswer { version, levels, is_damaged, .. } = host.call(node, call).await?;
+    Ok(Running { version, levels: levels.unwrap_or_default(), is_damaged })
 }
 
 /// Names every node that keeps the cluster from this level.
 fn require_support(answers: &Answers, level: FeatureLevel) -> Result<(), Failure> {
     let obstacles = answers.iter().filter_map(|(node, answer)| match answer {
         Ok(running) if running.levels.contains(level) => None,
-        Ok(Running { version, levels }) => {
+        Ok(Running { version, levels, .. }) => {
             Some(format!("node {node} runs {version}, which supports only {levels}"))
         }
         Err(_) => Some(format!("node {node} does not answer")),
@@ -77,8 +78,10 @@ fn require_support(answers: &Answers, level: FeatureLevel) -> Result<(), Failure
 }
 
 /// The new release may be the reason why replicas differ, and then the old one must be able to return.
-fn require_agreement(host: &Arc<dyn Host>) -> Result<(), Failure> {
-    let Some(doubt) = host.live().doubt() else { return Ok(()) };
+fn require_agreement(host: &Arc<dyn Host>, answers: &Answers) -> Result<(), Failure> {
+    let damaged = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(|it| it.is_damaged));
+    let damage = damaged.map(|(node, _)| format!("node {node} is damaged"));
+    let Some(doubt) = host.live().doubt().or(damage) else { return Ok(()) };
     let message = format!("the data of the nodes may differ: {doubt}");
     Err(Failure::new(Code::ConditionFailed, message).hint("`ratoon status` shows what to do first"))
 }
@@ -105,6 +108,18 @@ mod tests {
         let unchanged = FinalizeUpgradeResponse { previous_level: LEVEL, level: LEVEL };
         assert_eq!(finalize(&cluster), Ok(unchanged));
         assert_eq!(read::applied(&*cluster.view()), applied);
+    }
+
+    #[test]
+    fn the_damage_of_another_node_keeps_the_way_back_open() {
+        let answers = |is_damaged| {
+            let running = Running { version: String::new(), levels: NEXT.levels, is_damaged };
+            Answers::from([(NodeId(2), Ok(running))])
+        };
+        let host = Cluster::of(1).host();
+        assert_eq!(require_agreement(&host, &answers(false)), Ok(()));
+        let refusal = require_agreement(&host, &answers(true)).unwrap_err();
+        assert!(refusal.message.ends_with("node 2 is damaged"), "{refusal}");
     }
 
     #[test]

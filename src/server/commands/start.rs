@@ -17,6 +17,8 @@ use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::StartArguments;
 use ratoon_core::types::Retry;
 
+/// Each attempt to join takes a token, and a cluster has only a limited number.
+const JOIN_PAUSE: std::time::Duration = std::time::Duration::from_secs(2);
 const EXIT_TERMINATED: u8 = EXIT_SIGNAL + libc::SIGTERM as u8;
 
 pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), CliError> {
@@ -78,7 +80,10 @@ async fn take_place(context: &Context, config: &Config, logger: &Logger) -> Resu
             Place::Joiner(token) => match service::join(config, &token).await {
                 Ok(node) => info!(logger, "enrolled"; "node" => node.0),
                 Err(failure) if failure.retry == Retry::Never => return Err(failure.into()),
-                Err(failure) => warn!(logger, "the join is repeated"; "error" => &failure.message),
+                Err(failure) => {
+                    warn!(logger, "the join is repeated"; "error" => &failure.message);
+                    tokio::time::sleep(JOIN_PAUSE).await;
+                }
             },
         }
     }

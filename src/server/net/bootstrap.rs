@@ -4,7 +4,7 @@
 //!
 //! | proof | says | is bound to |
 //! |---|---|---|
-//! | of emptiness | "I have no data, and wait" | a random challenge, and the address of the sender |
+//! | of emptiness | "I have no data, and wait" | a random challenge, the address of the sender, and whether it would found the cluster |
 //! | of a request | "give me a join token" | the CA of the called node, so that an impostor cannot pass it on |
 //! | of a token | "this cluster has the secret, too" | the request |
 //!
@@ -32,6 +32,21 @@ const EXCHANGE_TIME_MAX: Duration = Duration::from_secs(2);
 const EXCHANGES_MAX: usize = 64;
 
 pub struct BootstrapSecret([u8; 32]);
+
+/// A machine without data.
+#[derive(Clone, Copy)]
+pub struct Machine<'a> {
+    /// That of its API.
+    pub address: &'a str,
+    /// If two machines take themselves for the founder, neither accepts the proof of the other.
+    pub is_founder: bool,
+}
+
+impl<'a> Machine<'a> {
+    pub fn among(peers: &[&str], address: &'a str) -> Machine<'a> {
+        Machine { address, is_founder: peers.first() == Some(&address) }
+    }
+}
 
 /// Compared in constant time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,18 +97,19 @@ impl BootstrapSecret {
         self.prove([b"token", request.0.as_bytes(), token.as_bytes()])
     }
 
-    fn prove_emptiness(&self, challenge: &[u8], address: &str) -> Proof {
-        self.prove([b"empty", challenge, address.as_bytes()])
+    fn prove_emptiness(&self, challenge: &[u8], machine: Machine<'_>) -> Proof {
+        let claim = if machine.is_founder { "empty founder" } else { "empty" };
+        self.prove([claim.as_bytes(), challenge, machine.address.as_bytes()])
     }
 
-    /// Tells every caller that the machine at `address` has no data, until the future is dropped.
-    pub async fn announce_emptiness(&self, listener: TcpListener, address: &str) -> Infallible {
+    /// Tells every caller that the machine has no data, until the future is dropped.
+    pub async fn announce_emptiness(&self, listener: TcpListener, own: Machine<'_>) -> Infallible {
         let mut exchanges = FuturesUnordered::new();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if exchanges.len() < EXCHANGES_MAX => match accepted {
                     Ok((stream, _)) => {
-                        exchanges.push(timeout(EXCHANGE_TIME_MAX, self.answer(stream, address)));
+                        exchanges.push(timeout(EXCHANGE_TIME_MAX, self.answer(stream, own)));
                     }
                     // For example, the process has too many open files.
                     Err(_) => tokio::time::sleep(EXCHANGE_TIME_MAX).await,
@@ -104,26 +120,26 @@ impl BootstrapSecret {
         }
     }
 
-    async fn answer(&self, mut stream: TcpStream, address: &str) -> io::Result<()> {
+    async fn answer(&self, mut stream: TcpStream, own: Machine<'_>) -> io::Result<()> {
         let (mut greeting, mut challenge) = ([0; GREETING.len()], [0; 32]);
         stream.read_exact(&mut greeting).await?;
         if greeting != *GREETING {
             return Ok(());
         }
         stream.read_exact(&mut challenge).await?;
-        stream.write_all(&self.prove_emptiness(&challenge, address).to_bytes()).await
+        stream.write_all(&self.prove_emptiness(&challenge, own).to_bytes()).await
     }
 
-    /// Whether the machine that advertises `address` proves, with this secret, that it has no data.
-    pub async fn is_empty(&self, address: &str) -> io::Result<bool> {
+    /// Whether the machine proves, with this secret, that it has no data.
+    pub async fn is_empty(&self, peer: Machine<'_>) -> io::Result<bool> {
         let (challenge, mut proof): ([u8; 32], _) = (rand::random(), [0; 32]);
         let exchange = async {
-            let mut stream = TcpStream::connect(address).await?;
+            let mut stream = TcpStream::connect(peer.address).await?;
             stream.write_all(&[&GREETING[..], &challenge].concat()).await?;
             stream.read_exact(&mut proof).await
         };
         timeout(EXCHANGE_TIME_MAX, exchange).await??;
-        Ok(self.prove_emptiness(&challenge, address).matches(&proof))
+        Ok(self.prove_emptiness(&challenge, peer).matches(&proof))
     }
 }
 
@@ -159,16 +175,18 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_machine_of_an_address_proves_that_it_is_empty() {
-        let is_empty = async |own: BootstrapSecret, advertised: Option<&str>| {
+        let is_empty = async |own: BootstrapSecret, advertised: Option<&str>, is_founder: bool| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let (address, caller) = (listener.local_addr().unwrap().to_string(), secret("a"));
+            let claimed = Machine { address: advertised.unwrap_or(&address), is_founder };
             tokio::select! {
-                never = own.announce_emptiness(listener, advertised.unwrap_or(&address)) => match never {},
-                answer = caller.is_empty(&address) => answer.unwrap(),
+                never = own.announce_emptiness(listener, claimed) => match never {},
+                answer = caller.is_empty(Machine::among(&["caller:7402"], &address)) => answer.unwrap(),
             }
         };
-        assert!(is_empty(secret("a"), None).await);
-        assert!(!is_empty(secret("b"), None).await);
-        assert!(!is_empty(secret("a"), Some("another:7402")).await);
+        assert!(is_empty(secret("a"), None, false).await);
+        assert!(!is_empty(secret("b"), None, false).await);
+        assert!(!is_empty(secret("a"), Some("another:7402"), false).await);
+        assert!(!is_empty(secret("a"), None, true).await, "both would found a cluster");
     }
 }

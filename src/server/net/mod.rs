@@ -30,7 +30,7 @@ mod tls;
 
 pub use api_tls::{ApiCertificate, ClientCertificate, api_tls};
 pub use authority::CertificateAuthority;
-pub use bootstrap::{BootstrapSecret, Proof};
+pub use bootstrap::{BootstrapSecret, Machine, Proof};
 pub use certificate::{PrivateKey, PublicKey, Subject, certificate_pem, parse_certificate};
 pub use certificate_files::{CertificateFiles, ServedCertificate};
 pub use channel::Channel;

@@ -70,7 +70,7 @@ impl Handle {
 
     pub(super) async fn answer_scrub(self, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
         let host = self.host();
-        if matches!(call.kind, Some(CallKind::Chain(_))) {
+        if matches!(call.kind, Some(CallKind::Chain(_) | CallKind::Release(_))) {
             return integrity::answer(&host, call).await;
         }
         self.host().spawn(Priority::Low, async move { integrity::answer(&host, call).await }).await

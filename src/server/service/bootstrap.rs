@@ -18,7 +18,7 @@ use super::JOIN_TIMEOUT;
 use super::failure::{of_api, of_storage};
 use crate::api::ApiError;
 use crate::config::Config;
-use crate::net::{BootstrapSecret, PresentedCluster, certificate_pem, probe_cluster};
+use crate::net::{BootstrapSecret, Machine, PresentedCluster, certificate_pem, probe_cluster};
 use crate::storage::DataDir;
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::proto::v1::RequestTokenRequest;
@@ -52,7 +52,7 @@ pub async fn find_place(config: &Config, logger: &Logger) -> Result<Place, Failu
     let listener = listener.map_err(|cause| of_api(ApiError::Listen { address, cause }))?;
     let peers: Vec<&str> = config.bootstrap.peers().collect();
     tokio::select! {
-        never = secret.announce_emptiness(listener, own) => match never {},
+        never = secret.announce_emptiness(listener, Machine::among(&peers, own)) => match never {},
         place = ask_until_placed(&secret, own, &peers, logger) => Ok(place),
     }
 }
@@ -91,7 +91,9 @@ async fn ask_until_placed(
 /// Err: why the machine has no place yet.
 async fn ask_all(secret: &BootstrapSecret, own: &str, peers: &[&str]) -> Result<Place, String> {
     let others = peers.iter().filter(|peer| **peer != own);
-    let answers = join_all(others.map(async |peer| (*peer, ask(secret, peer).await))).await;
+    let answers =
+        join_all(others.map(async |peer| (*peer, ask(secret, Machine::among(peers, peer)).await)))
+            .await;
     let mut obstacles = Vec::new();
     for (peer, answer) in answers {
         match answer {
@@ -110,14 +112,14 @@ async fn ask_all(secret: &BootstrapSecret, own: &str, peers: &[&str]) -> Result<
     }
 }
 
-async fn ask(secret: &BootstrapSecret, peer: &str) -> Peer {
-    if let Ok(cluster) = probe_cluster(peer).await {
+async fn ask(secret: &BootstrapSecret, peer: Machine<'_>) -> Peer {
+    if let Ok(cluster) = probe_cluster(peer.address).await {
         return Peer::Node(cluster);
     }
     match secret.is_empty(peer).await {
         Ok(true) => Peer::Empty,
         Ok(false) => {
-            Peer::Silent("it has another secret, or advertises another address".to_owned())
+            Peer::Silent("it has another secret, advertised address or first peer".to_owned())
         }
         Err(error) => Peer::Silent(error.to_string()),
     }
@@ -162,7 +164,9 @@ mod tests {
             listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
         let peers: Vec<&str> = addresses.iter().map(String::as_str).collect();
         let running = listeners.into_iter().enumerate().filter(|(at, _)| Some(*at) != silent);
-        let running = running.map(|(at, listener)| secret.announce_emptiness(listener, peers[at]));
+        let running = running.map(|(at, listener)| {
+            secret.announce_emptiness(listener, Machine::among(&peers, peers[at]))
+        });
         tokio::select! {
             _never = join_all(running) => unreachable!(),
             place = ask_all(&secret, peers[own], &peers) => place,

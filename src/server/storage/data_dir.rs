@@ -128,9 +128,7 @@ impl DataDir {
             Err(errno) => return Err(StorageError::io_at("locking", &lock_path)(errno.into())),
         }
         let directory = DataDir { path: path.to_owned(), _lock: Some(lock) };
-        if let Some(level) = directory.feature_level()? {
-            Release::THIS.require(path.display(), level).map_err(StorageError::Unsupported)?;
-        }
+        directory.require_supported()?;
         super::recovery::swap(path)?;
         for (subdirectory, mode) in [
             (directory.state(), 0o755),
@@ -143,6 +141,12 @@ impl DataDir {
         durable_file::sync_parent(path)?;
         fault::fail(Point::DataDirectoryMade).map_err(StorageError::io_at("laying out", path))?;
         Ok(directory)
+    }
+
+    /// Fails if this release lacks the feature level of the directory.
+    pub fn require_supported(&self) -> Result<(), StorageError> {
+        let Some(level) = self.feature_level()? else { return Ok(()) };
+        Release::THIS.require(self.path.display(), level).map_err(StorageError::Unsupported)
     }
 
     /// The data directory at `path`, for reading only: a node may run in it.
