@@ -5,6 +5,7 @@ mod addresses;
 mod attacks;
 mod backups;
 mod bad_input;
+mod bootstrap;
 mod channels;
 mod clients;
 mod cluster;

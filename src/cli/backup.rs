@@ -79,7 +79,8 @@ pub struct Destination {
     /// The file of `ratoon backup key`; needed only for a new destination.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// From now on, restore points expire at this age; the newest never does [at first: 30d].
+    /// Restore points expire at this age; the newest never does. Except with `prune`, the destination keeps
+    /// this setting [at first: 30d].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
     keep: Option<Duration>,
     /// From now on, send at most this many bytes per second, for example 20MB; 0: no limit.

@@ -1,7 +1,7 @@
 //! `client create|list|set|disable|enable|renew|drop`: the programs and people that may use the
 //! cluster, and their rights.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -11,7 +11,7 @@ use super::failure::CliError;
 use super::{access_token, parse, text};
 use crate::client_key::{ClientKey, subject_of};
 use ratoon_api::types::Subject;
-use ratoon_api::types::{Failure, Grants, Name, Retry};
+use ratoon_api::types::{Code, Failure, Grants, Name, Retry};
 use ratoon_client::{Client, Profile, v1};
 
 const GRANTS: &str = "\
@@ -31,7 +31,8 @@ delete it here.
 Examples:
   ratoon client create shop --grant prod=write --grant stock=read
   ratoon client create alice --grant admin
-  ratoon client create backup --grant prod=read --output backup.toml";
+  ratoon client create backup --grant prod=read --output backup.toml
+  kubectl exec ratoon-0 -- ratoon client create bob --grant admin --output - >bob.toml";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -100,7 +101,7 @@ pub enum Verb {
 
 #[derive(Debug, Args)]
 pub struct Output {
-    /// The profile to write [default: the profile NAME in the configuration directory].
+    /// The profile to write; `-` prints it [default: the profile NAME in the configuration directory].
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
@@ -112,8 +113,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let grants = Grants::parse(&grants)?;
             let new = NewProfile::stage(context, &client, &name, output, false).await?;
             let created = client.create_client(&name, &grants, &new.request).await;
-            let path = new.finish(created)?;
+            let (is_printed, path) = (new.is_printed, new.finish(created)?);
             note_missing_namespaces(context, &client, &grants).await;
+            if is_printed {
+                return print_profile(context, &path);
+            }
             let document =
                 json!({"client": name.as_str(), "grants": grants.to_texts(), "profile_path": path});
             let text =
@@ -146,7 +150,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let certificate_request = new.request.clone().into();
             let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
             let updated = client.update_client(request).await;
-            let path = new.finish(updated.map(|it| it.certificates.unwrap_or_default()))?;
+            let certificates = updated.map(|it| it.certificates.unwrap_or_default());
+            let (is_printed, path) = (new.is_printed, new.finish(certificates)?);
+            if is_printed {
+                return print_profile(context, &path);
+            }
             let document = json!({"client": name.as_str(), "profile_path": path});
             context
                 .output
@@ -196,6 +204,20 @@ async fn note_missing_namespaces(context: &Context, client: &Client, grants: &Gr
     }
 }
 
+/// The file has the only copy of a key, so it stays unless it was printed.
+fn print_profile(context: &Context, path: &str) -> Result<(), CliError> {
+    let is_printed = std::fs::read(path).is_ok_and(|text| context.output.bytes(&text).is_ok());
+    if !is_printed {
+        let message = "the client has its key, but its profile could not be printed";
+        return Err(Failure::new(Code::LocalFault, message)
+            .hint(format!("it is in {path}"))
+            .into());
+    }
+    // A leftover file is private, and commands ignore it.
+    let _removed = std::fs::remove_file(path);
+    Ok(())
+}
+
 /// The profile of a client whose key is not registered yet. The key is on disk before the cluster
 /// registers it, so no failure can lose it.
 struct NewProfile {
@@ -204,6 +226,8 @@ struct NewProfile {
     request: Vec<u8>,
     staged: PathBuf,
     path: PathBuf,
+    /// `path` is only temporary.
+    is_printed: bool,
 }
 
 impl NewProfile {
@@ -221,7 +245,10 @@ impl NewProfile {
             CliError::usage("the profile has no certificate of a client", "use another --profile")
         })?;
         let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
+        let is_printed = output.as_deref() == Some(Path::new("-"));
         let path = match output.or(profile.file.take().filter(|_| own == subject)) {
+            Some(_) if is_printed => Profile::path_in(&directory, name.as_str())?
+                .with_extension(format!("unprinted-{:08x}", rand::random::<u32>())),
             Some(path) => path,
             None => Profile::path_in(&directory, name.as_str())?,
         };
@@ -243,7 +270,7 @@ impl NewProfile {
         profile.certificate_pem = key.certificate_pem;
         let staged = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
         profile.save_as(&staged)?;
-        Ok(NewProfile { profile, request: key.request, staged, path })
+        Ok(NewProfile { profile, request: key.request, staged, path, is_printed })
     }
 
     /// Takes the answer of the cluster. Returns the path of the profile.

@@ -64,7 +64,7 @@ impl Cluster {
         (disk.expect("a tmpfs is mounted"), cluster)
     }
 
-    fn empty(settings: &[&str]) -> Cluster {
+    pub fn empty(settings: &[&str]) -> Cluster {
         let directory = tempfile::tempdir().expect("a temporary directory is created");
         Cluster {
             launcher: Launcher::new(link_program(directory.path()), directory.path()),
