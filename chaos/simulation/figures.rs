@@ -56,6 +56,8 @@ figures! {
     /// The next ones are counted only for files and backups.
     Usual files "files",
     Usual repacks "repacks",
+    /// Checks of the state that found a compressed pack.
+    Usual compressed_packs "with compressed packs",
     /// Packs that have passed a whole pipeline, and those that stopped on the way.
     Usual pipelines "pipelines",
     Usual broken_pipelines "broken pipelines",
@@ -207,6 +209,12 @@ figures! {
     Rare streams_broken "broken streams",
     /// Messages dropped by a full link.
     Rare congestion_drops "dropped by full links",
+    /// Nodes that have returned to the previous release.
+    Rare downgrades "downgrades",
+    /// Feature levels raised; requests for that, and machines of the previous release, that were refused.
+    Rare upgrades_finalized "upgrades finalized",
+    Rare finalizations_refused "finalizations refused",
+    Rare old_joiners_refused "old joiners refused",
     /// Clusters that reached seven members.
     Rare clusters_of_seven "clusters of seven",
 }

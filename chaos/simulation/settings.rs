@@ -56,6 +56,8 @@ pub struct Settings {
     pub faults: FaultSettings,
     /// A machine that restarts has a new address, permille.
     pub moves: u64,
+    /// Mean time between two steps of a rolling upgrade; 0: all nodes always run this release.
+    pub upgrade_ms: u64,
 }
 
 /// Behaviour of links in the phase of faults.
@@ -276,18 +278,26 @@ impl Settings {
             faults: FaultSettings::draw(r),
             // Drawn from a copy of the generator, so that runs of existing seeds do not change.
             moves: *r.clone().fork().pick(&[0, 0, 0, 200, 1000]),
+            upgrade_ms: 0,
         };
         // Drawn from a copy of the generator, so that runs of existing seeds do not change.
-        let mut rare = r.clone();
-        if rare.chance(100) {
-            settings.separate_nodes();
-        }
-        if rare.chance(40) {
-            // A single node, which has no other clock to compare its own with.
-            (settings.members_wanted, settings.members_max) = (1, 1);
-        }
-        settings.load.multiplexes = rare.chance(250);
+        settings.draw_variations(&mut r.clone());
         settings
+    }
+
+    /// What only some runs have.
+    fn draw_variations(&mut self, random: &mut Random) {
+        if random.chance(100) {
+            self.separate_nodes();
+        }
+        if random.chance(40) {
+            // A single node, which has no other clock to compare its own with.
+            (self.members_wanted, self.members_max) = (1, 1);
+        }
+        self.load.multiplexes = random.chance(250);
+        if random.chance(400) {
+            self.upgrade_ms = random.magnitude(200, 3_000);
+        }
     }
 
     /// Puts the nodes so far apart that a follower's read takes longer than the pause between its

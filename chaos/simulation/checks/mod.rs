@@ -306,13 +306,13 @@ impl Checks {
     }
 
     /// Checks the whole run. Returns the number of histories that were too complex to decide.
-    pub fn judge(&mut self, cluster: ratoon_core::types::ClusterId) -> Result<u64> {
+    pub fn judge(&mut self, founded: &ratoon_core::state::Genesis) -> Result<u64> {
         if !self.has_model() {
             return Ok(0);
         }
         let (entries, indexes) = (self.committed.entries(), self.snapshots.indexes());
         self.model.follow(entries)?;
-        let replay = replay::Replay::run(cluster, entries, &self.digests, &indexes, &self.model)?;
+        let replay = replay::Replay::run(founded, entries, &self.digests, &indexes, &self.model)?;
         self.snapshots.check_against(&replay)?;
         self.history.check_against(&replay)?;
         linearizable::check(&self.history)

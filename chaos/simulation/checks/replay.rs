@@ -6,12 +6,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::kv::Batch;
-use ratoon_core::state::{ContentDigest, State, content_digest, genesis};
+use ratoon_core::state::{ContentDigest, Genesis, State, content_digest, genesis};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::types::{
-    Action, ClusterId, Command, Committed, Failure, Index, Payload, Reply, Request,
-    SessionSequence, WriteBatch,
+    Action, Command, Committed, Failure, Index, Payload, Reply, Request, SessionSequence,
+    WriteBatch,
 };
 
 use super::DIGEST_EVERY;
@@ -33,14 +33,14 @@ pub struct Replay {
 impl Replay {
     /// Applies all entries, and compares the digests with those that replicas computed.
     pub fn run(
-        cluster: ClusterId,
+        founded: &Genesis,
         entries: &[Committed],
         digests: &Digests,
         indexes: &BTreeSet<Index>,
         model: &Model,
     ) -> Result<Self> {
         let db = MemoryState::new();
-        db.write(&genesis(&cluster::genesis(cluster)))?;
+        db.write(&genesis(founded))?;
         let mut state = State::load(&*db.view())?;
         let mut replay = Replay::default();
         let mut done_in_sessions = BTreeSet::new();

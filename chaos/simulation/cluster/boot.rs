@@ -22,7 +22,7 @@ use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_core::transfer::{RateLimit, Sender, receiver, sender};
-use ratoon_core::types::{Addresses, Committed, Node, NodeId, NodeKey, Register, Release};
+use ratoon_core::types::{Addresses, Committed, Node, NodeId, NodeKey, Register};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -45,28 +45,24 @@ pub fn addresses(node: NodeId, moves: u64) -> Addresses {
     Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 }
 }
 
-/// The initial state.
-pub fn genesis(cluster: ratoon_core::types::ClusterId) -> Genesis {
-    Genesis {
-        cluster,
-        node: Node {
-            id: FOUNDER,
-            addresses: addresses(FOUNDER, 0),
-            learner: false,
-            lacks_packs: false,
-        },
-        keyring: keys::first_keyring(),
-        created_unix_ms: EPOCH_MS,
-        client: ratoon_core::types::RegisteredClient::first([0; 32]),
-        feature_level: Release::THIS.levels.highest,
-    }
-}
-
 impl Cluster {
+    /// The initial state, unless the cluster has taken over from another.
+    pub(super) fn genesis(&self) -> Genesis {
+        let addresses = addresses(FOUNDER, 0);
+        Genesis {
+            cluster: self.id,
+            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false },
+            keyring: keys::first_keyring(),
+            created_unix_ms: EPOCH_MS,
+            client: ratoon_core::types::RegisteredClient::first([0; 32]),
+            feature_level: self.releases.first_level(),
+        }
+    }
+
     /// Creates the first node: state at index 1, and a log that starts after it.
     pub(super) fn found_anew(&mut self) {
         let state = MemoryState::new();
-        state.write(&state::genesis(&genesis(self.id))).expect("memory does not fail");
+        state.write(&state::genesis(&self.genesis())).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
     }
@@ -74,7 +70,7 @@ impl Cluster {
     /// The first state of a cluster that was founded anew, and all that it has committed.
     pub fn committed_log(&self) -> (Genesis, Vec<Committed>) {
         let entries = (2..).map_while(|index| self.checks.entry(index).cloned());
-        (genesis(self.id), entries.collect())
+        (self.genesis(), entries.collect())
     }
 
     /// Starts the only node, the operator and the faults.
@@ -92,6 +88,7 @@ impl Cluster {
         self.add_machine(node, Disk { chain: vec![(node, keys::key(0))], ..disk });
         self.push(1_000, Event::Operator);
         self.plan_faults();
+        self.plan_upgrade();
     }
 
     /// Adds an enrolled node with an empty disk that boots soon.
@@ -100,6 +97,7 @@ impl Cluster {
         let seeds = self.members().into_iter().collect();
         let policy = self.settings.pin_policy();
         let disk = Disk::empty(LogStart::default(), HardState::default(), seeds, policy);
+        self.releases.add_joiner(own.0);
         self.add_machine(own.0, Disk { seed_keys, chain, ..disk });
     }
 
@@ -175,10 +173,15 @@ impl Cluster {
         let redone = data.directory().redo_install_at_boot(data.log());
         let disk = &self.machine(node).disk;
         // Only damage excuses a state that cannot be loaded.
-        let opened =
-            open_state(&data, Release::THIS, &disk.seed_keys, !disk.taint.differs, |generation| {
+        let opened = open_state(
+            &data,
+            self.releases.of(node),
+            &disk.seed_keys,
+            !disk.taint.differs,
+            |generation| {
                 Ok(data.directory().state(generation).expect("the current generation exists"))
-            });
+            },
+        );
         if self.machine(node).disk.data.fuse().is_blown() {
             // The next start repeats everything that this one did.
             self.figures.halts += 1;

@@ -38,6 +38,10 @@ pub enum Response {
         sponsor: NodeId,
         register: Arc<Register>,
     },
+    /// The feature level of the cluster after `upgrade finalize`.
+    Finalized {
+        level: u32,
+    },
     /// The node could not be reached: the request was not executed.
     NeverSent,
     /// The connection broke: the outcome is unknown.

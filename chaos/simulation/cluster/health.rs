@@ -72,6 +72,8 @@ impl Cluster {
                 .as_deref()
                 .and_then(|view| read::clock_unconfirmed_ms(view).ok())
                 .unwrap_or(0),
+            feature_level: view.as_deref().and_then(|it| read::feature_level(it).ok()).unwrap_or(0),
+            supported_levels: Some(process.live.release.levels),
             integrity: Some(process.live.health.status()),
             transfers: pull.iter().map(transfer).collect(),
             jobs: self.host(node).map(|host| host.jobs().board.status(now)).unwrap_or_default(),

@@ -22,6 +22,7 @@ mod operations;
 mod operator;
 mod recovery;
 mod reference;
+mod releases;
 mod rot;
 mod runtime;
 mod snapshots;
@@ -48,7 +49,6 @@ use crate::settings::Settings;
 use crate::trace::{Listener, Trace};
 use crate::world::{Environment, Site};
 
-pub use boot::genesis;
 use bulk_link::{BulkLink, LinkEvent};
 pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};
@@ -59,6 +59,7 @@ use network::{Channel, Network, Packet};
 use operations::Operation;
 use operator::Operator;
 pub use reference::{Entry, Reference};
+use releases::Releases;
 pub use rot::Damage;
 
 /// Start time of every run, in milliseconds since the epoch.
@@ -113,6 +114,8 @@ enum Event {
     Fault(Fault),
     /// A stored row is damaged.
     Rot,
+    /// The next step of a rolling upgrade.
+    Upgrade,
 }
 
 pub struct Cluster {
@@ -144,6 +147,7 @@ pub struct Cluster {
     clients: Vec<Client>,
     streams: stream::Streams,
     operator: Operator,
+    releases: Releases,
     /// Random commands without an answer: time of the request, and the request.
     experiments: BTreeMap<u64, (u64, Bytes)>,
     next_name: u64,
@@ -183,6 +187,7 @@ impl Cluster {
             network: Network::new(settings.network.clone()),
             streams: stream::Streams::default(),
             operator: Operator::default(),
+            releases: Releases::new(settings.upgrade_ms, random.clone().fork()),
             experiments: BTreeMap::new(),
             figures: Figures::default(),
             calm: false,
@@ -273,6 +278,7 @@ impl Cluster {
                 Ok(())
             }
             Event::Rot => self.rot(),
+            Event::Upgrade => self.step_upgrade(),
             Event::Operator => self.operate(),
             Event::Experiment => self.experiment(),
             Event::Fault(fault) => self.fault(fault),

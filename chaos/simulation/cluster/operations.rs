@@ -8,7 +8,8 @@ use futures::FutureExt;
 use ratoon_core::admin::{self, Credentials, Enrollment, Issued, NewToken, Validity};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::types::{
-    Addresses, Failure, Grants, Keyring, MembershipChange, Name, NodeId, RegisteredClient,
+    Addresses, Failure, FeatureLevels, Grants, Keyring, MembershipChange, Name, NodeId,
+    RegisteredClient,
 };
 
 use super::boot::FOUNDER;
@@ -33,6 +34,7 @@ pub enum Operation {
     Enroll {
         number: u64,
         addresses: Addresses,
+        levels: FeatureLevels,
         old: Option<Arc<Keyring>>,
     },
     Rotate {
@@ -46,6 +48,7 @@ pub enum Operation {
     /// The node had authenticated the guest as an administrator before the operator dropped it.
     ChangeByDroppedGuest(MembershipChange),
     Transfer(NodeId),
+    FinalizeUpgrade,
 }
 
 /// The random commands never change this client or the guest.
@@ -123,14 +126,14 @@ async fn serve(
             let token = NewToken { secret_hash, ttl_ms, learner, host: String::new() };
             admin::create_token(host, &client, token).await?;
         }
-        Operation::Enroll { number, addresses, old } => {
+        Operation::Enroll { number, addresses, levels, old } => {
             let (secret_hash, key_hash) = (keys::key(number), keys::key(number));
             let enrollment = Enrollment {
                 secret_hash,
                 key_hash,
                 addresses,
                 is_from_other_machine: true,
-                levels: ratoon_core::types::Release::THIS.levels,
+                levels,
             };
             let enrolled = admin::enroll(host, enrollment, |newest| {
                 Ok(keys::join_keys(host.id(), old.as_deref().unwrap_or(newest), number))
@@ -164,6 +167,11 @@ async fn serve(
         Operation::Transfer(to) => {
             authorize(host, &operator_name()).await?;
             admin::transfer_leader(host, to).await?;
+        }
+        Operation::FinalizeUpgrade => {
+            let client = authorize(host, &operator_name()).await?;
+            let level = admin::finalize_upgrade(host, &client).await?.level;
+            return Ok(Response::Finalized { level });
         }
     }
     Ok(Response::Done)

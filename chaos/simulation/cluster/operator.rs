@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use ratoon_core::raft::Answer;
 use ratoon_core::types::{
-    Code, Command, Failure, Grants, Keyring, MembershipChange, NodeId, Reply, Retry,
+    Code, Command, Failure, Grants, Keyring, MembershipChange, NodeId, Release, Reply, Retry,
     SessionSequence, SettingsChange,
 };
 
@@ -42,6 +42,12 @@ impl Operator {
         let next = [Step::OpenSession, Step::Register].into();
         Operator { began: true, next, next_node: first.0 - 1, ..Operator::default() }
     }
+
+    pub fn plan_finalize(&mut self) {
+        if self.began && self.next.is_empty() {
+            self.next.push_back(Step::FinalizeUpgrade);
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -65,6 +71,7 @@ enum Step {
     Promote(NodeId),
     Transfer(NodeId),
     Guest(GuestStep),
+    FinalizeUpgrade,
 }
 
 /// The steps of a guest's life, in order.
@@ -160,6 +167,7 @@ impl Cluster {
             self.operator.next.push_back(Step::Rotate { old: old.clone() });
         }
         if enrol {
+            self.releases.choose_joiner();
             self.operator.tokens += 1;
             let number = self.operator.tokens;
             let learner = self.random.chance(settings.learners);
@@ -216,7 +224,7 @@ impl Cluster {
             Step::CreateToken { number, learner } => Operation::CreateToken { number, learner },
             Step::RedeemToken { number, old } => {
                 let addresses = addresses(NodeId(operator.next_node + 2), 0);
-                Operation::Enroll { number, addresses, old }
+                Operation::Enroll { number, addresses, levels: self.releases.joiner().levels, old }
             }
             Step::Rotate { old } => Operation::Rotate { old },
             Step::Remove(node) => Operation::Remove { node, force: self.machine(node).is_lost },
@@ -224,6 +232,7 @@ impl Cluster {
                 Operation::Change(operator_name(), MembershipChange::Promote(node))
             }
             Step::Transfer(node) => Operation::Transfer(node),
+            Step::FinalizeUpgrade => Operation::FinalizeUpgrade,
         })
     }
 
@@ -254,6 +263,14 @@ impl Cluster {
             // The clock of the cluster may have gone ahead. Another token is created next.
             (Step::RedeemToken { .. }, Code::TokenExpired) => {}
             (Step::RedeemToken { .. }, Code::TokenUnknown) if self.operator.has_rotated => {}
+            (Step::RedeemToken { .. }, Code::Incompatible)
+                if self.releases.joiner() != Release::THIS =>
+            {
+                self.figures.old_joiners_refused += 1;
+            }
+            (Step::FinalizeUpgrade, Code::Incompatible | Code::ConditionFailed) => {
+                self.figures.finalizations_refused += 1;
+            }
             (Step::Remove(node), _) if is_impossible => {
                 // The log of some node may still contain an earlier attempt.
                 self.operator.removal_in_doubt |= !self.machine(*node).is_lost;
@@ -290,6 +307,10 @@ impl Cluster {
             (Step::Remove(node), Response::Done) => {
                 self.figures.machines_replaced += u64::from(self.machine(*node).is_lost);
             }
+            // If no node has the new release, the request succeeds and changes nothing.
+            (Step::FinalizeUpgrade, Response::Finalized { level }) => {
+                self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
+            }
             (Step::Rotate { .. }, Response::Done) => self.figures.rotations += 1,
             (
                 Step::Register
@@ -319,7 +340,10 @@ impl Step {
             }
             Step::Rotate { .. } if was_outdated => Some(Step::Rotate { old: None }),
             // These depend on the current state.
-            Step::Promote(_) | Step::Transfer(_) | Step::Guest(GuestStep::Promote(_)) => None,
+            Step::Promote(_)
+            | Step::Transfer(_)
+            | Step::Guest(GuestStep::Promote(_))
+            | Step::FinalizeUpgrade => None,
             step => Some(step),
         }
     }

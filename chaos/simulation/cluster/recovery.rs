@@ -233,7 +233,7 @@ impl Cluster {
             lives && conf_state.as_ref().is_some_and(|known| self.is_stranded(**node, known))
         };
         self.figures.stranded += self.machines.keys().filter(stranded).count() as u64;
-        self.figures.undecided_histories += self.checks.judge(self.id)?;
+        self.figures.undecided_histories += self.checks.judge(&self.genesis())?;
         Ok(())
     }
 }

@@ -107,7 +107,7 @@ impl Cluster {
         start: LogStart,
     ) -> Result<Cluster> {
         let mut settings = self.settings.clone();
-        (settings.load.clients, settings.faults.operator_ms) = (0, 0);
+        (settings.load.clients, settings.faults.operator_ms, settings.upgrade_ms) = (0, 0, 0);
         let (environment, random) = (self.environment.clone(), self.random.fork());
         let mut new = Cluster::empty(site, environment, settings, random, self.trace.listener());
         new.id = self.id;

@@ -106,10 +106,12 @@ impl FaultyObjects {
                 let (objects, conduct) = target.open();
                 effect(&objects, conduct)
             };
+            let was_unmounted = target.is_unmounted();
             delay(environment).await;
-            if !environment.has_fault() {
-                // The sender may have gone.
-                let _unheard = sender.send(execute());
+            match environment.has_fault() {
+                true => {}
+                false if sender.is_canceled() => target.execute_late(was_unmounted, &effect),
+                false => drop(sender.send(execute())),
             }
             if environment.has_fault() {
                 let was_unmounted = target.is_unmounted();

@@ -72,7 +72,10 @@ impl Files {
                 self.running.push(host.spawn(Priority::Normal, reading));
             }
             (7, _) if self.features.damage => self.damage_pack(world, site)?,
-            (8, _) => files::check_references(&*view)?,
+            (8, _) => {
+                files::check_references(&*view)?;
+                cluster.figures.compressed_packs += files::storage(&*view)?.saved_bytes.min(1);
+            }
             // Many of these commands are refused.
             _ => cluster.propose(restructure(&mut random, &*view)),
         }
@@ -154,9 +157,11 @@ fn restructure(random: &mut Random, view: &dyn View) -> Command {
     }
 }
 
-/// New bytes, often between two parts of an earlier file.
+/// New bytes, often between two parts of an earlier file. Half of them can be compressed.
 fn some_content(contents: &Contents, random: &mut Random) -> Bytes {
-    let new: Vec<u8> = (0..random.magnitude(16, 14_000)).map(|_| random.next_u64() as u8).collect();
+    let size = random.magnitude(16, 14_000);
+    let alphabet = if size.is_multiple_of(2) { 256 } else { 8 };
+    let new: Vec<u8> = (0..size).map(|_| random.below(alphabet) as u8).collect();
     let old = contents.lock().values().nth(random.below(12) as usize).cloned().unwrap_or_default();
     let [end, start] = [(); 2].map(|()| random.between(0, old.len() as u64) as usize);
     if random.chance(150) {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::kv::View;
+use ratoon_core::proto::internal::v1::Page;
 use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::links;
 use ratoon_core::state::read::{self, Against, DiffOptions};
@@ -51,6 +52,14 @@ pub fn is_similar(one: &Records, other: &Records) -> bool {
         one.iter().all(|(key, value)| other.get(key).map_or(value.1, |other| other == value))
     };
     fits(one, other) && fits(other, one)
+}
+
+/// The time by which the source of a page lets records expire. It lags if the first page that the source itself
+/// received as a mirror was delayed by an outage.
+fn lineage_ms(command: &Command) -> u64 {
+    let Command::ReceivePage(received) = command else { return u64::MAX };
+    let page = <Page as prost::Message>::decode(&received.page[..]).unwrap_or_default();
+    page.time.map_or(u64::MAX, |time| time.ms.cast_unsigned())
 }
 
 fn scan(
@@ -259,7 +268,7 @@ impl Oracle {
             let (copy, source) = (self.now(at), self.at(1 - at, link.source_index));
             // After an outage, records expire late at the source.
             let source_ms = link.source_unix_ms.saturating_sub(self.clusters[1 - at].clock_lag_ms);
-            let is_later = source_ms >= self.clusters[at].frozen_unix_ms;
+            let is_later = source_ms.min(lineage_ms(command)) >= self.clusters[at].frozen_unix_ms;
             let is_exact =
                 link.is_mirror && (self.plan.has_one_clock && is_later || self.plan.expiring == 0);
             ensure!(

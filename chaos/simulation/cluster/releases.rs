@@ -1,0 +1,131 @@
+//! A rolling upgrade among all other faults. The cluster begins with the previous release, and the operator restarts
+//! its nodes with this one, takes some back, and asks to finalize, often too early.
+//!
+//! Both releases are this build. The previous one differs only in its version and its feature levels, so a node halts
+//! if the cluster gets a level that it lacks. That they write the same bytes is for `tests/fixtures` to show.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use ratoon_core::types::{FeatureLevel, FeatureLevels, NodeId, Release};
+
+use super::boot::FOUNDER;
+use super::{Cluster, Event};
+use crate::random::Random;
+
+const PREVIOUS: Release = Release {
+    version: "previous",
+    levels: FeatureLevels { highest: Release::THIS.levels.highest - 1, ..Release::THIS.levels },
+};
+const RESTART_US_MAX: u64 = 300_000;
+
+/// Which release is installed on which machine.
+pub struct Releases {
+    /// Its own, so that a run without an upgrade does not change.
+    random: Random,
+    /// Mean time between two steps of the upgrade; 0: there is none.
+    step_ms: u64,
+    with_previous: BTreeSet<NodeId>,
+    /// That of the machine that joins next.
+    joiner: Release,
+    /// The request may be executed at any later time, so no node is taken back any more.
+    has_asked_to_finalize: bool,
+}
+
+impl Releases {
+    pub fn new(step_ms: u64, random: Random) -> Releases {
+        let with_previous = (step_ms > 0).then_some(FOUNDER).into_iter().collect();
+        let joiner = Release::THIS;
+        Releases { random, step_ms, with_previous, joiner, has_asked_to_finalize: false }
+    }
+
+    pub fn first_level(&self) -> FeatureLevel {
+        if self.step_ms > 0 { PREVIOUS.levels.highest } else { Release::THIS.levels.highest }
+    }
+
+    pub fn of(&self, node: NodeId) -> Release {
+        if self.with_previous.contains(&node) { PREVIOUS } else { Release::THIS }
+    }
+
+    pub fn joiner(&self) -> Release {
+        self.joiner
+    }
+
+    /// Some have the previous release even after the upgrade, and must be refused.
+    pub fn choose_joiner(&mut self) {
+        let permille = if self.has_asked_to_finalize { 200 } else { 600 };
+        let is_old = self.step_ms > 0 && self.random.chance(permille);
+        self.joiner = if is_old { PREVIOUS } else { Release::THIS };
+    }
+
+    pub fn add_joiner(&mut self, node: NodeId) {
+        if self.joiner == PREVIOUS {
+            self.with_previous.insert(node);
+        }
+    }
+}
+
+impl Cluster {
+    /// Schedules the next step of the upgrade, if the run has one.
+    pub(super) fn plan_upgrade(&mut self) {
+        if let step_ms @ 1.. = self.releases.step_ms {
+            let pause_us = self.releases.random.interval(1_000 * step_ms);
+            self.push(pause_us, Event::Upgrade);
+        }
+    }
+
+    pub(super) fn step_upgrade(&mut self) -> Result<()> {
+        self.plan_upgrade();
+        if self.calm {
+            return self.end_wait_of_repairs();
+        }
+        let (old, new): (Vec<NodeId>, Vec<NodeId>) =
+            self.members().into_iter().partition(|node| self.releases.of(*node) == PREVIOUS);
+        let Releases { random, has_asked_to_finalize, .. } = &mut self.releases;
+        match random.below(8) {
+            0 | 1 if !new.is_empty() && !*has_asked_to_finalize => {
+                let node = *random.pick(&new);
+                self.figures.downgrades += 1;
+                self.restart_with(node, PREVIOUS)
+            }
+            0..=6 if !old.is_empty() => {
+                let node = *random.pick(&old);
+                self.restart_with(node, Release::THIS)
+            }
+            // Once the level is raised, further requests would only take events from the rest of the run.
+            _ if self.figures.upgrades_finalized == 0 && old.len() + new.len() > 1 => {
+                *has_asked_to_finalize = true;
+                self.operator.plan_finalize();
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A node that another release has outvoted waits until all run the same, and it is restarted. Other clusters
+    /// must recover with mixed releases.
+    fn end_wait_of_repairs(&mut self) -> Result<()> {
+        let waits = |node: NodeId| {
+            let process = self.machine(node).process.as_ref();
+            process.is_some_and(|it| it.live.health.status().repair_failure.contains("one release"))
+        };
+        let mut nodes = self.members();
+        let is_needed = nodes.iter().copied().any(waits);
+        nodes.retain(|node| waits(*node) || (is_needed && self.releases.of(*node) == PREVIOUS));
+        nodes.into_iter().try_for_each(|node| self.restart_with(node, Release::THIS))
+    }
+
+    fn restart_with(&mut self, node: NodeId, release: Release) -> Result<()> {
+        self.trace.describe(self.now_us, node, || format!("gets the release {}", release.version));
+        match release == PREVIOUS {
+            true => self.releases.with_previous.insert(node),
+            false => self.releases.with_previous.remove(&node),
+        };
+        if self.is_running(node) {
+            self.crash(node)?;
+            let absence_us = self.releases.random.between(1, RESTART_US_MAX);
+            self.boot_after(node, absence_us);
+        }
+        Ok(())
+    }
+}
