@@ -12,7 +12,7 @@ use ratoon_harness::measure::shown;
 use serde::{Deserialize, Serialize};
 
 use super::clones::CloneRounds;
-use super::kind::{Majority, MustHit};
+use super::kind::{self, Kind, Majority, MustHit};
 use super::load::{FinalValues, LoadResult};
 use super::monitor::{Peak, Transfer};
 use super::net::NodeNumber;
@@ -127,6 +127,7 @@ pub fn check_all(observations: &Observations) -> Vec<Check> {
         check_faults_hit(&observations.faults),
         check_unknown_outcomes(&observations.load.history, &observations.faults),
     ];
+    checks.extend(check_upgrade_pauses(&observations.load.history, &observations.faults));
     checks.extend(check_minimum(observations));
     checks.push(expect_empty("this machine can run every part", &observations.unsupported));
     checks
@@ -453,6 +454,27 @@ fn check_progress(history: &History, faults: &[Fault]) -> Check {
     let summary =
         format!("{checked} long faults that left a majority, {} without any write", wrong.len());
     expect_empty_with("writes continue while a majority is connected", summary, &wrong)
+}
+
+/// No step of an upgrade stops the writes for longer than the loss of the leader does. None: the run has no upgrade.
+pub fn check_upgrade_pauses(history: &History, faults: &[Fault]) -> Option<Check> {
+    let acknowledged = acknowledgements(history);
+    let longest_pause_us = |kinds: &[Kind]| {
+        let chosen = faults.iter().filter(|fault| kinds.iter().any(|kind| kind.name == fault.kind));
+        let pauses = chosen.flat_map(|fault| {
+            let over_us = fault.recovered_us.unwrap_or(u64::MAX);
+            let overlaps = move |pair: &&[u64]| pair[1] >= fault.began_us && pair[0] <= over_us;
+            acknowledged.windows(2).filter(overlaps).map(|pair| pair[1] - pair[0])
+        });
+        pauses.max()
+    };
+    let upgrade_us = longest_pause_us(&[kind::NEW_RELEASE, kind::FINALIZE])?;
+    let election_us = longest_pause_us(&[kind::KILL_LEADER]).unwrap_or(0);
+    let [upgrade, election] = [upgrade_us, election_us].map(seconds);
+    let detail = format!(
+        "at most {upgrade:.2} s without a write; {election:.2} s after a kill of the leader"
+    );
+    Some(check("an upgrade pauses less than an election", upgrade_us <= election_us, detail))
 }
 
 /// Every fault hit what its kind must hit. Otherwise the run proves less than it reports.

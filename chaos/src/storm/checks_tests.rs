@@ -370,3 +370,21 @@ fn a_run_below_its_minimum_fails() {
         &["enough writes", "enough faults", "enough transfers", "enough resumes of one transfer"],
     );
 }
+
+#[test]
+fn a_step_of_an_upgrade_may_not_pause_longer_than_an_election() {
+    let mut history = History::default();
+    for (index, second) in (1..).zip([0, 2, 10, 11, 20, 23]) {
+        acknowledged(&mut history, second * 1_000_000, put("a"), index, true);
+    }
+    let at = |kind, second: u64| {
+        let began_us = second * 1_000_000 + 100;
+        Fault { began_us, recovered_us: Some(began_us + 100), ..fault(kind, 0) }
+    };
+    let is_ok = |restart| {
+        let faults = [at(kind::KILL_LEADER, 0), at(kind::NEW_RELEASE, restart)];
+        check_upgrade_pauses(&history, &faults).unwrap().ok
+    };
+    assert_eq!([is_ok(10), is_ok(20)], [true, false]);
+    assert_eq!(check_upgrade_pauses(&history, &[at(kind::KILL_LEADER, 0)]), None);
+}

@@ -108,6 +108,8 @@ pub struct Dataset {
 
 pub struct ClusterOptions {
     pub program: PathBuf,
+    /// Nodes run it unless the scenario gives them another. Usually it is `program`.
+    pub first_program: PathBuf,
     /// Parent directory of all files.
     pub directory: PathBuf,
     /// Settings of every node in addition to `SETTINGS`, as `key=value`.
@@ -157,7 +159,7 @@ pub struct ChaosCluster {
 impl ChaosCluster {
     /// Starts the initial nodes, each behind proxies.
     pub async fn start(options: ClusterOptions, timeline: Arc<Timeline>) -> Result<ChaosCluster> {
-        let launcher = Launcher::new(options.program.clone(), &options.directory);
+        let launcher = Launcher::new(options.first_program.clone(), &options.directory);
         let (net, mut ports) = (Net::default(), Ports::default());
         let addresses = net.add(1, &mut ports, options.seed).await?;
         let mut first = launcher.node(1, addresses, &settings_of(&options));
@@ -330,6 +332,15 @@ impl ChaosCluster {
         node.process.end();
         self.stopped += u64::from(was_running);
         Ok(())
+    }
+
+    /// Sends SIGTERM, and waits for the end of the process.
+    pub fn stop(&mut self, number: NodeNumber) -> Result<()> {
+        self.check_processes()?;
+        self.monitor.record_fault(&[number]);
+        self.monitor.set_pid(number, None);
+        self.stopped += 1;
+        tokio::task::block_in_place(|| self.node(number).process.stop())
     }
 
     /// Begins a fault that affects the nodes `hit`. If the fault kills or pauses them, the monitor

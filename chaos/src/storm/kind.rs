@@ -96,6 +96,8 @@ kinds! {
     LOSSY = "lossy", Kept, Datagrams;
     ONE_WAY = "one way", Kept, Datagrams;
     WIPE = "wipe", Kept, Processes;
+    NEW_RELEASE = "restart with another release", Kept, Processes;
+    FINALIZE = "finalize", Kept, Nothing;
     AWAY_KILLED = "killed for long", Kept, Processes;
     AWAY_CUT_OFF = "cut off for long", Kept, Datagrams;
 }

@@ -114,6 +114,12 @@ pub async fn run(options: &RunOptions, on_progress: OnProgress) -> Result<Report
     Ok(Report { files: Some(kept), ..report })
 }
 
+/// Like `own_program`, for another program in the same directory. None: there is none with this name.
+fn own_sibling(program: &Path, name: &str, directory: &Path) -> Result<Option<PathBuf>> {
+    let sibling = program.with_file_name(name);
+    sibling.is_file().then(|| own_program(&sibling, directory)).transpose()
+}
+
 async fn run_scenario(
     scenario: &'static Scenario,
     options: &RunOptions,
@@ -122,10 +128,9 @@ async fn run_scenario(
 ) -> Result<Report> {
     let program = own_program(&options.program, directory)?;
     let program_digest = artifacts::digest_of(&program)?;
-    let faulty = options.program.with_file_name(scenario::FAULTY);
-    if faulty.is_file() {
-        own_program(&faulty, directory)?;
-    }
+    own_sibling(&options.program, scenario::FAULTY, directory)?;
+    let previous = own_sibling(&options.program, scenario::PREVIOUS, directory)?;
+    let first_program = previous.filter(|_| scenario.upgrades).unwrap_or_else(|| program.clone());
     let timeline = Arc::new(Timeline::new(on_progress));
     timeline.note(format!("{}, seed {}: {}", scenario.name, options.seed, scenario.about));
     let power_unsupported = PowerFs::is_available().err().filter(|_| scenario.loses_power);
@@ -133,6 +138,7 @@ async fn run_scenario(
     let cluster_options = ClusterOptions {
         can_lose_power: scenario.loses_power && power_unsupported.is_none(),
         program,
+        first_program,
         directory: directory.to_owned(),
         settings: scenario.settings(),
         seed: options.seed,

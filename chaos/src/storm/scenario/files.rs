@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 const CHANGES_MIN: u64 = 10;
 
 /// The digest of a file's content; None: there is no such file.
-type Content = Option<blake3::Hash>;
+pub type Content = Option<blake3::Hash>;
 
 struct Writer {
     client: Client,
@@ -46,7 +46,7 @@ struct Writer {
     changes: u64,
 }
 
-async fn read(client: &Client, name: &CollectionName, key: &str) -> Result<Content, Failure> {
+pub async fn read(client: &Client, name: &CollectionName, key: &str) -> Result<Content, Failure> {
     let Some(mut download) = client.get_file(name, key.to_owned()).await? else { return Ok(None) };
     let mut hasher = blake3::Hasher::new();
     while let Some(data) = download.next().await? {

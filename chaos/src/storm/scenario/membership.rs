@@ -127,10 +127,11 @@ pub async fn everything(cluster: &mut ChaosCluster) -> Result<()> {
     Ok(())
 }
 
-fn inject_fault(cluster: &mut ChaosCluster, joiner: NodeNumber) -> Result<FaultId> {
+/// Any kind of fault. It hits `preferred` more often than other nodes.
+pub fn inject_fault(cluster: &mut ChaosCluster, preferred: NodeNumber) -> Result<FaultId> {
     let running = cluster.running();
     let victim = match cluster.random.below(3) {
-        0 => joiner,
+        0 => preferred,
         _ => *cluster.random.pick(&running),
     };
     let can_be_hit = running.contains(&victim);

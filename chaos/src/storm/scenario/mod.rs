@@ -9,6 +9,7 @@ mod network;
 mod power;
 mod processes;
 mod transfer;
+mod upgrade;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use super::cluster::ChaosCluster;
 use transfer::FaultPlan;
 
 pub use failpoints::PROGRAM as FAULTY;
+pub use upgrade::PROGRAM as PREVIOUS;
 
 /// Runs rounds of a scenario until its time is over; the last round is completed.
 type RunScenario =
@@ -43,6 +45,8 @@ pub struct Scenario {
     pub minimum: Minimum,
     /// The scenario simulates power losses, which need FUSE.
     pub loses_power: bool,
+    /// The cluster begins with the program of the previous release.
+    pub upgrades: bool,
     pub run: RunScenario,
 }
 
@@ -61,6 +65,7 @@ const TRANSFER: Scenario = Scenario {
     writes_per_minute_min: 300,
     minimum: at_least(3, 1, 1),
     loses_power: false,
+    upgrades: false,
     run: |cluster| Box::pin(transfer::run(cluster, FaultPlan::Cuts)),
 };
 
@@ -254,6 +259,14 @@ pub const SCENARIOS: &[Scenario] = &[
         writes_per_minute_min: 100,
         minimum: at_least(2, 1, 0),
         run: |cluster| Box::pin(files::run(cluster)),
+        ..CLUSTER
+    },
+    Scenario {
+        name: "upgrade",
+        about: "the previous release is upgraded, taken back, upgraded again and finalized, among faults",
+        minimum: at_least(20, 3, 0),
+        upgrades: true,
+        run: |cluster| Box::pin(upgrade::run(cluster)),
         ..CLUSTER
     },
 ];
