@@ -71,6 +71,11 @@ package-test: package ## Install, run, upgrade and remove the packages. Needs ro
 	@.ci/prepare --package-test
 	tests/packages/run $(PACKAGING) $(ARGS)
 
+.PHONY: deploy-test
+deploy-test: build ## Test the files for Kubernetes and Compose. Needs root; installs tools from conda-forge. Arguments: ARGS='-k volume'.
+	@.ci/prepare --deploy-test
+	tests/deploy/run "$(BIN)/ratoon" $(ARGS)
+
 .PHONY: demo
 demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='--checks --report out.json'.
 	$(BUILD) --bin ratoon --bin ratoon-chaos
@@ -196,10 +201,41 @@ fuzz: prepare ## Fuzz every parser, SECONDS=60 each.
 fuzz-corpus: prepare ## Update the valid examples of every parser in the corpus.
 	FUZZ_WRITE_CORPUS=1 $(FUZZ)
 
+RECORDS := "tests/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
+
 .PHONY: record
 record: prepare ## Record the formats of this release, for the tests of later ones. Writes to the tree.
 	$(BUILD) --bin ratoon --bin ratoon-record
-	"$(BIN)/ratoon-record" "tests/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
+	@.ci/prepare --python
+	"$(BIN)/ratoon-record" $(RECORDS)
+	tests/fixtures/record-data "$(BIN)/ratoon" $(RECORDS)
+
+# Python with pytest, for scripts that need the program but not the wheel.
+PYTHON := RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv tests/health/requirements.txt)/bin/python"
+WITH_PREVIOUS := RATOON_PREVIOUS="$(BIN)/ratoon-previous"
+
+.PHONY: recorded-data
+recorded-data: prepare ## Start, upgrade and restore the recorded data directories and backups of all releases.
+	@.ci/prepare --python
+	$(BUILD) --bin ratoon
+	$(PYTHON) -m pytest -q -p no:cacheprovider tests/fixtures $(ARGS)
+
+# The previous release is built in the same target directory. Then .ci/prepare makes cargo forget its packages.
+.PHONY: previous
+previous: prepare
+	tests/upgrades/build-previous "$(CACHE)" "$(BIN)/ratoon-previous"
+	@.ci/prepare --python
+
+.PHONY: upgrade
+upgrade: previous ## Build the previous release, and test upgrades from it with both programs. Arguments: ARGS='-k snapshot'.
+	$(BUILD) --bin ratoon --bin ratoon-chaos
+	"$(BIN)/ratoon-chaos" --scenario upgrade
+	$(WITH_PREVIOUS) $(PYTHON) -m pytest -q -p no:cacheprovider tests/upgrades $(ARGS)
+
+.PHONY: bench-compression
+bench-compression: previous ## Compare the space, traffic and speed of files with the previous release. Arguments: ARGS='--tree DIR'.
+	$(BUILD) --bin ratoon
+	$(WITH_PREVIOUS) $(PYTHON) benches/python/compression.py $(ARGS)
 
 .PHONY: wordnet
 wordnet: prepare ## Import a dictionary, change a clone of it, and check the differences.
