@@ -299,6 +299,7 @@ class Node:
                 UdpRelay((self.host, RELAY_PORTS[channel]), (self.host, PORTS[channel]), links)
                 flags.append(f"--advertise-{channel}={self.host}:{RELAY_PORTS[channel]}")
         if self.id == 1:
+            flags += [f"--set={name}={value}" for name, value in self.settings.items() if name.startswith("bootstrap.")]
             self.cluster.using(self.program).ok("init", *flags)
         else:
             self.cluster.using(self.program).ok("join", self.cluster.json("token create")["token"], *flags)
