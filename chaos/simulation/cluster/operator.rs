@@ -43,10 +43,6 @@ impl Operator {
         Operator { began: true, next, next_node: first.0 - 1, ..Operator::default() }
     }
 
-    pub fn is_finalizing(&self) -> bool {
-        self.doing.iter().chain(&self.next).any(|step| matches!(step, Step::FinalizeUpgrade))
-    }
-
     pub fn plan_finalize(&mut self) {
         if self.began && self.next.is_empty() {
             self.next.push_back(Step::FinalizeUpgrade);
@@ -311,7 +307,10 @@ impl Cluster {
             (Step::Remove(node), Response::Done) => {
                 self.figures.machines_replaced += u64::from(self.machine(*node).is_lost);
             }
-            (Step::FinalizeUpgrade, Response::Finalized { level }) => self.note_finalized(level)?,
+            // If no node has the new release, the request succeeds and changes nothing.
+            (Step::FinalizeUpgrade, Response::Finalized { level }) => {
+                self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
+            }
             (Step::Rotate { .. }, Response::Done) => self.figures.rotations += 1,
             (
                 Step::Register

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use ratoon_core::types::{FeatureLevel, FeatureLevels, NodeId, Release};
 
 use super::boot::FOUNDER;
@@ -79,13 +79,8 @@ impl Cluster {
         if self.calm {
             return self.end_wait_of_repairs();
         }
-        if self.operator.is_finalizing() {
-            return Ok(());
-        }
-        // The operator overlooks the machines that are down.
-        let running = self.members().into_iter().filter(|node| self.is_running(*node));
         let (old, new): (Vec<NodeId>, Vec<NodeId>) =
-            running.partition(|node| self.releases.of(*node) == PREVIOUS);
+            self.members().into_iter().partition(|node| self.releases.of(*node) == PREVIOUS);
         let Releases { random, has_asked_to_finalize, .. } = &mut self.releases;
         match random.below(8) {
             0 | 1 if !new.is_empty() && !*has_asked_to_finalize => {
@@ -105,19 +100,6 @@ impl Cluster {
             }
             _ => Ok(()),
         }
-    }
-
-    /// If no node has the new release, the request succeeds and changes nothing.
-    pub(super) fn note_finalized(&mut self, level: FeatureLevel) -> Result<()> {
-        for node in self.members() {
-            let release = self.releases.of(node);
-            ensure!(
-                release.levels.contains(level),
-                "level {level} is finalized without node {node}"
-            );
-        }
-        self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
-        Ok(())
     }
 
     /// A node that another release has outvoted waits until all run the same, and it is restarted. Other clusters
