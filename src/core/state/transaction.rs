@@ -86,7 +86,8 @@ impl<'a> Transaction<'a> {
     }
 
     fn over<'b>(&'b self, family: Family, store: Box<dyn Cursor + 'b>) -> Box<dyn Cursor + 'b> {
-        Box::new(OverlayCursor { writes: self.batch.family(family), store, written: None })
+        let writes = self.batch.family(family);
+        Box::new(OverlayCursor { writes, store, written: None, next_write: None })
     }
 }
 
@@ -119,6 +120,24 @@ struct OverlayCursor<'a> {
     store: Box<dyn Cursor + 'a>,
     /// The current row, if it is in the batch; otherwise the store's cursor has it.
     written: Option<(&'a [u8], &'a [u8])>,
+    /// The first key after the current row that the batch writes, once `next` has looked for it. Up to there, a
+    /// scan need not search the batch for each row.
+    next_write: Option<NextWrite<'a>>,
+}
+
+#[derive(Clone, Copy)]
+enum NextWrite<'a> {
+    At(&'a [u8]),
+    Nowhere,
+}
+
+impl<'a> NextWrite<'a> {
+    fn after(key: &[u8], writes: &'a FamilyWrites) -> Self {
+        let later = (Bound::Excluded(key), Bound::Unbounded);
+        let put = writes.puts.range::<[u8], _>(later).next().map(|(key, _)| key);
+        let deletion = writes.deletions.range::<[u8], _>(later).next().map(|(key, _)| key);
+        put.into_iter().chain(deletion).min().map_or(Self::Nowhere, |key| Self::At(key))
+    }
 }
 
 impl<'a> OverlayCursor<'a> {
@@ -151,6 +170,7 @@ impl<'a> OverlayCursor<'a> {
         written: Option<(&'a Vec<u8>, &'a Vec<u8>)>,
         is_before: fn(&[u8], &[u8]) -> bool,
     ) {
+        self.next_write = None;
         let stored = self.store.entry().map(|(key, _)| key);
         let written = written.map(|(key, value)| (key.as_slice(), value.as_slice()));
         self.written = written.filter(|(key, _)| match stored {
@@ -173,13 +193,19 @@ impl Cursor for OverlayCursor<'_> {
     }
 
     fn next(&mut self) {
-        let Some(key) = self.entry().map(|(key, _)| key.to_vec()) else { return };
-        match self.written {
-            None => self.store.next(),
+        if let Some((key, _)) = self.written {
             // After a backward move, the store's cursor is before this key.
-            Some(_) => self.store.seek(&key),
+            self.store.seek(key);
+            return self.choose_first(Bound::Excluded(key));
         }
-        self.choose_first(Bound::Excluded(&key));
+        let Some((key, _)) = self.store.entry() else { return };
+        let next_write = *self.next_write.get_or_insert_with(|| NextWrite::after(key, self.writes));
+        self.store.next();
+        if let NextWrite::At(written) = next_write
+            && self.store.entry().is_none_or(|(stored, _)| stored >= written)
+        {
+            self.choose_first(Bound::Included(written));
+        }
     }
 
     fn prev(&mut self) {
