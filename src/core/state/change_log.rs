@@ -10,9 +10,11 @@
 //! | add `c` | `b: [a]`, `c`, `e: [d]` |
 //! | remove `e` | `b: [a]`, `c`, `d` |
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
-use crate::codec::stored::{self, Change, ChangeGroup, Layer};
+use crate::codec::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
 use crate::kv::{Family, View};
 use crate::limits::KIB;
 use crate::types::{Index, LayerId};
@@ -79,14 +81,29 @@ pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
     range
 }
 
-/// The first groups up to a version, inclusive, until they have `changes_max` changes.
+/// A version below which a layer has no changes. Seek the oldest change from here: a seek from 0 steps over every
+/// deleted row that the store has not compacted yet.
+///
+/// Changes are trimmed oldest first, and `trimmed_to` is usually the version of the last one. But after a staged
+/// version, it is the index that has published it, and changes between the two may be left.
+pub fn version_floor(layer: &Layer) -> Index {
+    let ChangeLog { trimmed_to, first_cut, last_window_end, .. } = layer.changes;
+    let may_follow_staged = first_cut > 0 || trimmed_to <= last_window_end;
+    if may_follow_staged || trimmed_to == Index::MAX { 0 } else { trimmed_to }
+}
+
+/// The first groups among these versions, until they have `changes_max` changes.
 pub fn oldest_groups(
     view: &dyn View,
     id: LayerId,
-    to: Index,
+    versions: RangeInclusive<Index>,
     changes_max: usize,
 ) -> Result<Vec<Group>, StateError> {
-    let mut rows = rows_to(id, to).map(view, Group::decode);
+    if versions.is_empty() {
+        return Ok(Vec::new());
+    }
+    let start = row_of(id, *versions.start(), &Bytes::new());
+    let mut rows = KeyRange { start, ..rows_to(id, *versions.end()) }.map(view, Group::decode);
     let (mut groups, mut changes) = (Vec::new(), 0);
     while changes < changes_max
         && let Some(group) = rows.next().transpose()?
@@ -300,7 +317,7 @@ mod tests {
 
         fn group_lengths(&self) -> Vec<usize> {
             let view = self.store.latest();
-            oldest_groups(&view, LAYER, Index::MAX, usize::MAX)
+            oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX)
                 .unwrap()
                 .iter()
                 .map(|group| group.keys.len())
@@ -348,7 +365,7 @@ mod tests {
             let read = changes_from(&view, LAYER, from.0, from.1.clone()).map(Result::unwrap);
             let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
-            let groups = oldest_groups(&view, LAYER, Index::MAX, usize::MAX).unwrap();
+            let groups = oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX).unwrap();
             log.edit(|log, layer| groups.iter().for_each(|group| log.remove_group(LAYER, layer, group)));
             prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
         }

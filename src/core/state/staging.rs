@@ -24,7 +24,7 @@ use crate::kv::{Family, View};
 use crate::types::{Index, LayerId};
 
 use super::apply::Execution;
-use super::change_log::{Changed, changes_from, first_version};
+use super::change_log::{Changed, changes_from, first_version, version_floor};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
 use super::read::lookup::Lookup;
@@ -250,9 +250,12 @@ impl Execution<'_> {
     /// Forgets the windows that no reader can ask for: they have left the history and the feed, and nothing
     /// retains an index within them.
     pub fn trim_windows(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-        let first_change = first_version(&self.transaction, id, 0)?;
-        let passed = first_change.unwrap_or(Index::MAX).min(layer.gc_horizon.index);
         let all = windows(&self.transaction, id, layer)?;
+        if all.is_empty() {
+            return Ok(());
+        }
+        let first_change = first_version(&self.transaction, id, version_floor(layer))?;
+        let passed = first_change.unwrap_or(Index::MAX).min(layer.gc_horizon.index);
         for Range { start, end } in all.into_iter().take_while(|window| window.end <= passed) {
             let from = Key::Retention { layer: id, index: start, owner: RetainedBy::Layer(0) };
             let retained = rows::retentions(id).starting_at(&from).first(&self.transaction)?;
@@ -293,5 +296,30 @@ mod tests {
             [began, written + 1, window.end + 1].map(next),
             [Some(written), Some(window.end), None]
         );
+    }
+
+    #[test]
+    fn trimming_leaves_no_change_below_the_floor_although_a_window_is_trimmed_in_parts() {
+        let mut replica = Replica::with_history(60_000);
+        replica.run(clone_now("c", "d")).unwrap();
+        replica.edit("d", "a=1 b=1 c=1");
+        let began =
+            replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Refuse, 1));
+        replica.advance_merge(began, 1);
+        let during = ["x", "y"].map(|key| replica.put(key, "1"));
+        replica.finish_merge(began).unwrap();
+        let after = ["x", "y"].map(|key| replica.put(key, "2"));
+        replica.clock_ms += 120_000;
+        let id = replica.layer_of("c");
+        let versions = [began, during[0], during[1], after[0], after[1]];
+        let trim_to = |version| {
+            replica.run(trim_changes(id, version)).unwrap();
+            let view = replica.view();
+            let floor = version_floor(&catalog::layer(&view, id).unwrap());
+            let oldest = first_version(&view, id, 0).unwrap();
+            assert!(oldest.is_none_or(|oldest| oldest > version && oldest >= floor), "{oldest:?}");
+            floor
+        };
+        assert_eq!(versions.map(trim_to), [0, 0, 0, after[0], after[1]]);
     }
 }

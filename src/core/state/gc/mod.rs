@@ -356,7 +356,9 @@ impl Execution<'_> {
             }
         };
         // All changes of a large merge have one version.
-        let groups = change_log::oldest_groups(&self.transaction, id, to, TRIMMED_CHANGES_MAX)?;
+        let versions = change_log::version_floor(&layer)..=to;
+        let groups =
+            change_log::oldest_groups(&self.transaction, id, versions, TRIMMED_CHANGES_MAX)?;
         if let Some(&Group { version: index, .. }) = groups.last() {
             let published = published_at(&self.transaction, id, &layer, index)?;
             let window = staging::window_at(&self.transaction, id, &layer, index)?;
@@ -448,7 +450,7 @@ impl Removed {
 
 /// The lowest index up to which trimming the changes of a layer would delete a change or a cut.
 fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
-    let change = change_log::first_version(view, id, 0)?;
+    let change = change_log::first_version(view, id, change_log::version_floor(layer))?;
     let cut = match layer.changes.first_cut {
         0 => None,
         first => next_cut(view, id, first)?,

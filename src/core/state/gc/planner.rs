@@ -431,7 +431,7 @@ impl Inspector<'_> {
                 self.purge(id, &layer.below, &[], 0)?
             }
             None if self.are_changes_due(id, layer, horizon)? => {
-                self.trim_changes(id, self.trim_limit(id, layer, horizon)?)?
+                self.trim_changes(id, layer, self.trim_limit(id, layer, horizon)?)?
             }
             None => return Ok(None),
         };
@@ -444,7 +444,7 @@ impl Inspector<'_> {
         let left = KeyRange { start, ..rows::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
         match !has_records && first_to_trim(self.view, id, layer)?.is_some() {
-            true => self.trim_changes(id, Index::MAX),
+            true => self.trim_changes(id, layer, Index::MAX),
             false => self.purge(id, &[], &pass.next_key, pass.next_above),
         }
     }
@@ -563,10 +563,11 @@ impl Inspector<'_> {
     }
 
     /// Deletes the oldest changes of a layer, up to an index.
-    fn trim_changes(&self, layer: LayerId, to: Index) -> Result<Command, StateError> {
+    fn trim_changes(&self, id: LayerId, layer: &Layer, to: Index) -> Result<Command, StateError> {
+        let from = change_log::version_floor(layer);
         let mut last = to;
         for (position, change) in
-            change_log::changes_from(self.view, layer, 0, Bytes::new()).enumerate()
+            change_log::changes_from(self.view, id, from, Bytes::new()).enumerate()
         {
             let index = change?.version;
             if index > to || position + 1 >= self.sizes.rows {
@@ -574,7 +575,7 @@ impl Inspector<'_> {
                 break;
             }
         }
-        Ok(Command::TrimChanges(TrimChanges { layer, to: last }))
+        Ok(Command::TrimChanges(TrimChanges { layer: id, to: last }))
     }
 
     fn is_time_step_due(&self, round: &Round) -> bool {
