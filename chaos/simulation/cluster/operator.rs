@@ -307,10 +307,7 @@ impl Cluster {
             (Step::Remove(node), Response::Done) => {
                 self.figures.machines_replaced += u64::from(self.machine(*node).is_lost);
             }
-            // If no node has the new release, the request succeeds and changes nothing.
-            (Step::FinalizeUpgrade, Response::Finalized { level }) => {
-                self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
-            }
+            (Step::FinalizeUpgrade, Response::Finalized { level }) => self.note_finalized(level)?,
             (Step::Rotate { .. }, Response::Done) => self.figures.rotations += 1,
             (
                 Step::Register

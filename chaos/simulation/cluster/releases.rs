@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ratoon_core::types::{FeatureLevel, FeatureLevels, NodeId, Release};
 
 use super::boot::FOUNDER;
@@ -18,6 +18,8 @@ const PREVIOUS: Release = Release {
     levels: FeatureLevels { highest: Release::THIS.levels.highest - 1, ..Release::THIS.levels },
 };
 const RESTART_US_MAX: u64 = 300_000;
+/// How long a forgotten machine is down, in time limits of a request: long enough for one to finalize.
+const FORGOTTEN_TIMEOUTS: u64 = 3;
 
 /// Which release is installed on which machine.
 pub struct Releases {
@@ -28,6 +30,8 @@ pub struct Releases {
     with_previous: BTreeSet<NodeId>,
     /// That of the machine that joins next.
     joiner: Release,
+    /// The last machine with the previous release, while it is down and the operator overlooks it.
+    forgotten: Option<NodeId>,
     /// The request may be executed at any later time, so no node is taken back any more.
     has_asked_to_finalize: bool,
 }
@@ -36,7 +40,14 @@ impl Releases {
     pub fn new(step_ms: u64, random: Random) -> Releases {
         let with_previous = (step_ms > 0).then_some(FOUNDER).into_iter().collect();
         let joiner = Release::THIS;
-        Releases { random, step_ms, with_previous, joiner, has_asked_to_finalize: false }
+        Releases {
+            random,
+            step_ms,
+            with_previous,
+            joiner,
+            forgotten: None,
+            has_asked_to_finalize: false,
+        }
     }
 
     pub fn first_level(&self) -> FeatureLevel {
@@ -79,6 +90,12 @@ impl Cluster {
         if self.calm {
             return self.end_wait_of_repairs();
         }
+        let is_away = |node: &NodeId| self.members().contains(node) && !self.is_running(*node);
+        self.releases.forgotten = self.releases.forgotten.filter(is_away);
+        if self.releases.forgotten.is_some() {
+            self.ask_to_finalize();
+            return Ok(());
+        }
         let (old, new): (Vec<NodeId>, Vec<NodeId>) =
             self.members().into_iter().partition(|node| self.releases.of(*node) == PREVIOUS);
         let Releases { random, has_asked_to_finalize, .. } = &mut self.releases;
@@ -88,18 +105,46 @@ impl Cluster {
                 self.figures.downgrades += 1;
                 self.restart_with(node, PREVIOUS)
             }
+            2 | 3 if old.len() == 1 && new.len() > 1 => self.forget(old[0]),
             0..=6 if !old.is_empty() => {
                 let node = *random.pick(&old);
                 self.restart_with(node, Release::THIS)
             }
             // Once the level is raised, further requests would only take events from the rest of the run.
             _ if self.figures.upgrades_finalized == 0 && old.len() + new.len() > 1 => {
-                *has_asked_to_finalize = true;
-                self.operator.plan_finalize();
+                self.ask_to_finalize();
                 Ok(())
             }
             _ => Ok(()),
         }
+    }
+
+    fn ask_to_finalize(&mut self) {
+        self.releases.has_asked_to_finalize = true;
+        self.operator.plan_finalize();
+    }
+
+    /// All nodes that answer now have this release, yet the upgrade must not be finalized.
+    fn forget(&mut self, node: NodeId) -> Result<()> {
+        self.trace.describe(self.now_us, node, || "is forgotten in the upgrade".to_owned());
+        self.releases.forgotten = Some(node);
+        self.crash(node)?;
+        self.boot_after(node, FORGOTTEN_TIMEOUTS * 1_000 * self.settings.request_timeout_ms);
+        self.ask_to_finalize();
+        Ok(())
+    }
+
+    /// If no node has the new release, the request succeeds and changes nothing.
+    pub(super) fn note_finalized(&mut self, level: FeatureLevel) -> Result<()> {
+        for node in self.members() {
+            let is_supported = self.releases.of(node).levels.contains(level);
+            ensure!(
+                is_supported,
+                "level {level} is finalized, but node {node} does not support it"
+            );
+        }
+        self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
+        Ok(())
     }
 
     /// A node that another release has outvoted waits until all run the same, and it is restarted. Other clusters
