@@ -12,4 +12,7 @@ trap 'rm -rf "$work"' EXIT
 
 version_of() { "$1" --version | cut -d ' ' -f 2; }
 
+# Copies the directory docs into another one, with modes that do not depend on the clone.
+copy_docs() { cp -r "$REPOSITORY/docs" "$1" && chmod -R u=rwX,go=rX "$1/docs"; }
+
 reproducible_tar() { tar --create --format gnu --sort name --mtime "@$SOURCE_DATE_EPOCH" --numeric-owner "$@"; }
