@@ -274,14 +274,20 @@ mod tests {
     use crate::state::catalog;
     use crate::state::testing::*;
 
-    #[test]
-    fn staged_rows_count_as_a_change_at_the_end_of_their_window() {
+    /// A merge has staged one of its three rows in `c`. Also returns the index at which it began.
+    fn with_running_merge() -> (Replica, Index) {
         let mut replica = Replica::with_history(60_000);
         replica.run(clone_now("c", "d")).unwrap();
         replica.edit("d", "a=1 b=1 c=1");
         let began =
             replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Refuse, 1));
         replica.advance_merge(began, 1);
+        (replica, began)
+    }
+
+    #[test]
+    fn staged_rows_count_as_a_change_at_the_end_of_their_window() {
+        let (mut replica, began) = with_running_merge();
         let written = replica.put("x", "1");
         replica.finish_merge(began).unwrap();
         let (view, id) = (replica.view(), replica.layer_of("c"));
@@ -300,12 +306,7 @@ mod tests {
 
     #[test]
     fn trimming_leaves_no_change_below_the_floor_although_a_window_is_trimmed_in_parts() {
-        let mut replica = Replica::with_history(60_000);
-        replica.run(clone_now("c", "d")).unwrap();
-        replica.edit("d", "a=1 b=1 c=1");
-        let began =
-            replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Refuse, 1));
-        replica.advance_merge(began, 1);
+        let (mut replica, began) = with_running_merge();
         let during = ["x", "y"].map(|key| replica.put(key, "1"));
         replica.finish_merge(began).unwrap();
         let after = ["x", "y"].map(|key| replica.put(key, "2"));
