@@ -9,6 +9,9 @@
 //! layer can no longer be read (it is *dead*). Expired records and range deletions are not counted,
 //! so passes for them start after a time that grows with the size of the layer.
 //!
+//! Under steady writes, one pass follows the other. So the change log is also trimmed during a pass, and goes
+//! first. That cannot delay the pass for ever, because the GC horizon stays until the pass ends.
+//!
 //! A *round* inspects all layers, and one call only some of them. So among very many layers a round takes
 //! a minute, and one step for each round would not keep up with a busy layer. Therefore the layers that
 //! have had a step get further ones whenever a call has found nothing else.
@@ -104,8 +107,8 @@ pub struct Planner {
     last_layer: Option<LayerId>,
     round: Round,
     busy: BusyLayers,
-    /// The last step has deleted commit times, or has prepared that.
-    is_trimming: bool,
+    /// Set if the last step has deleted commit times, or has prepared that: the oldest one to keep, ms.
+    trimming_to_ms: Option<u64>,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
     /// The merge that has had the last step, and the steps of merges since another one had a chance.
@@ -160,8 +163,8 @@ impl BusyLayers {
 struct Round {
     has_acted: bool,
     was_interrupted: bool,
-    /// The lowest GC horizon that the layers have, or that an entry would set now. Commit time, ms.
-    horizon_ms: u64,
+    /// The oldest commit time that a layer needs, ms.
+    needed_ms: u64,
     /// Whether visible records have expired, or may have.
     has_expired: bool,
     superseded: u64,
@@ -170,7 +173,7 @@ struct Round {
 impl Default for Round {
     fn default() -> Self {
         let (has_acted, was_interrupted, has_expired, superseded) = (false, false, false, 0);
-        Round { has_acted, was_interrupted, horizon_ms: u64::MAX, has_expired, superseded }
+        Round { has_acted, was_interrupted, needed_ms: u64::MAX, has_expired, superseded }
     }
 }
 
@@ -251,10 +254,10 @@ impl Planner {
             self.advancing = Some((id, left - 1));
             return Ok(Some(step));
         }
-        if std::mem::take(&mut self.is_trimming)
-            && let Some(step) = inspector.continue_trimming()?
+        if let Some(needed_ms) = self.trimming_to_ms.take()
+            && let Some(step) = inspector.continue_trimming(needed_ms)?
         {
-            self.is_trimming = true;
+            self.trimming_to_ms = Some(needed_ms);
             return Ok(Some(step));
         }
         if let Some(step) = self.busy.next_step(&mut inspector)? {
@@ -295,8 +298,8 @@ impl Planner {
             if inspector.is_time_step_due(&round) {
                 return Ok(Some(Step::Time));
             }
-            if let Some(step) = inspector.trim_times(round.horizon_ms)? {
-                self.is_trimming = true;
+            if let Some(step) = inspector.trim_times(round.needed_ms)? {
+                self.trimming_to_ms = Some(round.needed_ms);
                 return Ok(Some(step));
             }
             // A layer that had a step may need another one.
@@ -334,7 +337,7 @@ impl Planner {
             self.last_layer = Some(id);
             let horizon = inspector.horizon(&layer)?;
             let round = &mut self.round;
-            round.horizon_ms = round.horizon_ms.min(horizon.time.monotonic_ms);
+            round.needed_ms = round.needed_ms.min(inspector.needed_ms(&layer, horizon)?);
             round.has_expired |= layer.closed_at.is_none()
                 && layer.frozen.is_none()
                 && inspector.has_expired(&layer)?;
@@ -421,6 +424,9 @@ impl Inspector<'_> {
     ) -> Result<Option<Step>, StateError> {
         let step = match &layer.pass {
             Some(pass) if pass.everything => self.step_of_dead(id, layer, pass)?,
+            Some(_) if self.are_changes_due(id, layer, horizon)? => {
+                self.trim_changes(id, layer, self.trim_limit(id, layer, horizon)?)?
+            }
             Some(pass) => self.purge(id, &layer.below, &pass.next_key, pass.next_above)?,
             // Copy before another pass, which would remove the copies.
             None if layer.is_copying() && self.copies => {
@@ -552,10 +558,20 @@ impl Inspector<'_> {
         horizon: Commit,
     ) -> Result<bool, StateError> {
         let Some(first) = first_to_trim(self.view, id, layer)? else { return Ok(false) };
-        let kept_ms = layer.settings.history_ms.saturating_add(interval_ms(layer));
-        let due = self.last_of_age(kept_ms)?;
-        Ok(due.is_some_and(|due| first <= due.index)
+        Ok(self.last_to_trim(layer)?.is_some_and(|last| first <= last.index)
             && first <= self.trim_limit(id, layer, horizon)?)
+    }
+
+    /// The last commit that is old enough for `are_changes_due`.
+    fn last_to_trim(&mut self, layer: &Layer) -> Result<Option<Commit>, StateError> {
+        self.last_of_age(layer.settings.history_ms.saturating_add(interval_ms(layer)))
+    }
+
+    /// The oldest commit time that a layer needs, ms. That is usually before its GC horizon: without the time of
+    /// `last_to_trim`, its changes would never be due.
+    fn needed_ms(&mut self, layer: &Layer, horizon: Commit) -> Result<u64, StateError> {
+        let last_to_trim = self.last_to_trim(layer)?.unwrap_or_default();
+        Ok(last_to_trim.time.monotonic_ms.min(horizon.time.monotonic_ms))
     }
 
     fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {
@@ -584,22 +600,22 @@ impl Inspector<'_> {
     }
 
     /// Finishes the search for the lowest horizon, and then deletes the commit times below it.
-    fn continue_trimming(&self) -> Result<Option<Step>, StateError> {
+    fn continue_trimming(&self, needed_ms: u64) -> Result<Option<Step>, StateError> {
         let Horizons { floor_ms, pass } =
             rows::required::<Counters>(self.view, &Key::Counters)?.horizons;
         match pass {
             Some(_) => Ok(Some(Step::Collect(Command::TrimTimes(TrimTimes { to_ms: 0 })))),
-            None => self.trim_times(floor_ms),
+            None => self.trim_times(floor_ms.min(needed_ms)),
         }
     }
 
-    /// Deletes the oldest commit times, if enough of them are below a horizon.
-    fn trim_times(&self, horizon_ms: u64) -> Result<Option<Step>, StateError> {
+    /// Deletes the oldest commit times, if enough of them are no longer needed.
+    fn trim_times(&self, needed_ms: u64) -> Result<Option<Step>, StateError> {
         // The newest of the obsolete commit times stays.
         let (mut times, mut to_ms) = (0, 0);
         for row in rows::times().rows(self.view).take(self.sizes.rows + 1) {
             let (time, _) = row?;
-            if time > horizon_ms {
+            if time > needed_ms {
                 break;
             }
             times += 1;

@@ -294,7 +294,8 @@ fn an_unused_collection_does_not_prevent_the_deletion_of_commit_times() {
     let changes = replica.count(Family::Changes);
     assert!(changes <= 8, "{changes} changes");
     assert!(replica.count(Family::Times) > 100, "the idle collection keeps an hour of history");
-    replica.run_steps_after(3_700_000);
+    // The commit times stay a quarter longer than the history.
+    replica.run_steps_after(4_600_000);
     let times = replica.count(Family::Times);
     assert!(times <= 5, "{times} commit times");
     let failure = read::get(&replica.view(), &collection("idle"), b"x", &Moment::Index(3));
@@ -369,4 +370,39 @@ fn commit_times_stay_for_the_last_of_more_layers_than_one_entry_reads() {
     replica.planner = Planner::new(StepSizes { layers: 2 * HORIZONS_MOVED_MAX, ..SMALL });
     replica.run_steps_after(100_000);
     assert!(replica.count(Family::Times) < 6, "{}", replica.count(Family::Times));
+}
+
+/// Overwrites four records in each second, and lets the planner take at most `steps` steps.
+/// Returns the largest number of rows of each family.
+fn overwrite_for(replica: &mut Replica, seconds: u64, steps: usize) -> [usize; Family::ALL.len()] {
+    let mut largest = [0; Family::ALL.len()];
+    for _ in 0..seconds {
+        replica.clock_ms += 1_000;
+        replica.edit("c", "a=1 b=1 c=1 d=1");
+        std::iter::from_fn(|| replica.one_step()).take(steps).for_each(drop);
+        for (largest, rows) in largest.iter_mut().zip(replica.all_rows()) {
+            *largest = rows.len().max(*largest);
+        }
+    }
+    largest
+}
+
+#[test]
+fn no_family_grows_under_steady_overwrites() {
+    let cases = [
+        ("commit times are deleted more often than passes begin", 60_000, usize::MAX),
+        ("the next pass is due when one ends", 10_000, 3),
+    ];
+    let mut grown = Vec::new();
+    for (case, history_ms, steps) in cases {
+        let mut replica = Replica::with_history(history_ms);
+        replica.planner = Planner::new(SMALL);
+        let [earlier, later] = [(); 2].map(|()| overwrite_for(&mut replica, 300, steps));
+        for ((family, earlier), later) in Family::ALL.into_iter().zip(earlier).zip(later) {
+            if later > earlier + earlier / 4 {
+                grown.push(format!("{case}: {family:?} from {earlier} to {later} rows"));
+            }
+        }
+    }
+    assert!(grown.is_empty(), "{grown:#?}");
 }
