@@ -283,8 +283,16 @@ fn all_but_version() -> SliceTransform {
     )
 }
 
+/// Makes a memtable search the place of a key from that of the previous key, instead of from the top of its skip
+/// list. Batches are sorted, and the deletions of garbage collection are close to each other. The bindings have
+/// no method for this option.
+const INSERT_NEAR_PREVIOUS_KEY: &str =
+    "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.1";
+
 fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::Options {
-    let mut family = rocksdb::Options::default();
+    let mut family = rocksdb::Options::default()
+        .get_options_from_string(INSERT_NEAR_PREVIOUS_KEY)
+        .expect("RocksDB has this option");
     // The shared write buffer manager triggers flushes before this size is reached, so that one
     // family may use most of the budget.
     family.set_write_buffer_size(options.memtable_bytes.max(MIB));
