@@ -204,10 +204,10 @@ impl OpenPart {
     fn read_chunk(&self, chunk: usize) -> Result<Bytes, Failure> {
         let part = &self.part;
         let offset = chunk as u64 * self.chunk_bytes;
-        let mut bytes = vec![0; self.chunk_bytes.min(part.bytes - offset) as usize];
-        let problem = match self.reader.read_at(offset, &mut bytes) {
-            Ok(()) if crc32c::crc32c(&bytes) == part.chunk_crc32c[chunk] => return Ok(bytes.into()),
-            Ok(()) => "it is damaged".to_owned(),
+        let length = self.chunk_bytes.min(part.bytes - offset) as usize;
+        let problem = match self.reader.read_at(offset, length) {
+            Ok(bytes) if crc32c::crc32c(&bytes) == part.chunk_crc32c[chunk] => return Ok(bytes),
+            Ok(_) => "it is damaged".to_owned(),
             Err(error) => error.to_string(),
         };
         let message = format!("the leader cannot read {} of its state: {problem}", part.name);

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use parking_lot::Mutex;
 use slog::{Logger, debug, info};
 
@@ -83,12 +82,11 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         }
         let mut parts = Vec::with_capacity(stored.manifest.parts.len());
         for (position, part) in (0..).zip(&stored.manifest.parts) {
-            let mut content = BytesMut::zeroed(part.bytes as usize);
-            self.store
-                .open_part(id, position)?
-                .read_at(0, &mut content)
-                .map_err(|cause| StoreError::io(format!("reading part {}", part.name), cause))?;
-            parts.push(content.freeze());
+            let content =
+                self.store.open_part(id, position)?.read_at(0, part.bytes as usize).map_err(
+                    |cause| StoreError::io(format!("reading part {}", part.name), cause),
+                )?;
+            parts.push(content);
         }
         frame.embedded = Some(EmbeddedSnapshot { manifest: stored.encoded, parts });
         Ok(())

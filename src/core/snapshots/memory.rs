@@ -79,13 +79,11 @@ pub fn sum_bytes(bytes: &[u8], chunk_bytes: u32) -> Sums {
 }
 
 impl PartReader for Bytes {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let end = usize::try_from(offset).ok().and_then(|start| {
-            start.checked_add(buffer.len()).filter(|end| *end <= self.len()).map(|end| start..end)
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let range = usize::try_from(offset).ok().and_then(|start| {
+            start.checked_add(length).filter(|end| *end <= self.len()).map(|end| start..end)
         });
-        let range = end.ok_or(io::ErrorKind::UnexpectedEof)?;
-        buffer.copy_from_slice(&self[range]);
-        Ok(())
+        Ok(self.slice(range.ok_or(io::ErrorKind::UnexpectedEof)?))
     }
 }
 

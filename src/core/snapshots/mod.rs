@@ -106,8 +106,8 @@ pub struct VerifyReport {
 
 /// Reads one part, even after its snapshot was removed.
 pub trait PartReader: Send + Sync {
-    /// Fills `buffer` from `offset`; a shorter part is an error.
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// Reads `length` bytes from `offset`; a shorter part is an error.
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes>;
 }
 
 /// Stores finished snapshots. `now_ms` is the time of a monotonic clock, so that a change of the

@@ -6,7 +6,10 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use rustix::buffer::spare_capacity;
 use rustix::fs::OFlags;
+use rustix::io::{pread, retry_on_intr};
 
 use ratoon_core::fault::{self, Point};
 use ratoon_core::manifest::Manifest;
@@ -164,8 +167,17 @@ pub(super) fn fill(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<us
 pub(super) struct PartFile(pub File);
 
 impl PartReader for PartFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        FileExt::read_exact_at(&self.0, buffer, offset)
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        // The standard library reads only into initialized memory, which costs a pass over all bytes.
+        let mut content = Vec::with_capacity(length);
+        while content.len() < length {
+            let at = offset + content.len() as u64;
+            if retry_on_intr(|| pread(&self.0, spare_capacity(&mut content), at))? == 0 {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the part is too short"));
+            }
+        }
+        content.truncate(length);
+        Ok(content.into())
     }
 }
 

@@ -100,8 +100,8 @@ fn a_saved_snapshot_survives_a_restart() {
     assert_eq!((meta.index, meta.term, meta.parts), (40, 2, 5));
     let stored = store.manifest(meta.id).unwrap();
     for (position, part) in stored.manifest.parts.iter().enumerate() {
-        let mut bytes = vec![0; part.bytes as usize];
-        store.open_part(meta.id, position as u32).unwrap().read_at(0, &mut bytes).unwrap();
+        let reader = store.open_part(meta.id, position as u32).unwrap();
+        let bytes = reader.read_at(0, part.bytes as usize).unwrap();
         assert_eq!(bytes, files.iter().find(|(name, _)| *name == part.name).unwrap().1);
     }
     assert_eq!(
@@ -317,10 +317,10 @@ fn the_in_memory_store_behaves_like_the_one_on_disk() {
     store.unpin(NodeId(2));
     assert_eq!(store.retain(0).removed, [first.id]);
     assert_eq!(store.verify(second.id, &|| true).unwrap().problems, Vec::<String>::new());
-    let mut tail = [0; 5];
-    store.open_part(second.id, 0).unwrap().read_at(1_995, &mut tail).unwrap();
-    assert_eq!(tail, bytes[1_995..]);
-    assert!(store.open_part(second.id, 0).unwrap().read_at(1_996, &mut tail).is_err());
+    let reader = store.open_part(second.id, 0).unwrap();
+    assert_eq!(reader.read_at(1_990, 5).unwrap(), bytes[1_990..1_995]);
+    assert_eq!(reader.read_at(1_995, 5).unwrap(), bytes[1_995..]);
+    assert!(reader.read_at(1_996, 5).is_err());
     let wrong = store.insert(&manifest(3), vec![Bytes::from_static(b"other")], 0);
     assert!(matches!(wrong, Err(StoreError::Damaged { .. })));
 }

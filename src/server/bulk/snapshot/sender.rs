@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, info, warn};
 use tokio::select;
@@ -403,12 +403,12 @@ struct StoredParts {
 impl StoredParts {
     fn read(&self, snapshot: SnapshotId, manifest: &Manifest, range: ByteRange) -> Frame {
         let (start, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
-        let mut content = BytesMut::zeroed(length as usize);
-        self.reader(snapshot, range.part)
+        let content = self
+            .reader(snapshot, range.part)
             .map_err(|error| error.to_string())
-            .and_then(|reader| reader.read_at(start, &mut content).map_err(|e| e.to_string()))
+            .and_then(|reader| reader.read_at(start, length as usize).map_err(|e| e.to_string()))
             .map_err(|reason| (false, reason))?;
-        cut_frame(manifest, range, &content.freeze()).map_err(|reason| (true, reason))
+        cut_frame(manifest, range, &content).map_err(|reason| (true, reason))
     }
 
     /// Reads a whole part through a separate file handle.
@@ -416,12 +416,9 @@ impl StoredParts {
         let reader = self.store.open_part(snapshot, part).map_err(|error| error.to_string())?;
         let known = &manifest.parts[part as usize];
         let mut hasher = blake3::Hasher::new();
-        let mut buffer = vec![0; CHECK_BYTES];
         for offset in (0..known.bytes).step_by(CHECK_BYTES) {
             let length = (known.bytes - offset).min(CHECK_BYTES as u64) as usize;
-            let piece = &mut buffer[..length];
-            reader.read_at(offset, piece).map_err(|error| error.to_string())?;
-            hasher.update(piece);
+            hasher.update(&reader.read_at(offset, length).map_err(|error| error.to_string())?);
         }
         Ok(Digest(*hasher.finalize().as_bytes()) == known.digest)
     }
