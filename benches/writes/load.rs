@@ -30,6 +30,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 /// Upper limit of the histogram, microseconds.
 const LATENCY_MICROSECONDS_MAX: u64 = 120_000_000;
 
+#[derive(Clone, Copy)]
+pub struct Timing {
+    /// Load before the measurement.
+    pub warm_up: Duration,
+    pub duration: Duration,
+}
+
 pub struct Measured {
     pub rate: f64,
     /// Time from the request to the response, microseconds.
@@ -115,7 +122,12 @@ impl Counters {
 }
 
 /// Runs the load, waits for the warm-up, and measures.
-pub async fn measure(store: &mut Store, load: &Load, flags: &Flags) -> Result<Measured, Failed> {
+pub async fn measure(
+    store: &mut Store,
+    load: &Load,
+    timing: Timing,
+    flags: &Flags,
+) -> Result<Measured, Failed> {
     let (count, interval) = match load.pace {
         Pace::Clients(count) => (count, None),
         Pace::Rate(rate) => (OPEN_LOOP_CLIENTS, Some(Duration::from_secs(1) / rate)),
@@ -134,9 +146,9 @@ pub async fn measure(store: &mut Store, load: &Load, flags: &Flags) -> Result<Me
     for session in sessions {
         clients.spawn(plan.clone().run(session));
     }
-    tokio::time::sleep(Duration::from_secs_f64(flags.warm_up)).await;
+    tokio::time::sleep(timing.warm_up).await;
     let before = Counters::read(store).await?;
-    wait(store, &plan, Duration::from_secs_f64(flags.seconds)).await;
+    wait(store, &plan, timing.duration).await;
     let after = Counters::read(store).await?;
     plan.is_over.store(true, Ordering::Relaxed);
     let mut latencies = Histogram::new_with_max(LATENCY_MICROSECONDS_MAX, 3)?;

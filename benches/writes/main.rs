@@ -7,6 +7,7 @@ mod baseline;
 mod churn;
 mod etcd;
 mod figures;
+mod garbage;
 mod http;
 mod load;
 mod store;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use etcd::Etcd;
 use figures::Figures;
+use load::Timing;
 use ratoon_core::limits::MIB;
 use store::{Calls, Store};
 use support::arguments::Common;
@@ -72,6 +74,9 @@ struct Flags {
     /// Measure only garbage collection, with this many MiB of writes. 0: run the other measurements.
     #[arg(long, default_value_t = 0)]
     churn_mib: u64,
+    /// Measure only what garbage collection costs writers, in this many turns of two minutes.
+    #[arg(long, default_value_t = 0, conflicts_with_all = ["churn_mib", "history", "loads"])]
+    garbage_turns: u32,
     /// The etcd program. If it is not installed, etcd is not measured.
     #[arg(long, default_value = "etcd")]
     etcd: String,
@@ -81,6 +86,16 @@ struct Flags {
     /// Further clusters of ratoon to compare with.
     #[arg(long, value_delimiter = ',')]
     variants: Vec<Variant>,
+}
+
+impl Flags {
+    fn selects(&self, store: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| store == only)
+    }
+}
+
+fn no_store() -> Failed {
+    format!("--only names no store; try `{UNARY}` or `{MULTIPLEXED}`").into()
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -135,6 +150,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let directory = flags.common.directory()?;
     let machine = Machine::inspect(directory.path());
     machine.lines().iter().for_each(report::progress);
+    if flags.garbage_turns > 0 {
+        return measure_garbage_collection(&flags, directory.path(), &machine).await;
+    }
 
     report::progress("starting three nodes of ratoon");
     let mut cluster = cluster::start(&flags.common.program, directory.path(), NODES).await?;
@@ -146,9 +164,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     }
     let mut stores = vec![Store::ratoon(UNARY, cluster, Calls::Unary)];
     let mut notes = start_others(&flags, directory.path(), &mut stores).await?;
-    stores.retain(|store| flags.only.as_ref().is_none_or(|only| store.name() == only));
+    stores.retain(|store| flags.selects(store.name()));
     if stores.is_empty() {
-        return Err(format!("--only names no store; try `{UNARY}` or `{MULTIPLEXED}`").into());
+        return Err(no_store());
     }
     for store in &mut stores {
         report::progress(format!("{}: writing {} keys", store.name(), flags.keys));
@@ -157,20 +175,20 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         }
         load::fill(store, flags.keys, flags.value_bytes).await?;
     }
+    let timing = Timing {
+        warm_up: Duration::from_secs_f64(flags.warm_up),
+        duration: Duration::from_secs_f64(flags.seconds),
+    };
     let mut figures = Figures::default();
     for run in 1..=flags.common.runs {
         figures.add_baseline(
-            baseline::run(
-                directory.path(),
-                flags.value_bytes,
-                Duration::from_secs_f64(flags.seconds).min(BASELINE_MAX),
-            )
-            .await?,
+            baseline::run(directory.path(), flags.value_bytes, timing.duration.min(BASELINE_MAX))
+                .await?,
         );
         for load in &flags.loads {
             // Alternate between the stores, so that other load on the machine affects them equally.
             for store in stores.iter_mut().filter(|store| store.runs(load.mix)) {
-                let measured = load::measure(store, load, &flags).await?;
+                let measured = load::measure(store, load, timing, &flags).await?;
                 report::progress(format!("run {run}: {}, {load}: {measured}", store.name()));
                 figures.add(store.name(), load, measured);
             }
@@ -180,9 +198,38 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     }
     notes.extend(figures.comparisons(UNARY, |other| other != MULTIPLEXED));
     notes.extend(figures.comparisons(MULTIPLEXED, |other| other.starts_with("etcd")));
-    report::result(&machine.lines(), figures::COLUMNS, figures.rows(), &notes);
+    print("writes", &figures, &notes, &machine, &flags)
+}
+
+async fn measure_garbage_collection(
+    flags: &Flags,
+    directory: &Path,
+    machine: &Machine,
+) -> Result<(), Failed> {
+    let mut stores = vec![(UNARY, Calls::Unary), (MULTIPLEXED, Calls::Multiplexed)];
+    stores.retain(|(name, _)| flags.selects(name));
+    if stores.is_empty() {
+        return Err(no_store());
+    }
+    let (mut figures, mut notes) = (Figures::default(), Vec::new());
+    figures.add_baseline(baseline::run(directory, flags.value_bytes, BASELINE_MAX).await?);
+    for store in stores {
+        notes.extend(garbage::run(store, directory, flags, &mut figures).await?);
+    }
+    print("garbage", &figures, &notes, machine, flags)
+}
+
+/// Also writes the results to the JSON file, under `name`.
+fn print(
+    name: &str,
+    figures: &Figures,
+    notes: &[String],
+    machine: &Machine,
+    flags: &Flags,
+) -> Result<(), Failed> {
+    report::result(&machine.lines(), figures::COLUMNS, figures.rows(), notes);
     if let Some(path) = &flags.common.json {
-        report::write_json(path, "writes", &figures.document(&machine, &notes))?;
+        report::write_json(path, name, &figures.document(machine, notes))?;
     }
     Ok(())
 }

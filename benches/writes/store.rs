@@ -109,6 +109,14 @@ impl Store {
         }
     }
 
+    /// Empty for etcd.
+    pub fn nodes(&self) -> &[Node] {
+        match &self.kind {
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => &cluster.nodes,
+            Kind::Etcd(_) => &[],
+        }
+    }
+
     /// Process ids of all nodes.
     pub fn pids(&self) -> Vec<u32> {
         match &self.kind {
