@@ -2,7 +2,7 @@
 //!
 //! - A round finds out which packs to store from the state's journal of packs, not by reading all rows.
 //! - A long list of packs is stored in pieces, which end where the id of a pack says so. A change of the
-//!   list therefore changes few pieces, and only these are stored again.
+//!   list therefore changes few pieces, and only these are encoded and stored again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,10 +103,24 @@ fn pieces(packs: &mut [StoredPack], length: usize) -> impl Iterator<Item = &[Sto
     })
 }
 
+/// The digests of the pieces of the last long list, by their `Fingerprint`s. A first backup extends its list
+/// in every round, and encoding millions of packs each time would take longer than the uploads.
+pub(super) type PieceDigests = BTreeMap<Fingerprint, Bytes>;
+
+/// A hash of the ids of a piece's objects. An object is written once and has one pack, so equal
+/// fingerprints mean equal pieces.
+type Fingerprint = [u8; 32];
+
+fn fingerprint(packs: &[StoredPack]) -> Fingerprint {
+    let ids = packs.iter().map(|pack| pack.object.as_ref().map(ObjectRef::id).unwrap_or_default());
+    let words: Vec<_> = ids.flat_map(<[u64; 2]>::from).map(u64::to_le_bytes).collect();
+    blake3::hash(words.as_flattened()).into()
+}
+
 impl Uploader {
     /// Stores the contents of a point, and sets their `pack_lists` if they add more than `list_length` packs.
     pub async fn put_contents(
-        &self,
+        &mut self,
         contents: &mut PointContents,
         list_length: usize,
     ) -> Result<ObjectRef, Failure> {
@@ -116,10 +130,16 @@ impl Uploader {
         }
         let earlier: BTreeMap<Bytes, ObjectRef> =
             contents.pack_lists.iter().map(|list| (list.digest.clone(), list.clone())).collect();
-        let lists: Vec<_> = pieces(&mut contents.added_packs, list_length)
-            .map(|packs| self.put_list(packs, &earlier))
-            .collect();
+        let (fingerprints, lists): (Vec<_>, Vec<_>) =
+            pieces(&mut contents.added_packs, list_length)
+                .map(|packs| (fingerprint(packs), packs))
+                .map(|(fingerprint, packs)| {
+                    (fingerprint, self.put_list(packs, fingerprint, &earlier))
+                })
+                .unzip();
         contents.pack_lists = stream::iter(lists).buffered(SMALL_REQUESTS).try_collect().await?;
+        let digests = contents.pack_lists.iter().map(|list| list.digest.clone());
+        self.piece_digests = fingerprints.into_iter().zip(digests).collect();
         let rest = PointContents {
             log: contents.log.clone(),
             snapshot: contents.snapshot.clone(),
@@ -130,11 +150,16 @@ impl Uploader {
         self.put(vec![rest.encode_to_vec().into()]).await
     }
 
+    /// Only `earlier` says which pieces are stored: healing removes the lost ones there.
     async fn put_list(
         &self,
         packs: &[StoredPack],
+        fingerprint: Fingerprint,
         earlier: &BTreeMap<Bytes, ObjectRef>,
     ) -> Result<ObjectRef, Failure> {
+        if let Some(stored) = self.piece_digests.get(&fingerprint).and_then(|it| earlier.get(it)) {
+            return Ok(stored.clone());
+        }
         let list = PointContents { added_packs: packs.to_vec(), ..PointContents::default() };
         let list = list.encode_to_vec();
         match earlier.get(&digest_of(&list)) {
@@ -154,7 +179,8 @@ mod tests {
     use crate::types::Digest;
 
     fn stored(id: PackId) -> StoredPack {
-        StoredPack { id: id.to_bytes(), object: None }
+        let object = ObjectRef { job: 9, serial: id.deadline_ms, ..ObjectRef::default() };
+        StoredPack { id: id.to_bytes(), object: Some(object) }
     }
 
     fn contents(count: u64) -> PointContents {
@@ -188,7 +214,7 @@ mod tests {
     fn a_change_of_a_long_list_stores_few_pieces_and_all_are_read_back() {
         let cluster = Cluster::of(1);
         let store = ObjectSnapshotStore(cluster.volume());
-        let uploader = Uploader::new(cluster.host(), store.clone(), 1);
+        let mut uploader = Uploader::new(cluster.host(), store.clone(), 1);
         let mut contents = contents(1_000);
         cluster.machine.run(uploader.put_contents(&mut contents, 20)).unwrap();
         let before = cluster.volume().content().len();
@@ -203,5 +229,22 @@ mod tests {
 
         cluster.volume().content().remove(&data_name(contents.pack_lists[3].id()));
         assert_eq!(load().1, [contents.pack_lists[3].clone()]);
+    }
+
+    #[test]
+    fn a_piece_is_stored_again_if_it_was_lost_or_one_of_its_packs_has_a_new_object() {
+        let cluster = Cluster::of(1);
+        let store = ObjectSnapshotStore(cluster.volume());
+        let mut uploader = Uploader::new(cluster.host(), store.clone(), 1);
+        let mut contents = contents(1_000);
+        cluster.machine.run(uploader.put_contents(&mut contents, 20)).unwrap();
+
+        let lost = contents.pack_lists.remove(0);
+        cluster.volume().content().remove(&data_name(lost.id()));
+        contents.added_packs[900].object.as_mut().unwrap().job += 1;
+        let object = cluster.machine.run(uploader.put_contents(&mut contents, 20)).unwrap();
+        let summary = BackupPoint { contents: Some(object), ..BackupPoint::default() };
+        let (timeline, lost) = cluster.machine.run(store.load(vec![summary])).unwrap();
+        assert_eq!((&timeline.points[0].contents, lost), (&contents, Vec::new()));
     }
 }

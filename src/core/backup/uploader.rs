@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use super::BackupError;
+use super::packs::PieceDigests;
 use super::store::{ObjectSnapshotStore, SMALL_REQUESTS, data_name};
 use crate::fault::{self, Point};
 use crate::files::{PackId, Packs};
@@ -40,6 +41,7 @@ pub(super) struct Uploader {
     pub store: ObjectSnapshotStore,
     /// Sends one request at a time, with pauses.
     pub yields_to_clients: bool,
+    pub piece_digests: PieceDigests,
     host: Arc<dyn Host>,
     session: Index,
     written: Mutex<Written>,
@@ -54,7 +56,8 @@ struct Written {
 
 impl Uploader {
     pub fn new(host: Arc<dyn Host>, store: ObjectSnapshotStore, session: Index) -> Uploader {
-        Uploader { store, yields_to_clients: false, host, session, written: Mutex::default() }
+        let (piece_digests, written) = Default::default();
+        Uploader { store, yields_to_clients: false, piece_digests, host, session, written }
     }
 
     /// Stores the concatenation of `pieces` as a new object.
