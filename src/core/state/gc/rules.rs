@@ -20,7 +20,7 @@ use crate::types::Index;
 use ratoon_api::files::ChunkRef;
 
 use crate::state::error::StateError;
-use crate::state::key::{record_key, split_version};
+use crate::state::key::record_key;
 use crate::state::rows::{self, KeyRange};
 use crate::state::staging::Window;
 
@@ -74,26 +74,14 @@ pub fn versions<'a>(
     view: &'a dyn View,
     range: &KeyRange,
 ) -> impl Iterator<Item = Result<VersionRow, StateError>> + use<'a> {
-    // The versions of a record share one decoded key.
-    let (mut last_prefix, mut key) = (None::<Vec<u8>>, Bytes::new());
-    range.map(view, move |row, value| {
-        let (prefix, index) = split_version(row)?;
-        if last_prefix.as_deref() != Some(prefix) {
-            (key, _) = record_key(row)?;
-            prefix.clone_into(last_prefix.get_or_insert_default());
-        }
-        version_row((key.clone(), index), row, value)
-    })
+    range.map(view, version_row)
 }
 
-fn version_row(
-    (key, index): (Bytes, Index),
-    row: &[u8],
-    value: &[u8],
-) -> Result<VersionRow, StateError> {
+fn version_row(row: &[u8], value: &[u8]) -> Result<VersionRow, StateError> {
     let record = rows::decode_record(value)?;
     let chunks = crate::state::files::references(&record)?;
     let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
+    let (key, index) = record_key(row)?;
     let (value_bytes, is_tombstone, expires) = match record {
         Record::Tombstone => (0, true, None),
         Record::Value { expires, value, .. } => (value.len(), false, expires),
