@@ -157,7 +157,9 @@ impl Uploader {
         fingerprint: Fingerprint,
         earlier: &BTreeMap<Bytes, ObjectRef>,
     ) -> Result<ObjectRef, Failure> {
-        if let Some(stored) = self.piece_digests.get(&fingerprint).and_then(|it| earlier.get(it)) {
+        if let Some(digest) = self.piece_digests.get(&fingerprint)
+            && let Some(stored) = earlier.get(digest)
+        {
             return Ok(stored.clone());
         }
         let list = PointContents { added_packs: packs.to_vec(), ..PointContents::default() };

@@ -56,8 +56,14 @@ struct Written {
 
 impl Uploader {
     pub fn new(host: Arc<dyn Host>, store: ObjectSnapshotStore, session: Index) -> Uploader {
-        let (piece_digests, written) = Default::default();
-        Uploader { store, yields_to_clients: false, piece_digests, host, session, written }
+        Uploader {
+            store,
+            yields_to_clients: false,
+            piece_digests: PieceDigests::new(),
+            host,
+            session,
+            written: Mutex::default(),
+        }
     }
 
     /// Stores the concatenation of `pieces` as a new object.
