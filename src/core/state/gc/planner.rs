@@ -9,8 +9,8 @@
 //! layer can no longer be read (it is *dead*). Expired records and range deletions are not counted,
 //! so passes for them start after a time that grows with the size of the layer.
 //!
-//! Under steady writes, one pass follows the other. So the change log is also trimmed during a pass, and goes
-//! first. That cannot delay the pass for ever, because the GC horizon stays until the pass ends.
+//! Under steady writes, one pass follows the other. So the change log is also trimmed during a pass. The two
+//! take turns, so that a backlog of either does not stop the other.
 //!
 //! A *round* inspects all layers, and one call only some of them. So among very many layers a round takes
 //! a minute, and one step for each round would not keep up with a busy layer. Therefore the layers that
@@ -107,6 +107,8 @@ pub struct Planner {
     last_layer: Option<LayerId>,
     round: Round,
     busy: BusyLayers,
+    /// The layers whose last step has trimmed changes during a pass. An inspector has them during a call.
+    pass_is_next: BTreeSet<LayerId>,
     /// Set if the last step has deleted commit times, or has prepared that: the oldest one to keep, ms.
     trimming_to_ms: Option<u64>,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
@@ -205,11 +207,19 @@ impl Planner {
         }
         let now_ms = clock_ms.saturating_sub(self.ahead_ms);
         let now = applied.time.after(now_ms.saturating_sub(applied.time.monotonic_ms));
-        let (commits, expiries) = (BTreeMap::new(), BTreeMap::new());
-        let (sizes, copies) = (self.sizes, clock_ms >= self.copies_from_ms);
-        let slots = Slots::load(view)?;
-        let step =
-            self.plan(Inspector { slots, view, now, applied, sizes, copies, commits, expiries })?;
+        let mut inspector = Inspector {
+            view,
+            now,
+            applied,
+            slots: Slots::load(view)?,
+            sizes: self.sizes,
+            copies: clock_ms >= self.copies_from_ms,
+            pass_is_next: std::mem::take(&mut self.pass_is_next),
+            commits: BTreeMap::new(),
+            expiries: BTreeMap::new(),
+        };
+        let step = self.plan(&mut inspector)?;
+        self.pass_is_next = inspector.pass_is_next;
         self.is_disk_full &= step.is_some();
         if step.is_some() {
             self.returned_at = Some(applied.index);
@@ -217,7 +227,7 @@ impl Planner {
         Ok(step)
     }
 
-    fn plan(&mut self, inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
+    fn plan(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         if inspector.has_ended_lease()? {
             return Ok(Some(Step::Time));
         }
@@ -246,7 +256,7 @@ impl Planner {
         }
     }
 
-    fn plan_layers(&mut self, mut inspector: Inspector<'_>) -> Result<Option<Step>, StateError> {
+    fn plan_layers(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         if let Some((id, left @ 1..)) = self.advancing.take()
             && let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))?
             && let Some(step) = inspector.advance(id, &layer)
@@ -260,10 +270,10 @@ impl Planner {
             self.trimming_to_ms = Some(needed_ms);
             return Ok(Some(step));
         }
-        if let Some(step) = self.busy.next_step(&mut inspector)? {
+        if let Some(step) = self.busy.next_step(inspector)? {
             return Ok(Some(step));
         }
-        self.continue_round(&mut inspector)
+        self.continue_round(inspector)
     }
 
     fn continue_round(
@@ -362,6 +372,7 @@ struct Inspector<'a> {
     sizes: StepSizes,
     /// Whether materializations may copy.
     copies: bool,
+    pass_is_next: BTreeSet<LayerId>,
     /// Cached results of `last_of_age`: most layers have a history of the same length.
     commits: BTreeMap<u64, Option<Commit>>,
     /// The earliest expiry of layers that clones read.
@@ -422,9 +433,11 @@ impl Inspector<'_> {
         layer: &Layer,
         horizon: Commit,
     ) -> Result<Option<Step>, StateError> {
+        let is_turn_of_pass = self.pass_is_next.remove(&id);
         let step = match &layer.pass {
             Some(pass) if pass.everything => self.step_of_dead(id, layer, pass)?,
-            Some(_) if self.are_changes_due(id, layer, horizon)? => {
+            Some(_) if !is_turn_of_pass && self.are_changes_due(id, layer, horizon)? => {
+                self.pass_is_next.insert(id);
                 self.trim_changes(id, layer, self.trim_limit(id, layer, horizon)?)?
             }
             Some(pass) => self.purge(id, &layer.below, &pass.next_key, pass.next_above)?,

@@ -406,3 +406,16 @@ fn no_family_grows_under_steady_overwrites() {
     }
     assert!(grown.is_empty(), "{grown:#?}");
 }
+
+#[test]
+fn a_pass_and_a_backlog_of_changes_take_turns() {
+    let mut replica = Replica::with_history(0);
+    overwrite_for(&mut replica, 20, 0);
+    replica.planner = Planner::new(SMALL);
+    let kinds = replica.run_steps_after(6_000).into_iter().filter_map(|done| match done.step {
+        Step::Collect(Command::Purge(_)) => Some('p'),
+        Step::Collect(Command::TrimChanges(_)) => Some('t'),
+        Step::Collect(_) | Step::Time => None,
+    });
+    assert_eq!(String::from_iter(kinds.take(8)), "ptptptpt");
+}
