@@ -10,6 +10,7 @@ use std::hint::black_box;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use ratoon_core::limits::{KIB, MIB};
@@ -19,6 +20,7 @@ use ratoon_harness::measure::{self, Copied};
 use serde::Serialize;
 use support::arguments::Common;
 use support::cluster::{self, Cluster};
+use support::idle::wait_until_idle;
 use support::machine::Machine;
 use support::report::{Spread, shown};
 use support::{Failed, channel, report};
@@ -37,9 +39,6 @@ struct Flags {
     #[arg(long, default_value_t = 65_536)]
     value_bytes: usize,
 }
-
-/// A node that uses less of a core is idle.
-const IDLE_CPU_SHARE: f64 = 0.05;
 
 const COLUMNS: &[&str] = &[
     "what",
@@ -140,7 +139,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
 async fn prepare_snapshots(cluster: &Cluster) -> Result<u64, Failed> {
     let mut bytes = 0;
     for node in &cluster.nodes {
-        let client = cluster.pinned(node)?.with_timeout(std::time::Duration::from_secs(600));
+        let client = cluster.pinned(node)?.with_timeout(Duration::from_secs(600));
         bytes = bytes.max(client.create_snapshot().await?.bytes);
         client.compact_log().await?;
     }
@@ -151,7 +150,8 @@ async fn prepare_snapshots(cluster: &Cluster) -> Result<u64, Failed> {
 async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
     let leader = cluster.leader().await?;
     let sender = cluster.nodes[leader].pid().ok_or("the leader is not running")?;
-    wait_until_idle(sender).await?;
+    // The compactions that follow the writes are no cost of a join.
+    wait_until_idle(&[sender], Duration::from_secs(1)).await?;
     measure::reset_peak(sender)?;
     let resident_bytes = measure::memory(sender)?.resident_bytes;
     let sender_cpu = measure::cpu_seconds(sender)?;
@@ -173,17 +173,6 @@ async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
         joiner_cpu_seconds: measure::cpu_seconds(joiner)?,
         parts: sender_node.data.join("snapshots").join(&pull.snapshot_id).join("parts"),
     })
-}
-
-/// The compactions that follow the writes are no cost of a join.
-async fn wait_until_idle(process: u32) -> Result<(), Failed> {
-    loop {
-        let before = measure::cpu_seconds(process)?;
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        if measure::cpu_seconds(process)? - before < IDLE_CPU_SHARE {
-            return Ok(());
-        }
-    }
 }
 
 fn newest(cluster: &Cluster) -> &ratoon_harness::Node {

@@ -8,6 +8,8 @@ pub mod channel;
 pub mod cluster;
 #[allow(dead_code, reason = "only some benchmarks use it")]
 pub mod comparisons;
+#[allow(dead_code, reason = "only some benchmarks use it")]
+pub mod idle;
 pub mod machine;
 pub mod report;
 

@@ -1,4 +1,4 @@
-//! Measures what garbage collection costs writers in the long run.
+//! Measures what garbage collection costs clients in the long run.
 //!
 //! One cluster keeps a short history, and is written in long turns. After each, a new cluster gets a short
 //! turn, in which it collects nothing. The speed of a shared machine drifts within minutes, so only adjacent
@@ -6,16 +6,16 @@
 //! The first cluster is paused meanwhile, so that it neither disturbs the other nor catches up.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ratoon_harness::Node;
-use ratoon_harness::measure::cpu_seconds;
 
 use super::figures::Figures;
 use super::load::{self, Timing};
 use super::store::{Calls, Store};
+use super::support::idle::wait_until_idle;
 use super::support::{Failed, cluster, report};
-use super::workload::{Load, Mix, Pace, Targets};
+use super::workload::{Load, Mix};
 use super::{Flags, NODES};
 
 const HISTORY: Duration = Duration::from_secs(10);
@@ -25,12 +25,13 @@ const COLLECTING: Timing =
 /// About one cycle of flushes and compactions.
 const KEEPING: Timing =
     Timing { warm_up: Duration::from_secs(5), duration: Duration::from_secs(20) };
+/// Reads follow each turn, while the versions of its last seconds are collected.
+const READING: Timing =
+    Timing { warm_up: Duration::from_secs(1), duration: Duration::from_secs(4) };
 /// Nodes that were paused may elect another leader.
 const ELECTION: Duration = Duration::from_secs(3);
-/// A cluster is idle if its nodes together use less than this for a whole window.
-const IDLE_CORES_MAX: f64 = 0.15;
+/// The longest pause of a collector that has work left.
 const IDLE_WINDOW: Duration = Duration::from_secs(5);
-const LOAD: Load = Load { mix: Mix::Put, pace: Pace::Clients(512), targets: Targets::Leader };
 
 /// Adds the measurements of `flags.garbage_turns` pairs of turns to `figures`. Returns notes on them.
 pub async fn run(
@@ -46,10 +47,13 @@ pub async fn run(
         Ok::<_, Failed>(store)
     };
     let mut measure = async |store: &mut Store, timing| {
-        let measured = load::measure(store, &LOAD, timing, flags).await?;
-        let mib = store.state_bytes() >> 20;
-        report::progress(format!("{}: {measured}, a state of {mib} MiB", store.name()));
-        figures.add(store.name(), &LOAD, measured);
+        let gets = Load { mix: Mix::Get, ..flags.garbage_load };
+        for (load, timing) in [(flags.garbage_load, timing), (gets, READING)] {
+            let measured = load::measure(store, &load, timing, flags).await?;
+            let (name, mib) = (store.name(), store.state_bytes() >> 20);
+            report::progress(format!("{name}, {load}: {measured}, a state of {mib} MiB"));
+            figures.add(name, &load, measured);
+        }
         Ok::<_, Failed>(())
     };
     let directory = tempfile::tempdir_in(parent)?;
@@ -64,20 +68,8 @@ pub async fn run(
         tokio::time::sleep(ELECTION).await;
     }
     let mut notes = figures.comparisons(collecting.name(), |other| other == name);
-    let seconds = time_until_idle(&collecting).await?.as_secs();
+    // This shows a backlog of rows that are too small to be noticed in the size of the state.
+    let seconds = wait_until_idle(&collecting.pids(), IDLE_WINDOW).await?.as_secs();
     notes.push(format!("{}: the rest of the garbage took {seconds} s", collecting.name()));
     Ok(notes)
-}
-
-/// Shows a backlog of rows that are too small to be noticed in the size of the state.
-async fn time_until_idle(store: &Store) -> Result<Duration, Failed> {
-    let cpu_seconds = || store.pids().into_iter().map(cpu_seconds).sum::<Result<f64, _>>();
-    let began = Instant::now();
-    loop {
-        let (elapsed, before) = (began.elapsed(), cpu_seconds()?);
-        tokio::time::sleep(IDLE_WINDOW).await;
-        if cpu_seconds()? - before < IDLE_CORES_MAX * IDLE_WINDOW.as_secs_f64() {
-            return Ok(elapsed);
-        }
-    }
 }

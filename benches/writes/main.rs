@@ -74,9 +74,12 @@ struct Flags {
     /// Measure only garbage collection, with this many MiB of writes. 0: run the other measurements.
     #[arg(long, default_value_t = 0)]
     churn_mib: u64,
-    /// Measure only what garbage collection costs writers, in this many turns of two minutes.
+    /// Measure only what garbage collection costs clients, in this many turns of two minutes.
     #[arg(long, default_value_t = 0, conflicts_with_all = ["churn_mib", "history", "loads"])]
     garbage_turns: u32,
+    /// The load of these turns, as in `--loads`.
+    #[arg(long, default_value = "put:512")]
+    garbage_load: Load,
     /// The etcd program. If it is not installed, etcd is not measured.
     #[arg(long, default_value = "etcd")]
     etcd: String,
