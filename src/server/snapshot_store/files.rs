@@ -93,6 +93,17 @@ fn sync_file_system(_directory: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Drops the pages of a file that are written to the disk.
+#[cfg(target_os = "linux")]
+pub(super) fn evict_from_page_cache(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::fadvise(open_part_file(path)?, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn evict_from_page_cache(_path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
 /// Opens a file for reading; symbolic links are refused.
 pub(super) fn open_part_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlags::NOFOLLOW.bits() as i32).open(path)

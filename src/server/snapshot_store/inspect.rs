@@ -28,6 +28,7 @@ impl StagedPull {
     pub fn check(&self, part: u32) -> Result<PartCheck, StoreError> {
         let check = check_part(&mut &*self, &self.manifest, part)
             .map_err(|cause| self.failed("checking", part, cause))?;
+        self.note_checked(part);
         fault::point(Point::StagingPartVerified);
         Ok(check)
     }

@@ -20,8 +20,8 @@ use slog::{Logger, warn};
 
 use super::disk::{MANIFEST_FILE, PARTS_DIRECTORY, check_lengths};
 use super::files::{
-    FreeBytes, open_part_file, read_bounded, remove_directory, sum_file, sync_directory,
-    sync_files, write_atomically,
+    FreeBytes, evict_from_page_cache, open_part_file, read_bounded, remove_directory, sum_file,
+    sync_directory, sync_files, write_atomically,
 };
 use super::inspect::remove_if_there;
 use crate::storage::free_bytes;
@@ -44,12 +44,16 @@ const RECORD_FILE: &str = "record";
 const STATUS_FILE: &str = "last-status";
 /// Free space is checked again after this many written bytes.
 const SPACE_CHECK_BYTES: u64 = 16 * MIB as u64;
+const CACHED_BYTES_MAX_DEFAULT: u64 = 1024 * MIB as u64;
 
 #[derive(Clone)]
 pub struct StagingOptions {
     /// Disk space to leave free.
     pub reserve_bytes: u64,
     pub free_bytes: FreeBytes,
+    /// The received parts of a larger snapshot leave the page cache once they are verified and synced. They would
+    /// displace everything else that the machine has cached, and the kernel would keep finding new pages for them.
+    pub cached_bytes_max: u64,
 }
 
 impl Default for StagingOptions {
@@ -57,6 +61,7 @@ impl Default for StagingOptions {
         StagingOptions {
             reserve_bytes: DISK_RESERVE_BYTES_DEFAULT,
             free_bytes: Arc::new(free_bytes),
+            cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
         }
     }
 }
@@ -77,6 +82,8 @@ pub struct StagedPull {
     files: Mutex<OpenFiles>,
     /// Files were created in the directory of parts since its last sync.
     has_new_names: AtomicBool,
+    /// Checked parts, which leave the page cache after the next sync; None if the snapshot is small.
+    to_evict: Option<Mutex<Vec<u32>>>,
     /// Bytes that may be written before free space is checked again.
     allowance: AtomicU64,
     /// Whether the snapshot was removed. `persist` and `remove` run on different threads, and each
@@ -179,6 +186,7 @@ impl Staging {
     }
 
     fn staged(&self, id: SnapshotId, manifest: Arc<Manifest>) -> StagedPull {
+        let is_large = manifest.total_bytes() > self.options.cached_bytes_max;
         StagedPull {
             id,
             manifest,
@@ -186,6 +194,7 @@ impl Staging {
             options: self.options.clone(),
             files: Mutex::new(OpenFiles::default()),
             has_new_names: AtomicBool::new(false),
+            to_evict: is_large.then(Mutex::default),
             allowance: AtomicU64::new(0),
             removed: Mutex::new(false),
         }
@@ -364,6 +373,22 @@ impl StagedPull {
         self.has_new_names.store(true, Ordering::Relaxed);
     }
 
+    /// Call it when a part was read for the last time.
+    pub(super) fn note_checked(&self, part: u32) {
+        if let Some(parts) = &self.to_evict {
+            parts.lock().push(part);
+        }
+    }
+
+    fn evict_checked(&self) {
+        let Some(parts) = &self.to_evict else { return };
+        let parts = std::mem::take(&mut *parts.lock());
+        for part in parts {
+            // The part may have been discarded, and a page that stays does no harm.
+            let _advised = evict_from_page_cache(&self.path(part));
+        }
+    }
+
     /// Syncs parts, then replaces the record. Does nothing if the snapshot was removed.
     pub fn persist(&self, parts: &[u32], record: &PullRecord) -> Result<(), StoreError> {
         let names: Vec<&str> =
@@ -382,6 +407,7 @@ impl StagedPull {
             fault::fail(Point::StagingSyncDone)
         };
         attempt().map_err(|cause| StoreError::io(format!("syncing {}", self.id), cause))?;
+        self.evict_checked();
         let path = self.directory.join(RECORD_FILE);
         write_atomically(&path, &encode_pull_record(record), Point::StagingRecordStaged)?;
         fault::point(Point::StagingRecordWritten);

@@ -604,6 +604,7 @@ fn a_write_fails_at_the_disk_reserve_and_succeeds_later() {
     let options = StagingOptions {
         reserve_bytes: 9_000,
         free_bytes: Arc::new(move |_| Ok(available.load(Ordering::Relaxed))),
+        ..StagingOptions::default()
     };
     let staging = Staging::open(root.path(), options, logger()).unwrap();
     let manifest = Arc::new(manifest_of(40, &[("000012.sst", content(1, 3_000))]));
@@ -615,6 +616,34 @@ fn a_write_fails_at_the_disk_reserve_and_succeeds_later() {
     assert!(staging.check_space(1_001).unwrap_err().is_disk_full());
     free.store(100_000, Ordering::Relaxed);
     pull.write(0, 600, &[1; 1_500]).unwrap();
+}
+
+/// Whether the first byte of a file can be read without waiting for the disk.
+#[cfg(target_os = "linux")]
+fn is_cached(path: &Path) -> bool {
+    let (file, flags) = (fs::File::open(path).unwrap(), rustix::io::ReadWriteFlags::NOWAIT);
+    rustix::io::preadv2(file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn only_the_verified_parts_of_a_large_snapshot_leave_the_page_cache() {
+    let files = [("000012.sst", content(1, 5_000)), ("000013.sst", content(2, 5_000))];
+    for (cached_bytes_max, expected) in [(10_000, [true, true]), (9_999, [false, true])] {
+        let mut staged = stage(&files);
+        let options = StagingOptions { reserve_bytes: 0, cached_bytes_max, ..Default::default() };
+        staged.staging = Staging::open(&staged.path, options, logger()).unwrap();
+        staged.reopen();
+        for (part, (_, bytes)) in (0..).zip(&files) {
+            staged.pull.write(part, 0, bytes).unwrap();
+        }
+        if !is_cached(&staged.pull.path(0)) {
+            return eprintln!("skipped: this file system does not tell what is cached");
+        }
+        staged.pull.check(0).unwrap();
+        staged.pull.persist(&[0, 1], &staged.record()).unwrap();
+        assert_eq!([0, 1].map(|part| is_cached(&staged.pull.path(part))), expected);
+    }
 }
 
 #[test]

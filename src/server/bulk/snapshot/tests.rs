@@ -94,6 +94,7 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     let options = StagingOptions {
         reserve_bytes: 0,
         free_bytes: Arc::new(move |_| Ok(free.load(Ordering::Relaxed))),
+        cached_bytes_max: 0,
     };
     let incoming = root.join("incoming");
     let staging = Staging::open(&incoming, options, logger()).unwrap();
