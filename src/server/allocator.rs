@@ -123,20 +123,20 @@ impl Recycling {
     }
 }
 
-// SAFETY: `System` makes and frees every block with the size class of the caller's layout. A block in the
+// SAFETY: `Shifted` makes and frees every block with the size class of the caller's layout. A block in the
 // stock has no other owner.
 unsafe impl GlobalAlloc for Recycling {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let class = size_class(layout);
         // SAFETY: the class is at least as large as the layout, so it is not empty.
-        self.take(class).unwrap_or_else(|| unsafe { System.alloc(class) })
+        self.take(class).unwrap_or_else(|| unsafe { Shifted.alloc(class) })
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let class = size_class(layout);
         // SAFETY: the class is at least as large as the layout.
         unsafe {
-            let Some(block) = self.take(class) else { return System.alloc_zeroed(class) };
+            let Some(block) = self.take(class) else { return Shifted.alloc_zeroed(class) };
             block.write_bytes(0, layout.size());
             block
         }
@@ -147,12 +147,12 @@ unsafe impl GlobalAlloc for Recycling {
         let fits = class.size() <= KEPT_BLOCK_BYTES_MAX.min(bytes_max);
         let Some(Ok(mut stock)) = fits.then(|| self.stock.try_lock()) else {
             // SAFETY: it was allocated with this class.
-            return unsafe { System.dealloc(block, class) };
+            return unsafe { Shifted.dealloc(block, class) };
         };
         while stock.count == KEPT_BLOCKS_MAX || stock.bytes + class.size() > bytes_max {
             let (oldest, class) = stock.remove(0);
             // SAFETY: it was allocated with this class, and has left the stock.
-            unsafe { System.dealloc(oldest, class) };
+            unsafe { Shifted.dealloc(oldest, class) };
         }
         let position = stock.count;
         stock.blocks[position] = (block, class);
@@ -169,10 +169,83 @@ unsafe impl GlobalAlloc for Recycling {
             if new == old {
                 return block;
             }
-            let Some(moved) = self.take(new) else { return System.realloc(block, old, new.size()) };
+            let Some(moved) = self.take(new) else {
+                return Shifted.realloc(block, old, new.size());
+            };
             block.copy_to_nonoverlapping(moved, layout.size().min(bytes));
             self.dealloc(block, layout);
             moved
+        }
+    }
+}
+
+/// `malloc`, with blocks that begin a little later than its own.
+///
+/// glibc maps a large block by itself, and returns the address 16 bytes after the start of a page. On AMD's Zen 3,
+/// the kernel reads a file to exactly this offset five times more slowly than to others. An aligned allocation
+/// would avoid it too, but loses the cheap `calloc` and `realloc` of mapped blocks.
+struct Shifted;
+
+/// The alignment of `malloc`.
+const MALLOC_ALIGN: usize = 16;
+/// A mapped block then begins with the second cache line of its page.
+const SHIFT_BYTES: usize = 48;
+
+/// A block with a larger alignment cannot have the slow offset.
+fn shift(layout: Layout) -> usize {
+    if layout.align() <= MALLOC_ALIGN { SHIFT_BYTES } else { 0 }
+}
+
+/// Calls `allocate` with the layout of the whole block of `malloc`, and returns the shifted part of it.
+///
+/// # Safety
+///
+/// `allocate` returns null, or a block with that layout.
+unsafe fn shifted(layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
+    let whole = Layout::from_size_align(layout.size() + shift(layout), layout.align());
+    let block = whole.map_or(std::ptr::null_mut(), allocate);
+    // SAFETY: the block is longer than the shift.
+    if block.is_null() { block } else { unsafe { block.add(shift(layout)) } }
+}
+
+/// The whole block of `malloc`, and its layout.
+///
+/// # Safety
+///
+/// `shifted` has returned `block` for this layout.
+unsafe fn unshifted(block: *mut u8, layout: Layout) -> (*mut u8, Layout) {
+    let bytes = layout.size() + shift(layout);
+    // SAFETY: `shifted` has checked this layout, and has added the shift.
+    unsafe { (block.sub(shift(layout)), Layout::from_size_align_unchecked(bytes, layout.align())) }
+}
+
+// SAFETY: the shift is a multiple of the alignment, and depends on nothing else. So `System` gets back the blocks
+// and layouts that it has made, and `realloc` keeps the content at its offset.
+unsafe impl GlobalAlloc for Shifted {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the contract is the caller's.
+        unsafe { shifted(layout, |whole| System.alloc(whole)) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the contract is the caller's.
+        unsafe { shifted(layout, |whole| System.alloc_zeroed(whole)) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: this allocator has made the block with this layout.
+        unsafe {
+            let (block, whole) = unshifted(block, layout);
+            System.dealloc(block, whole);
+        }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as in `dealloc`. The caller guarantees that `bytes` is valid with this alignment.
+        unsafe {
+            let (block, old) = unshifted(block, layout);
+            let new = Layout::from_size_align_unchecked(bytes, layout.align());
+            shifted(new, |whole| System.realloc(block, old, whole.size()))
         }
     }
 }
@@ -202,6 +275,26 @@ mod tests {
             growing.write_bytes(2, 50_000);
             assert_eq!(large.realloc(growing, layout(50_000), 105_000), first);
             assert!(std::slice::from_raw_parts(first, 50_000) == [2; 50_000]);
+        }
+    }
+
+    #[test]
+    fn a_mapped_block_is_aligned_keeps_its_content_and_avoids_the_slow_offset() {
+        // glibc always maps blocks of this size.
+        const BYTES: usize = 64 * MIB;
+        for align in [1, 16, 32, 4096] {
+            let layout = |bytes| Layout::from_size_align(bytes, align).unwrap();
+            // SAFETY: each block is used within its size, and only until it is freed.
+            unsafe {
+                let first = Shifted.alloc_zeroed(layout(BYTES));
+                first.write(7);
+                let grown = Shifted.realloc(first, layout(BYTES), 2 * BYTES);
+                assert_eq!([grown.read(), grown.add(BYTES - 1).read()], [7, 0]);
+                for address in [first.addr(), grown.addr()] {
+                    assert!(address % align == 0 && address % 4096 != 16, "{address:x}");
+                }
+                Shifted.dealloc(grown, layout(2 * BYTES));
+            }
         }
     }
 
