@@ -23,6 +23,10 @@ const SETTLE_SECONDS: u64 = 10;
 const STALL_SECONDS: u64 = 80;
 /// Conditions count during this last part of it, because a new leader reports none for some seconds.
 const WATCH_SECONDS: u64 = 20;
+/// The watch goes on until a leader has led for this long during it ...
+const LEAD_SECONDS: usize = 10;
+/// ... or until this limit. While a disk stalls, a site may be without a leader for most of the watch.
+const WATCH_SECONDS_MAX: u64 = 60;
 
 /// Something that progresses in a healthy cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -75,6 +79,11 @@ impl Cluster {
         let is_paused = |node| self.machine(node).paused_until(self.now_us).is_some();
         let members = self.members().into_iter();
         members.filter(|node| self.is_running(*node) && !is_paused(*node)).collect()
+    }
+
+    fn responsive_leader(&self) -> Option<NodeId> {
+        let leads = |node: &NodeId| self.node_status(*node).leader == node.0;
+        self.responsive_nodes().into_iter().find(leads)
     }
 
     /// A number that changes while the node applies entries, or receives a snapshot.
@@ -195,6 +204,14 @@ fn stalled(unchanged: &BTreeMap<Activity, u64>) -> Vec<Activity> {
     }
 }
 
+/// `leaders`: that of each second. A site that has had none is not waited for.
+fn had_steady_leader(leaders: &[Option<NodeId>]) -> bool {
+    leaders.iter().all(Option::is_none)
+        || leaders
+            .chunk_by(|one, next| one == next)
+            .any(|term| term[0].is_some() && term.len() >= LEAD_SECONDS)
+}
+
 #[test]
 fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
     let (mut seen, mut unnamed) = (BTreeSet::new(), Vec::new());
@@ -206,11 +223,16 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         // Simulated nodes have no channels, so only a leader misses a node, and it must lead for some seconds.
         run.world.clusters.iter_mut().for_each(|cluster| cluster.settings.faults.operator_ms = 0);
         let mut reported = [Vec::new(), Vec::new()];
-        for _ in 0..WATCH_SECONDS {
+        let mut leaders = [Vec::new(), Vec::new()];
+        for second in 1..=WATCH_SECONDS_MAX {
             run.watch_a_second(&mut unchanged);
-            for (cluster, conditions) in run.world.clusters.iter().zip(&mut reported) {
+            for (site, cluster) in run.world.clusters.iter().enumerate() {
                 let nodes = cluster.responsive_nodes().into_iter();
-                conditions.extend(nodes.flat_map(|node| cluster.conditions(node)));
+                reported[site].extend(nodes.flat_map(|node| cluster.conditions(node)));
+                leaders[site].push(cluster.responsive_leader());
+            }
+            if second >= WATCH_SECONDS && leaders.iter().all(|site| had_steady_leader(site)) {
+                break;
             }
         }
         for (site, cluster) in run.world.clusters.iter().enumerate() {
