@@ -3,7 +3,8 @@
 //! One cluster keeps a short history, and is written in long turns. After each, a new cluster gets a short
 //! turn, in which it collects nothing. The speed of a shared machine drifts within minutes, so only adjacent
 //! turns are compared. That cluster is new each time because its state grows, which would make it slower.
-//! The first cluster is paused meanwhile, so that it neither disturbs the other nor catches up.
+//! The first cluster is paused meanwhile, so that it does not disturb the other. It catches up only during the
+//! five seconds of reads after its turn.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const READING: Timing =
     Timing { warm_up: Duration::from_secs(1), duration: Duration::from_secs(4) };
 /// Nodes that were paused may elect another leader.
 const ELECTION: Duration = Duration::from_secs(3);
-/// The longest pause of a collector that has work left.
+/// The interval of passes with this history.
 const IDLE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Adds the measurements of `flags.garbage_turns` pairs of turns to `figures`. Returns notes on them.
