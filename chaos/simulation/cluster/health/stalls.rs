@@ -23,10 +23,8 @@ const SETTLE_SECONDS: u64 = 10;
 const STALL_SECONDS: u64 = 80;
 /// Conditions count during this last part of it, because a new leader reports none for some seconds.
 const WATCH_SECONDS: u64 = 20;
-/// The watch goes on until a leader has led for this long during it ...
-const LEAD_SECONDS: usize = 10;
-/// ... or until this limit. While a disk stalls, a site may be without a leader for most of the watch.
-const WATCH_SECONDS_MAX: u64 = 60;
+/// A node that leads at the end of the watch gets this much time in all to report that another is unreachable.
+const LEAD_SECONDS: u64 = 10;
 
 /// Something that progresses in a healthy cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -204,12 +202,8 @@ fn stalled(unchanged: &BTreeMap<Activity, u64>) -> Vec<Activity> {
     }
 }
 
-/// `leaders`: that of each second. A site that has had none is not waited for.
-fn had_steady_leader(leaders: &[Option<NodeId>]) -> bool {
-    leaders.iter().all(Option::is_none)
-        || leaders
-            .chunk_by(|one, next| one == next)
-            .any(|term| term[0].is_some() && term.len() >= LEAD_SECONDS)
+fn is_unreachable_node(condition: &HealthCondition) -> bool {
+    condition.code == "node_unreachable"
 }
 
 #[test]
@@ -223,21 +217,28 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         // Simulated nodes have no channels, so only a leader misses a node, and it must lead for some seconds.
         run.world.clusters.iter_mut().for_each(|cluster| cluster.settings.faults.operator_ms = 0);
         let mut reported = [Vec::new(), Vec::new()];
-        let mut leaders = [Vec::new(), Vec::new()];
-        for second in 1..=WATCH_SECONDS_MAX {
+        let mut led_seconds = [BTreeMap::new(), BTreeMap::new()];
+        for _ in 0..WATCH_SECONDS {
             run.watch_a_second(&mut unchanged);
             for (site, cluster) in run.world.clusters.iter().enumerate() {
                 let nodes = cluster.responsive_nodes().into_iter();
                 reported[site].extend(nodes.flat_map(|node| cluster.conditions(node)));
-                leaders[site].push(cluster.responsive_leader());
+                *led_seconds[site].entry(cluster.responsive_leader()).or_insert(0) += 1;
             }
-            if second >= WATCH_SECONDS && leaders.iter().all(|site| had_steady_leader(site)) {
-                break;
+        }
+        let answers = [0, 1].map(|site| !run.world.clusters[site].responsive_nodes().is_empty());
+        let leaders = [0, 1].map(|site| run.world.clusters[site].responsive_leader());
+        for (site, leader) in leaders.into_iter().enumerate() {
+            let Some(leader) = leader else { continue };
+            for _ in led_seconds[site][&Some(leader)]..LEAD_SECONDS {
+                run.pass(1);
+                let conditions = run.world.clusters[site].conditions(leader).into_iter();
+                reported[site].extend(conditions.filter(is_unreachable_node));
             }
         }
         for (site, cluster) in run.world.clusters.iter().enumerate() {
             // The status reports by itself that no node answers.
-            if cluster.responsive_nodes().is_empty() {
+            if !answers[site] {
                 continue;
             }
             let conditions = &reported[site];
