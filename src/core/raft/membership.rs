@@ -30,6 +30,8 @@ pub(super) struct Membership {
     ticks: u64,
     /// The last tick at which a leader was reachable.
     led_at: u64,
+    /// The tick at which this node learned of the current leader.
+    elected_at: u64,
     contacts: BTreeMap<NodeId, Contact>,
     next_promotion_ms: u64,
     transfer: Option<Transfer>,
@@ -61,6 +63,7 @@ impl Membership {
             nodes: Vec::new(),
             ticks: 0,
             led_at: 0,
+            elected_at: 0,
             contacts: BTreeMap::new(),
             next_promotion_ms: 0,
             transfer: None,
@@ -132,6 +135,17 @@ impl Membership {
     fn was_reachable(&self, cx: &Context, node: NodeId, timeouts: u64) -> bool {
         let ticks = timeouts * cx.config.election_ticks as u64;
         self.contacts.get(&node).is_some_and(|last| last.tick + ticks >= self.ticks)
+    }
+
+    /// A failure that clients retry, if this node has led too briefly to know whether `node` is
+    /// reachable. Followers do not hear from each other, and an election needs only a majority.
+    fn check_had_time_to_answer(&self, cx: &Context, node: NodeId) -> Result<(), Failure> {
+        let is_new_leader = self.ticks <= self.elected_at + cx.config.election_ticks as u64;
+        let has_answered = cx.progress(node).is_some_and(|progress| progress.matched > 0);
+        if is_new_leader && !has_answered {
+            return Err(unavailable(&format!("the new leader has not heard from node {node} yet")));
+        }
+        Ok(())
     }
 
     /// Why there is no leader and will be none until other nodes are back. None while there is a
@@ -304,6 +318,7 @@ impl Membership {
                 "start it with `ratoon start`; it becomes a learner automatically",
             ),
             MembershipChange::Promote(node) if !self.is_caught_up(cx, node) => {
+                self.check_had_time_to_answer(cx, node)?;
                 Err(Failure::new(Code::NotCaughtUp, format!("node {node} lags behind"))
                     .hint("wait until its applied index is near the leader's"))
             }
@@ -331,6 +346,9 @@ impl Membership {
                 let is_there =
                     |voter: &&NodeId| **voter == cx.config.node || self.is_reachable(cx, **voter);
                 if remaining.iter().filter(is_there).count() * 2 <= remaining.len() {
+                    for voter in remaining.iter().filter(|voter| !is_there(voter)) {
+                        self.check_had_time_to_answer(cx, *voter)?;
+                    }
                     return refused(
                         format!("without node {node}, no majority of the voters is reachable"),
                         "restart the other voters, or add one, before removing this one",
@@ -405,6 +423,7 @@ impl Membership {
     }
 
     pub fn note_leader(&mut self, cx: &mut Context, leader: NodeId) {
+        self.elected_at = self.ticks;
         if let Some(transfer) = self.transfer.take_if(|transfer| transfer.to == leader) {
             cx.answer(transfer.request_id, Ok(Answer::Leader(leader)));
         }

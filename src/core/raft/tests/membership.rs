@@ -70,6 +70,24 @@ fn a_connected_node_is_always_reachable() {
 }
 
 #[test]
+fn a_new_leader_refuses_no_change_for_the_silence_of_a_node_that_had_no_time_to_answer() {
+    for (change, refusal) in [
+        (MembershipChange::Remove(NodeId(3)), Code::MembershipRefused),
+        (MembershipChange::Promote(NodeId(4)), Code::NotCaughtUp),
+    ] {
+        let mut leader = Tester { peers: vec![3], ..Tester::new(1) };
+        while leader.core.status().role != Role::Leader {
+            leader.ticks(1);
+        }
+        let early = leader.request(ClientRequest::Membership(change, None));
+        assert_eq!(leader.refusal(early), Some(Code::Unavailable));
+        leader.ticks(ELECTION_TICKS + 1);
+        let late = leader.request(ClientRequest::Membership(change, None));
+        assert_eq!(leader.refusal(late), Some(refusal));
+    }
+}
+
+#[test]
 fn a_node_without_a_leader_learns_from_others_what_is_committed() {
     let mut node = Tester::follower(2);
     let mut append = message(MessageType::MsgAppend, 1, 2, 2);
