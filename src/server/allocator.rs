@@ -299,6 +299,37 @@ mod tests {
     }
 
     #[test]
+    fn a_shifted_block_lies_within_that_of_malloc() {
+        let mut whole = [0_u8; 1_000 + SHIFT_BYTES];
+        let within = whole.as_mut_ptr_range();
+        let allocate = |asked: Layout| {
+            assert_eq!(asked.size(), whole.len());
+            within.start
+        };
+        // SAFETY: the array has the size that is asked for.
+        let block = unsafe { shifted(layout(1_000), allocate) };
+        assert_eq!(block.wrapping_add(1_000), within.end);
+    }
+
+    #[test]
+    fn a_block_keeps_its_content_when_it_grows_shrinks_or_cannot_grow() {
+        let (mut bytes, too_many) = (SMALL_BYTES_MAX, isize::MAX.cast_unsigned());
+        // SAFETY: the block is used within its smallest size, and always passed with its current one.
+        unsafe {
+            let mut block = BySize.alloc(layout(bytes));
+            block.write_bytes(7, bytes);
+            for next in [bytes + 1, bytes + 2, 8 * MIB, MIB, bytes] {
+                (block, bytes) = (BySize.realloc(block, layout(bytes), next), next);
+                assert!(
+                    std::hint::black_box(BySize.realloc(block, layout(bytes), too_many)).is_null()
+                );
+                assert!(std::slice::from_raw_parts(block, SMALL_BYTES_MAX) == [7; SMALL_BYTES_MAX]);
+            }
+            BySize.dealloc(block, layout(bytes));
+        }
+    }
+
+    #[test]
     fn the_stock_is_limited_in_bytes_and_in_blocks() {
         for (bytes_max, kept) in [(0, 0), (MIB, 16), (1_000 * MIB, KEPT_BLOCKS_MAX)] {
             let (large, layout) = (Recycling::new(bytes_max), layout(MIB / 16));
