@@ -176,13 +176,17 @@ impl Batch {
         let FamilyWrites { deletions, puts } = &mut self.families[family as usize];
         let key_bytes = key.len();
         self.bytes += writes.bytes(key_bytes);
-        let deletion = match writes.deletion {
-            Some(deletion) => deletions.insert(key.clone(), deletion),
-            None => deletions.remove(&key),
-        };
-        let put = match writes.put {
-            Some(value) => puts.insert(key, value),
-            None => puts.remove(&key),
+        // The last map that needs the key gets it, so a plain put or deletion copies none.
+        let (deletion, put) = match (writes.deletion, writes.put) {
+            (None, None) => (deletions.remove(&key), puts.remove(&key)),
+            (None, Some(value)) => (deletions.remove(&key), puts.insert(key, value)),
+            (Some(deletion), None) => {
+                let put = puts.remove(&key);
+                (deletions.insert(key, deletion), put)
+            }
+            (Some(deletion), Some(value)) => {
+                (deletions.insert(key.clone(), deletion), puts.insert(key, value))
+            }
         };
         let previous = KeyWrites { deletion, put };
         self.bytes -= previous.bytes(key_bytes);

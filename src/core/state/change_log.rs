@@ -21,7 +21,7 @@ use crate::types::{Index, LayerId};
 
 use super::apply::Execution;
 use super::error::StateError;
-use super::key::Key;
+use super::key::{Key, split_change};
 use super::rows::KeyRange;
 
 /// Removing one key rewrites its group, so groups are small.
@@ -37,30 +37,55 @@ pub struct Changed {
 }
 
 /// One row.
-pub struct Group {
-    pub version: Index,
+struct Group {
+    version: Index,
     /// Sorted, and at least one.
     keys: Vec<Bytes>,
     change: Change,
-    /// Of the encoded key and value.
-    pub row_bytes: u64,
 }
 
 impl Group {
     fn decode(row: &[u8], value: &[u8]) -> Result<Group, StateError> {
-        let Key::Change { index: version, key: last, .. } = Key::decode(Family::Changes, row)?
-        else {
-            return Err(StateError::corrupt("the change log has another table's row"));
-        };
-        let ChangeGroup { change, earlier_keys } =
-            stored::decode(value).map_err(|error| StateError::row(Family::Changes, error))?;
-        let keys = earlier_keys.into_iter().map(Bytes::copy_from_slice).chain([last]).collect();
-        Ok(Group { version, keys, change, row_bytes: (row.len() + value.len()) as u64 })
+        let (version, change, keys) = decode_row(row, value)?;
+        Ok(Group { version, keys: keys.map(Bytes::copy_from_slice).collect(), change })
     }
 
     fn row(&self, id: LayerId) -> Vec<u8> {
         row_of(id, self.version, self.keys.last().expect("a group has a key"))
     }
+}
+
+/// What trimming must know of a group. It has no copies of the keys, because every write is trimmed once.
+pub struct GroupSummary {
+    pub version: Index,
+    pub changes: usize,
+    /// Of the encoded key and value.
+    pub row_bytes: u64,
+    /// The sum of `change_bytes`.
+    changes_bytes: u64,
+    row: Vec<u8>,
+}
+
+impl GroupSummary {
+    fn decode(row: &[u8], value: &[u8]) -> Result<GroupSummary, StateError> {
+        let (version, _, keys) = decode_row(row, value)?;
+        let (changes, changes_bytes) =
+            keys.fold((0, 0), |(changes, bytes), key| (changes + 1, bytes + change_bytes(key)));
+        let row_bytes = (row.len() + value.len()) as u64;
+        Ok(GroupSummary { version, changes, row_bytes, changes_bytes, row: row.to_vec() })
+    }
+}
+
+/// The version, the change and the keys of a group.
+fn decode_row<'a>(
+    row: &'a [u8],
+    value: &'a [u8],
+) -> Result<(Index, Change, impl Iterator<Item = &'a [u8]>), StateError> {
+    let (_, version, last) = split_change(row)
+        .ok_or_else(|| StateError::corrupt("the change log has a row with too short a key"))?;
+    let ChangeGroup { change, earlier_keys } =
+        stored::decode(value).map_err(|error| StateError::row(Family::Changes, error))?;
+    Ok((version, change, earlier_keys.into_iter().chain([last])))
 }
 
 fn row_of(layer: LayerId, index: Index, key: &Bytes) -> Vec<u8> {
@@ -98,17 +123,18 @@ pub fn oldest_groups(
     id: LayerId,
     versions: RangeInclusive<Index>,
     changes_max: usize,
-) -> Result<Vec<Group>, StateError> {
+) -> Result<Vec<GroupSummary>, StateError> {
     if versions.is_empty() {
         return Ok(Vec::new());
     }
     let start = row_of(id, *versions.start(), &Bytes::new());
-    let mut rows = KeyRange { start, ..rows_to(id, *versions.end()) }.map(view, Group::decode);
+    let range = KeyRange { start, ..rows_to(id, *versions.end()) };
+    let mut rows = range.map(view, GroupSummary::decode);
     let (mut groups, mut changes) = (Vec::new(), 0);
     while changes < changes_max
         && let Some(group) = rows.next().transpose()?
     {
-        changes += group.keys.len();
+        changes += group.changes;
         groups.push(group);
     }
     Ok(groups)
@@ -123,7 +149,7 @@ pub fn changes_from(
 ) -> impl Iterator<Item = Result<Changed, StateError>> {
     let range = KeyRange { start: row_of(id, version, &key), ..rows_to(id, Index::MAX) };
     let changes = range.map(view, Group::decode).flat_map(|group| match group {
-        Ok(Group { version, keys, change, .. }) => keys
+        Ok(Group { version, keys, change }) => keys
             .into_iter()
             .map(|key| Ok(Changed { version, key, change: change.clone() }))
             .collect(),
@@ -206,10 +232,9 @@ impl Execution<'_> {
         self.split_group(id, version, key)
     }
 
-    pub fn remove_group(&mut self, id: LayerId, layer: &mut Layer, group: &Group) {
-        let bytes = group.keys.iter().map(|key| change_bytes(key)).sum();
-        layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
-        self.transaction.single_delete(Family::Changes, group.row(id));
+    pub fn remove_group(&mut self, layer: &mut Layer, group: GroupSummary) {
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(group.changes_bytes);
+        self.transaction.single_delete(Family::Changes, group.row);
     }
 
     /// The first group of a version that ends at this key or later.
@@ -320,7 +345,7 @@ mod tests {
             oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX)
                 .unwrap()
                 .iter()
-                .map(|group| group.keys.len())
+                .map(|group| group.changes)
                 .collect()
         }
     }
@@ -366,7 +391,7 @@ mod tests {
             let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
             let groups = oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX).unwrap();
-            log.edit(|log, layer| groups.iter().for_each(|group| log.remove_group(LAYER, layer, group)));
+            log.edit(|log, layer| groups.into_iter().for_each(|group| log.remove_group(layer, group)));
             prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
         }
     }

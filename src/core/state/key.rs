@@ -656,14 +656,16 @@ fn unescape(escaped: &[u8]) -> Option<Bytes> {
     Some(key.into())
 }
 
-fn decode_change(bytes: &[u8]) -> Option<Key> {
-    let (layer, rest) = bytes.split_first_chunk::<8>()?;
+/// The layer, the version and the user key of a row of the change log.
+pub fn split_change(row: &[u8]) -> Option<(LayerId, Index, &[u8])> {
+    let (layer, rest) = row.split_first_chunk::<8>()?;
     let (index, key) = rest.split_first_chunk::<8>()?;
-    Some(Key::Change {
-        layer: u64::from_be_bytes(*layer),
-        index: u64::from_be_bytes(*index),
-        key: Bytes::copy_from_slice(key),
-    })
+    Some((u64::from_be_bytes(*layer), u64::from_be_bytes(*index), key))
+}
+
+fn decode_change(bytes: &[u8]) -> Option<Key> {
+    let (layer, index, key) = split_change(bytes)?;
+    Some(Key::Change { layer, index, key: Bytes::copy_from_slice(key) })
 }
 
 #[cfg(test)]

@@ -70,10 +70,10 @@ impl KeyRange {
     }
 
     /// Applies `take` to the key and value of each row, in order.
-    pub fn map<'a, T, F: Fn(&[u8], &[u8]) -> Result<T, StateError>>(
+    pub fn map<'a, T, F: FnMut(&[u8], &[u8]) -> Result<T, StateError>>(
         &self,
         view: &'a dyn View,
-        take: F,
+        mut take: F,
     ) -> impl Iterator<Item = Result<T, StateError>> + use<'a, T, F> {
         let mut cursor = view.cursor_before(self.family, &self.end);
         cursor.seek(&self.start);

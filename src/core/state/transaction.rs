@@ -24,13 +24,27 @@ pub struct Transaction<'a> {
     pub chain: u64,
     view: &'a dyn View,
     batch: &'a mut Batch,
-    /// For each write, the previous writes of the batch to the same key.
-    undo: Vec<(Family, Vec<u8>, KeyWrites)>,
+    undo: Vec<Undo>,
+    /// The keys of `undo`, one after the other. An allocation for each would cost more than its write.
+    undo_keys: Vec<u8>,
+}
+
+/// Enough for the keys of a small put.
+const UNDO_KEYS_BYTES: usize = 256;
+
+/// How to take back one write.
+struct Undo {
+    family: Family,
+    /// Where its key begins in `undo_keys`.
+    key_offset: usize,
+    /// The earlier writes of the batch to this key.
+    previous: KeyWrites,
 }
 
 impl<'a> Transaction<'a> {
     pub fn new(view: &'a dyn View, batch: &'a mut Batch) -> Self {
-        Transaction { chain: 0, view, batch, undo: Vec::new() }
+        let undo_keys = Vec::with_capacity(UNDO_KEYS_BYTES);
+        Transaction { chain: 0, view, batch, undo: Vec::new(), undo_keys }
     }
 
     pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
@@ -54,23 +68,33 @@ impl<'a> Transaction<'a> {
             value.iter_mut().rev().take(1).for_each(|last| *last ^= 1);
         }
         self.chain = chained(self.chain, family, &key, &value);
-        let previous = self.batch.put(family, key.clone(), value);
-        self.undo.push((family, key, previous));
+        self.write(family, key, |batch, family, key| batch.put(family, key, value));
     }
 
     /// Deletes a row that may have been written more than once.
     pub fn delete(&mut self, key: &Key) {
         let (family, key) = (key.family(), key.encode());
         self.chain = chained(self.chain, family, &key, &[]);
-        let previous = self.batch.delete(family, key.clone());
-        self.undo.push((family, key, previous));
+        self.write(family, key, Batch::delete);
     }
 
     /// Deletes a row that was written exactly once.
     pub fn single_delete(&mut self, family: Family, key: Vec<u8>) {
         self.chain = chained(self.chain, family, &key, &[]);
-        let previous = self.batch.single_delete(family, key.clone());
-        self.undo.push((family, key, previous));
+        self.write(family, key, Batch::single_delete);
+    }
+
+    /// Calls a method of the batch, and notes how to take its write back.
+    fn write(
+        &mut self,
+        family: Family,
+        key: Vec<u8>,
+        method: impl FnOnce(&mut Batch, Family, Vec<u8>) -> KeyWrites,
+    ) {
+        let key_offset = self.undo_keys.len();
+        self.undo_keys.extend_from_slice(&key);
+        let previous = method(self.batch, family, key);
+        self.undo.push(Undo { family, key_offset, previous });
     }
 
     pub fn savepoint(&self) -> (usize, u64) {
@@ -80,8 +104,8 @@ impl<'a> Transaction<'a> {
     /// Undoes all writes since a savepoint.
     pub fn roll_back(&mut self, (writes, chain): (usize, u64)) {
         self.chain = chain;
-        for (family, key, previous) in self.undo.drain(writes..).rev() {
-            self.batch.set(family, key, previous);
+        for Undo { family, key_offset, previous } in self.undo.drain(writes..).rev() {
+            self.batch.set(family, self.undo_keys.drain(key_offset..).collect(), previous);
         }
     }
 
@@ -237,6 +261,22 @@ mod tests {
     use crate::state::rows::KeyRange;
     use crate::storage::StateStorage;
     use crate::storage::memory::MemoryState;
+
+    #[test]
+    fn a_rollback_restores_the_batch_of_its_savepoint() {
+        let (view, mut batch) = (MemoryState::new().latest(), Batch::default());
+        let mut transaction = Transaction::new(&view, &mut batch);
+        transaction.put_bytes(Family::Changes, b"a".to_vec(), b"1".to_vec());
+        transaction.single_delete(Family::Changes, b"bb".to_vec());
+        let (savepoint, expected) = (transaction.savepoint(), transaction.batch.clone());
+        for _ in 0..2 {
+            transaction.single_delete(Family::Changes, b"a".to_vec());
+            transaction.put_bytes(Family::Changes, b"bb".to_vec(), b"2".to_vec());
+            transaction.put_bytes(Family::Times, b"ccc".to_vec(), b"3".to_vec());
+            transaction.roll_back(savepoint);
+            assert_eq!((transaction.savepoint(), &*transaction.batch), (savepoint, &expected));
+        }
+    }
 
     proptest! {
         #[test]

@@ -59,7 +59,13 @@ impl NewestVersions {
     pub fn note_batch(&self, sequence: u64, writes: &FamilyWrites) {
         let mut entries = self.0.lock();
         entries.current = sequence + 1;
-        writes.deletions.keys().for_each(|key| entries.note_deletion(key));
+        // Only the first deletion of a record can be that of its newest version.
+        let mut previous = None;
+        for key in writes.deletions.keys() {
+            if std::mem::replace(&mut previous, record_of(key)) != record_of(key) {
+                entries.note_deletion(key);
+            }
+        }
         writes.puts.iter().for_each(|(key, value)| entries.note_put(key, value));
     }
 

@@ -22,7 +22,7 @@ use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, name_in};
-use super::change_log::{self, Group, change_bytes};
+use super::change_log::{self, GroupSummary, change_bytes};
 use super::commits::{last_commit, last_of_age};
 use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
@@ -359,16 +359,16 @@ impl Execution<'_> {
         let versions = change_log::version_floor(&layer)..=to;
         let groups =
             change_log::oldest_groups(&self.transaction, id, versions, TRIMMED_CHANGES_MAX)?;
-        if let Some(&Group { version: index, .. }) = groups.last() {
+        if let Some(&GroupSummary { version: index, .. }) = groups.last() {
             let published = published_at(&self.transaction, id, &layer, index)?;
             let window = staging::window_at(&self.transaction, id, &layer, index)?;
             layer.changes.trimmed_to =
                 window.map_or(published.unwrap_or(index), |window| window.end);
             self.mark_lost_slots(&slots, &layer)?;
         }
-        for group in &groups {
+        for group in groups {
             removed.add(group.row_bytes);
-            self.remove_group(id, &mut layer, group);
+            self.remove_group(&mut layer, group);
         }
         self.trim_cuts(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
         self.trim_windows(id, &layer)?;

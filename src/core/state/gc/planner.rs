@@ -593,18 +593,11 @@ impl Inspector<'_> {
 
     /// Deletes the oldest changes of a layer, up to an index.
     fn trim_changes(&self, id: LayerId, layer: &Layer, to: Index) -> Result<Command, StateError> {
-        let from = change_log::version_floor(layer);
-        let mut last = to;
-        for (position, change) in
-            change_log::changes_from(self.view, id, from, Bytes::new()).enumerate()
-        {
-            let index = change?.version;
-            if index > to || position + 1 >= self.sizes.rows {
-                last = index.min(to);
-                break;
-            }
-        }
-        Ok(Command::TrimChanges(TrimChanges { layer: id, to: last }))
+        let versions = change_log::version_floor(layer)..=to;
+        let groups = change_log::oldest_groups(self.view, id, versions, self.sizes.rows)?;
+        let is_full = groups.iter().map(|group| group.changes).sum::<usize>() >= self.sizes.rows;
+        let to = groups.last().filter(|_| is_full).map_or(to, |last| last.version);
+        Ok(Command::TrimChanges(TrimChanges { layer: id, to }))
     }
 
     fn is_time_step_due(&self, round: &Round) -> bool {

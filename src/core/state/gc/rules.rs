@@ -20,7 +20,7 @@ use crate::types::Index;
 use ratoon_api::files::ChunkRef;
 
 use crate::state::error::StateError;
-use crate::state::key::record_key;
+use crate::state::key::{record_key, split_version};
 use crate::state::rows::{self, KeyRange};
 use crate::state::staging::Window;
 
@@ -74,14 +74,27 @@ pub fn versions<'a>(
     view: &'a dyn View,
     range: &KeyRange,
 ) -> impl Iterator<Item = Result<VersionRow, StateError>> + use<'a> {
-    range.map(view, version_row)
+    // The versions of a key are adjacent, and share its decoded form.
+    let (mut prefix, mut key) = (Vec::new(), Bytes::new());
+    range.map(view, move |row, value| {
+        let (next_prefix, index) = split_version(row)?;
+        if prefix.is_empty() || prefix != next_prefix {
+            key = record_key(row)?.0;
+            next_prefix.clone_into(&mut prefix);
+        }
+        version_row(row, value, key.clone(), index)
+    })
 }
 
-fn version_row(row: &[u8], value: &[u8]) -> Result<VersionRow, StateError> {
+fn version_row(
+    row: &[u8],
+    value: &[u8],
+    key: Bytes,
+    index: Index,
+) -> Result<VersionRow, StateError> {
     let record = rows::decode_record(value)?;
     let chunks = crate::state::files::references(&record)?;
     let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
-    let (key, index) = record_key(row)?;
     let (value_bytes, is_tombstone, expires) = match record {
         Record::Tombstone => (0, true, None),
         Record::Value { expires, value, .. } => (value.len(), false, expires),
