@@ -215,7 +215,7 @@ pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFa
             // Such a file is compacted down to the last level. The sizes of the levels alone would never
             // trigger that in a state that does not grow.
             let window = deletions_window(*family);
-            let deletions = (window as f64 * DELETIONS_SHARE) as usize;
+            let deletions = (window as f64 * WINDOW_DELETIONS_SHARE) as usize;
             settings.add_compact_on_deletion_collector_factory(window, deletions, DELETIONS_SHARE);
             if *family == Family::Records {
                 settings.set_prefix_extractor(all_but_version());
@@ -254,8 +254,11 @@ impl Filter {
 /// must stay below it: they delete one version for each that they write, and compacting after each of their
 /// flushes took a quarter of a busy node's processor time.
 const DELETIONS_SHARE: f64 = 0.75;
-/// The same share in a window of this many entries finds a purged layer among live ones.
+/// A window of this many entries with almost nothing but deletions finds a purged layer among live ones.
 const DELETIONS_WINDOW: usize = 16_384;
+/// Steady overwrites must stay below this share, too. Between two flushes, a pass visits only some of the keys,
+/// and deletes several versions of them for each new one.
+const WINDOW_DELETIONS_SHARE: f64 = 0.97;
 
 /// The length of the window in which deletions are counted; 0: none.
 fn deletions_window(family: Family) -> usize {

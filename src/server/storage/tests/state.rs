@@ -455,6 +455,27 @@ fn overwritten_rows_free_their_space_only_when_deletions_are_compacted() {
 }
 
 #[test]
+fn among_many_puts_a_purged_layer_is_compacted_at_once_and_an_overwritten_one_is_not() {
+    for (rows_per_put, is_compacted) in [(None, true), (Some(10), false)] {
+        let root = tempfile::tempdir().unwrap();
+        let state = filled(&root.path().join("state"), 1);
+        let mut batch = Batch::default();
+        for number in 0..20_000 {
+            match rows_per_put.is_some_and(|rows| number % rows == 0) {
+                true => batch.put(Family::Records, row(0, number), vec![1]),
+                false => batch.delete(Family::Records, row(0, number)),
+            };
+            batch.put(Family::Records, row(1, number), vec![1]);
+        }
+        state.write(&batch).unwrap();
+        state.flush().unwrap();
+        wait_for_compactions(&state);
+        let files = state.live_files().unwrap();
+        assert_eq!(files.iter().all(|file| file.level > 0), is_compacted, "{files:?}");
+    }
+}
+
+#[test]
 fn a_failed_open_reports_the_cause_and_changes_nothing() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("state");
