@@ -95,6 +95,7 @@ impl Core {
         self.cx.leadership =
             Some(Leadership { first_index, clock_set_at: first_index, has_time: false });
         self.progress.begin_to_lead(&mut self.cx);
+        self.membership.begin_to_lead();
     }
 
     fn cease_to_lead(&mut self) {

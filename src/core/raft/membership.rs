@@ -9,7 +9,7 @@ use super::context::{Context, unavailable};
 use super::wire::conf_state_from_raft;
 use super::{Answer, Condition, Output, PeerReport, RequestId};
 use crate::codec;
-use crate::limits::CLOCK_SKEW_MS_MAX;
+use crate::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX};
 use crate::types::{
     Code, Command, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId, Principal,
     Request,
@@ -19,6 +19,9 @@ use crate::types::{
 const PROMOTION_INTERVAL_MS: u64 = 1000;
 /// Election timeouts without a leader after which reachable voters would have elected one.
 const ELECTION_TIMEOUTS_MAX: u64 = 3;
+/// How long a healthy node may take to answer a new leader. If that leader has just restarted, the node must first
+/// dial it again.
+pub(super) const FIRST_ANSWER_MS_MAX: u64 = HANDSHAKE_MS_MAX + RECONNECT_MS_MAX;
 
 pub(super) struct Membership {
     /// The membership that raft-rs uses: the result of the newest change sent to the state machine.
@@ -30,7 +33,7 @@ pub(super) struct Membership {
     ticks: u64,
     /// The last tick at which a leader was reachable.
     led_at: u64,
-    /// The tick at which this node learned of the current leader.
+    /// The tick at which this node last became the leader.
     elected_at: u64,
     contacts: BTreeMap<NodeId, Contact>,
     next_promotion_ms: u64,
@@ -140,9 +143,9 @@ impl Membership {
     /// A failure that clients retry, if this node has led too briefly to know whether `node` is
     /// reachable. Followers do not hear from each other, and an election needs only a majority.
     fn check_had_time_to_answer(&self, cx: &Context, node: NodeId) -> Result<(), Failure> {
-        let is_new_leader = self.ticks <= self.elected_at + cx.config.election_ticks as u64;
+        let led_ms = (self.ticks - self.elected_at) * cx.config.tick_ms;
         let has_answered = cx.progress(node).is_some_and(|progress| progress.matched > 0);
-        if is_new_leader && !has_answered {
+        if led_ms <= FIRST_ANSWER_MS_MAX && !has_answered {
             return Err(unavailable(&format!("the new leader has not heard from node {node} yet")));
         }
         Ok(())
@@ -422,8 +425,11 @@ impl Membership {
         }
     }
 
-    pub fn note_leader(&mut self, cx: &mut Context, leader: NodeId) {
+    pub fn begin_to_lead(&mut self) {
         self.elected_at = self.ticks;
+    }
+
+    pub fn note_leader(&mut self, cx: &mut Context, leader: NodeId) {
         if let Some(transfer) = self.transfer.take_if(|transfer| transfer.to == leader) {
             cx.answer(transfer.request_id, Ok(Answer::Leader(leader)));
         }

@@ -2,7 +2,8 @@
 
 use raft::eraftpb::MessageType;
 
-use super::{ELECTION_TICKS, Tester, entry, message};
+use super::{ELECTION_TICKS, TICK_MS, Tester, entry, message};
+use crate::raft::membership::FIRST_ANSWER_MS_MAX;
 use crate::raft::{ClientRequest, Input};
 use crate::types::{Code, MembershipChange, NodeId, Role};
 
@@ -79,9 +80,12 @@ fn a_new_leader_refuses_no_change_for_the_silence_of_a_node_that_had_no_time_to_
         while leader.core.status().role != Role::Leader {
             leader.ticks(1);
         }
-        let early = leader.request(ClientRequest::Membership(change, None));
-        assert_eq!(leader.refusal(early), Some(Code::Unavailable));
-        leader.ticks(ELECTION_TICKS + 1);
+        for _ in 0..FIRST_ANSWER_MS_MAX / TICK_MS {
+            let early = leader.request(ClientRequest::Membership(change, None));
+            assert_eq!(leader.refusal(early), Some(Code::Unavailable));
+            leader.ticks(1);
+        }
+        leader.ticks(1);
         let late = leader.request(ClientRequest::Membership(change, None));
         assert_eq!(leader.refusal(late), Some(refusal));
     }
