@@ -13,10 +13,6 @@ use super::boot::FOUNDER;
 use super::{Cluster, Event};
 use crate::random::Random;
 
-const PREVIOUS: Release = Release {
-    version: "previous",
-    levels: FeatureLevels { highest: Release::THIS.levels.highest - 1, ..Release::THIS.levels },
-};
 const RESTART_US_MAX: u64 = 300_000;
 /// How long a forgotten machine is down, in time limits of a request: long enough for one to finalize.
 const FORGOTTEN_TIMEOUTS: u64 = 3;
@@ -27,6 +23,7 @@ pub struct Releases {
     random: Random,
     /// Mean time between two steps of the upgrade; 0: there is none.
     step_ms: u64,
+    previous: Release,
     with_previous: BTreeSet<NodeId>,
     /// That of the machine that joins next.
     joiner: Release,
@@ -41,6 +38,7 @@ impl Releases {
         let with_previous = (step_ms > 0).then_some(FOUNDER).into_iter().collect();
         let joiner = Release::THIS;
         Releases {
+            previous: earlier_release(random.clone().fork()),
             random,
             step_ms,
             with_previous,
@@ -51,11 +49,15 @@ impl Releases {
     }
 
     pub fn first_level(&self) -> FeatureLevel {
-        if self.step_ms > 0 { PREVIOUS.levels.highest } else { Release::THIS.levels.highest }
+        if self.step_ms > 0 { self.previous.levels.highest } else { Release::THIS.levels.highest }
     }
 
     pub fn of(&self, node: NodeId) -> Release {
-        if self.with_previous.contains(&node) { PREVIOUS } else { Release::THIS }
+        if self.is_previous(node) { self.previous } else { Release::THIS }
+    }
+
+    fn is_previous(&self, node: NodeId) -> bool {
+        self.with_previous.contains(&node)
     }
 
     pub fn joiner(&self) -> Release {
@@ -66,14 +68,21 @@ impl Releases {
     pub fn choose_joiner(&mut self) {
         let permille = if self.has_asked_to_finalize { 200 } else { 600 };
         let is_old = self.step_ms > 0 && self.random.chance(permille);
-        self.joiner = if is_old { PREVIOUS } else { Release::THIS };
+        self.joiner = if is_old { self.previous } else { Release::THIS };
     }
 
     pub fn add_joiner(&mut self, node: NodeId) {
-        if self.joiner == PREVIOUS {
+        if self.joiner == self.previous {
             self.with_previous.insert(node);
         }
     }
+}
+
+/// An upgrade may skip releases, so every supported level is simulated.
+fn earlier_release(mut random: Random) -> Release {
+    let FeatureLevels { lowest, highest } = Release::THIS.levels;
+    let highest = *random.pick(&Vec::from_iter(lowest..highest));
+    Release { version: "previous", levels: FeatureLevels { lowest, highest } }
 }
 
 impl Cluster {
@@ -97,13 +106,13 @@ impl Cluster {
             return Ok(());
         }
         let (old, new): (Vec<NodeId>, Vec<NodeId>) =
-            self.members().into_iter().partition(|node| self.releases.of(*node) == PREVIOUS);
+            self.members().into_iter().partition(|node| self.releases.is_previous(*node));
         let Releases { random, has_asked_to_finalize, .. } = &mut self.releases;
         match random.below(8) {
             0 | 1 if !new.is_empty() && !*has_asked_to_finalize => {
                 let node = *random.pick(&new);
                 self.figures.downgrades += 1;
-                self.restart_with(node, PREVIOUS)
+                self.restart_with(node, self.releases.previous)
             }
             2 | 3 if old.len() == 1 && new.len() > 1 => self.forget(old[0]),
             0..=6 if !old.is_empty() => {
@@ -156,13 +165,13 @@ impl Cluster {
         };
         let mut nodes = self.members();
         let is_needed = nodes.iter().copied().any(waits);
-        nodes.retain(|node| waits(*node) || (is_needed && self.releases.of(*node) == PREVIOUS));
+        nodes.retain(|node| waits(*node) || (is_needed && self.releases.is_previous(*node)));
         nodes.into_iter().try_for_each(|node| self.restart_with(node, Release::THIS))
     }
 
     fn restart_with(&mut self, node: NodeId, release: Release) -> Result<()> {
         self.trace.describe(self.now_us, node, || format!("gets the release {}", release.version));
-        match release == PREVIOUS {
+        match release == self.releases.previous {
             true => self.releases.with_previous.insert(node),
             false => self.releases.with_previous.remove(&node),
         };
