@@ -49,7 +49,7 @@ impl Cluster {
         self.trace.note(self.now_us, node, "stop", []);
         self.drain_workers(node)?;
         if self.is_running(node) {
-            self.finish_task(node, &Task::Flush)?;
+            self.finish_task(node, &Task::Flush { beyond: u64::MAX })?;
         }
         self.crash_for_a_while(node)
     }

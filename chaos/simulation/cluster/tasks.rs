@@ -23,7 +23,7 @@ impl Cluster {
     pub(super) fn start_task(&mut self, node: NodeId, task: Task) {
         let disk = &self.settings.disk;
         let mean_us = match task {
-            Task::Flush | Task::FlushDeletions => disk.flush_us,
+            Task::Flush { .. } | Task::FlushDeletions => disk.flush_us,
             Task::ReadEntries { .. } | Task::DiscardSnapshot(_) | Task::RetainSnapshots => {
                 disk.read_us
             }
@@ -55,7 +55,7 @@ impl Cluster {
                 self.trace.note(self.now_us, node, "cold read", [*from, *to]);
             }
             Task::RetainSnapshots => self.check_retained(node)?,
-            Task::Flush | Task::DiscardSnapshot(_) => {}
+            Task::Flush { .. } | Task::DiscardSnapshot(_) => {}
         }
         if let Some(input) = done? {
             self.report(node, input);

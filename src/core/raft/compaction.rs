@@ -77,7 +77,7 @@ impl Compaction {
 
     fn flush(&mut self, cx: &mut Context) {
         if cx.condition != Condition::Frozen && !std::mem::replace(&mut self.is_flushing, true) {
-            cx.outputs.push_back(Output::FlushState);
+            cx.outputs.push_back(Output::FlushState { beyond: self.flushed });
         }
     }
 

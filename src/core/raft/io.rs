@@ -288,8 +288,9 @@ pub enum Output {
     Persist { number: u64, write: LogWrite },
     /// Apply these consecutive entries to this generation, in order; then `Input::Applied`.
     Apply { generation: u64, entries: Vec<Committed> },
-    /// Make the applied state durable; then `Input::Flushed`.
-    FlushState,
+    /// Make the applied state durable, unless it already is beyond this index; then `Input::Flushed`. The core
+    /// asks again if it needs more.
+    FlushState { beyond: Index },
     /// Delete the log up to and including `start`; then `Input::Compacted`.
     CompactLog { start: LogStart },
     /// Read entries outside the core's thread; then `Input::EntriesFetched`.

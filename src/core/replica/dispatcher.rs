@@ -98,7 +98,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             Output::Apply { generation, entries } => {
                 runtime.apply(ApplyJob::Apply(generation, entries))
             }
-            Output::FlushState => runtime.start(Task::Flush),
+            Output::FlushState { beyond } => runtime.start(Task::Flush { beyond }),
             Output::CompactLog { start } => {
                 runtime.log(LogJob::Compact(start))?;
                 self.snapshots.log_starts_at(start.index);

@@ -10,7 +10,7 @@ use crate::kv::{StoreFault, View};
 use crate::proto::internal::v1::damage::Cause;
 use crate::state::{State, StateError, scrub};
 use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Register, Release, SnapshotId};
+use crate::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
@@ -20,6 +20,8 @@ pub struct Live<S> {
     current: RwLock<Option<(u64, S)>>,
     register: RwLock<Arc<Register>>,
     prepared: Mutex<Option<Prepared<S>>>,
+    /// The durable index at the end of the last `Task::FlushDeletions`.
+    pub(super) durable_at_last_check: Mutex<Option<Index>>,
 }
 
 /// A generation that is opened and checked, and waits for raft-rs to accept its snapshot.
@@ -35,7 +37,8 @@ impl<S: StateStorage> Live<S> {
     pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
         let (current, register) = (RwLock::new(current), RwLock::new(register));
         let (health, prepared) = (Health::default(), Mutex::new(None));
-        Live { health, release: Release::THIS, current, register, prepared }
+        let durable_at_last_check = Mutex::new(None);
+        Live { health, release: Release::THIS, current, register, prepared, durable_at_last_check }
     }
 
     /// The keys that this node accepts. They are never older than the rows of the live state.

@@ -1,20 +1,21 @@
 //! Tasks of a node that may block.
 
+use super::flushes::{flush_beyond, flush_deletions};
 use super::{Live, ReplicaError, Snapshots};
-use crate::kv::{Family, KvError, StoreFault};
 use crate::raft::{Input, LogError, LogStore};
 use crate::snapshots::SnapshotStore;
-use crate::state;
-use crate::storage::{StateStorage, Storage};
+use crate::storage::Storage;
 use crate::types::{Index, SnapshotId};
 
 /// The results go to the core, as documented at `raft::Output`.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Task {
-    /// Flushes the live state, so that a restart need not apply the entries in the log again.
-    Flush,
-    /// The disk space of deleted rows is freed only after a flush and a compaction. This flushes if there are
-    /// deletions in memory. Otherwise garbage collection is at rest, and it compacts the flushed ones.
+    /// See `Output::FlushState`.
+    Flush {
+        beyond: Index,
+    },
+    /// The disk space of deleted rows is freed only after a flush and a compaction. This flushes deletions that
+    /// would stay in memory. If there are none, garbage collection is at rest, and it compacts the flushed ones.
     FlushDeletions,
     ReadEntries {
         ticket: u64,
@@ -37,7 +38,7 @@ impl Task {
         now_ms: u64,
     ) -> Result<Option<Input>, ReplicaError> {
         match *self {
-            Task::Flush => flush(live).map(Some),
+            Task::Flush { beyond } => flush_beyond(live, beyond).map(Some),
             Task::FlushDeletions => flush_deletions(live),
             Task::ReadEntries { ticket, from, to, bytes_max } => {
                 Ok(Some(read_entries(storage.log(), ticket, (from, to), bytes_max)?))
@@ -51,44 +52,6 @@ impl Task {
                 Ok(None)
             }
         }
-    }
-}
-
-/// Ignores the failures of its checks: an install may have closed the state in the meantime, and the next write
-/// reports any other failure.
-fn flush_deletions<S: StateStorage>(live: &Live<S>) -> Result<Option<Input>, ReplicaError> {
-    let Some((_, db)) = live.current() else { return Ok(None) };
-    if db.has_unflushed_deletions() == Ok(true) {
-        return flush(live).map(Some);
-    }
-    let _compacted = db.compact_deletions();
-    Ok(None)
-}
-
-pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
-    let nothing = Input::Flushed { index: 0, state_bytes: 0 };
-    let Some((generation, db)) = live.current() else {
-        return Ok(nothing);
-    };
-    let flushed = db.flush().and_then(|()| {
-        let row = db.get_persisted(Family::Meta, &state::applied_key())?;
-        let row = row.ok_or_else(|| KvError {
-            attempted: "reading the applied index after a flush".into(),
-            cause: "the row does not exist".into(),
-            fault: StoreFault::Corrupt,
-        })?;
-        Ok((row, db.approximate_bytes()?))
-    });
-    match (flushed, live.current()) {
-        (Ok((row, state_bytes)), _) => {
-            let (index, _) = state::decode_applied(&row)?;
-            Ok(Input::Flushed { index, state_bytes })
-        }
-        // An install has closed this generation in the meantime.
-        (Err(_), Some((live, db))) if live != generation => {
-            Ok(Input::Flushed { index: 0, state_bytes: db.approximate_bytes()? })
-        }
-        (Err(error), _) => live.freeze(error.into()).map(|()| nothing),
     }
 }
 

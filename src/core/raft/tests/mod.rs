@@ -217,7 +217,7 @@ impl Tester {
                     unconfirmed_ms,
                 })
             }
-            Output::FlushState => {
+            Output::FlushState { .. } => {
                 Some(Input::Flushed { index: self.core.applied_index(), state_bytes: 0 })
             }
             Output::CompactLog { start } => {

@@ -1,0 +1,135 @@
+//! Flushes of the live state.
+//!
+//! A node flushes to shorten the log that a restart applies again, and to free the space of deleted rows. On a busy
+//! node, the store does both by itself, whenever its memory is full. A further flush would write small files, and
+//! cause more compactions. So each flush that is only for upkeep first looks at what is already durable.
+
+use bytes::Bytes;
+
+use super::{Live, ReplicaError};
+use crate::kv::{Family, KvError, StoreFault};
+use crate::raft::Input;
+use crate::state;
+use crate::storage::StateStorage;
+use crate::types::Index;
+
+/// Makes the applied state durable, and returns `Input::Flushed`.
+pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
+    flush_beyond(live, Index::MAX)
+}
+
+/// Like `flush`, but only reports the durable index if that is already above `beyond`.
+pub(super) fn flush_beyond<S: StateStorage>(
+    live: &Live<S>,
+    beyond: Index,
+) -> Result<Input, ReplicaError> {
+    let nothing = Input::Flushed { index: 0, state_bytes: 0 };
+    let Some((generation, db)) = live.current() else {
+        return Ok(nothing);
+    };
+    let is_durable = durable_index(&db).is_some_and(|index| index > beyond);
+    let flushed = if is_durable { Ok(()) } else { db.flush() };
+    let flushed = flushed.and_then(|()| Ok((durable_row(&db)?, db.approximate_bytes()?)));
+    match (flushed, live.current()) {
+        (Ok((row, state_bytes)), _) => {
+            let (index, _) = state::decode_applied(&row)?;
+            Ok(Input::Flushed { index, state_bytes })
+        }
+        // An install has closed this generation in the meantime.
+        (Err(_), Some((live, db))) if live != generation => {
+            Ok(Input::Flushed { index: 0, state_bytes: db.approximate_bytes()? })
+        }
+        (Err(error), _) => live.freeze(error.into()).map(|()| nothing),
+    }
+}
+
+/// If the state was flushed since the last call, deletions stay in memory until the next one.
+///
+/// Ignores the failures of its checks: an install may have closed the state in the meantime, and the next write
+/// reports any other failure.
+pub(super) fn flush_deletions<S: StateStorage>(
+    live: &Live<S>,
+) -> Result<Option<Input>, ReplicaError> {
+    let Some((_, db)) = live.current() else { return Ok(None) };
+    let beyond = live.durable_at_last_check.lock().unwrap_or(Index::MAX);
+    let flushed = if db.has_unflushed_deletions() == Ok(true) {
+        Some(flush_beyond(live, beyond)?)
+    } else {
+        let _compacted = db.compact_deletions();
+        None
+    };
+    *live.durable_at_last_check.lock() = durable_index(&db);
+    Ok(flushed)
+}
+
+/// The applied index that would survive a crash. None: it cannot be read, so a flush must not be skipped.
+fn durable_index(db: &impl StateStorage) -> Option<Index> {
+    let (index, _) = state::decode_applied(&durable_row(db).ok()?).ok()?;
+    Some(index)
+}
+
+fn durable_row(db: &impl StateStorage) -> Result<Bytes, KvError> {
+    db.get_persisted(Family::Meta, &state::applied_key())?.ok_or_else(|| KvError {
+        attempted: "reading the applied index after a flush".into(),
+        cause: "the row does not exist".into(),
+        fault: StoreFault::Corrupt,
+    })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::state::testing::Replica;
+    use crate::storage::memory::MemoryState;
+
+    fn node() -> (Replica, Live<MemoryState>) {
+        let replica = Replica::with_collection();
+        let live = Live::new(Some((1, replica.store.clone())), replica.state.register().clone());
+        (replica, live)
+    }
+
+    /// Leaves a deletion in memory, and returns its index.
+    fn write(replica: &mut Replica) -> Index {
+        replica.edit("c", "k=v k-");
+        replica.write_batch();
+        replica.state.applied()
+    }
+
+    #[test]
+    fn a_flush_by_the_store_is_reported_instead_of_being_repeated() {
+        let (mut replica, live) = node();
+        let by_store = write(&mut replica);
+        replica.store.flush().unwrap();
+        let applied = write(&mut replica);
+        for (known, durable) in [(by_store - 1, by_store), (by_store, applied)] {
+            let reported = flush_beyond(&live, known).unwrap();
+            assert!(matches!(reported, Input::Flushed { index, .. } if index == durable));
+            assert_eq!(durable_index(&replica.store), Some(durable));
+        }
+    }
+
+    #[test]
+    fn each_check_flushes_the_deletions_of_a_quiet_node() {
+        let (mut replica, live) = node();
+        for _ in 0..3 {
+            let applied = write(&mut replica);
+            flush_deletions(&live).unwrap();
+            assert_eq!(durable_index(&replica.store), Some(applied));
+        }
+    }
+
+    #[test]
+    fn after_another_flush_deletions_wait_for_one_more_check() {
+        let (mut replica, live) = node();
+        write(&mut replica);
+        flush_deletions(&live).unwrap();
+        let by_store = write(&mut replica);
+        replica.store.flush().unwrap();
+        let applied = write(&mut replica);
+        for durable in [by_store, applied] {
+            flush_deletions(&live).unwrap();
+            assert_eq!(durable_index(&replica.store), Some(durable));
+        }
+    }
+}
