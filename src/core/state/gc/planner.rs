@@ -7,9 +7,10 @@
 //!
 //! A pass reads a whole layer, so it starts only if one version in eight is superseded, or if the
 //! layer can no longer be read (it is *dead*). Expired records and range deletions are not counted,
-//! so passes for them start after a time that grows with the size of the layer.
+//! so passes for them start after a time that grows with the size of the layer. Other passes wait for a part of
+//! that time, because each also steps over the rows that earlier ones have deleted, until the store compacts them.
 //!
-//! Under steady writes, one pass follows the other. So the change log is also trimmed during a pass. The two
+//! Under steady writes, one pass may follow the other. So the change log is also trimmed during a pass. The two
 //! take turns, so that a backlog of either does not stop the other.
 //!
 //! A *round* inspects all layers, and one call only some of them. So among very many layers a round takes
@@ -55,6 +56,8 @@ use crate::state::slots::Slots;
 const ADVANCES_PER_TURN: u32 = 50;
 /// Busy layers get this many steps before a round continues that was interrupted.
 const BUSY_STEPS_PER_TURN: u32 = 20;
+/// The size of a layer delays its next pass by at most this time. Otherwise garbage would delay its own collection.
+const PASS_DELAY_MS_MAX: u64 = 20_000;
 
 /// A step for the leader to propose.
 #[derive(Clone, PartialEq, Debug)]
@@ -495,10 +498,11 @@ impl Inspector<'_> {
         if elapsed_ms < interval_ms(layer) || stored.first_write >= horizon.index {
             return Ok(false);
         }
+        let delay_ms = stored.versions / PASS_UNCOUNTED_ROWS_PER_MS;
         if stored.superseded > 0 && stored.superseded * SUPERFLUOUS_SHARE >= stored.versions {
-            return Ok(true);
+            return Ok(elapsed_ms >= delay_ms.min(PASS_DELAY_MS_MAX));
         }
-        if elapsed_ms < stored.versions / PASS_UNCOUNTED_ROWS_PER_MS {
+        if elapsed_ms < delay_ms {
             return Ok(false);
         }
         Ok(stored.next_expiry.is_some_and(|expiry| expiry.has_passed(horizon.time))

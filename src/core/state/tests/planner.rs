@@ -1,9 +1,10 @@
 //! The planner of garbage collection: when a pass is due, the size of steps, and termination.
 
+use crate::codec::stored;
 use crate::kv::Family;
 use crate::limits::HORIZONS_MOVED_MAX;
 use crate::state::testing::*;
-use crate::state::{Planner, Step, StepSizes, key, read, rows};
+use crate::state::{Planner, Step, StepSizes, catalog, key, read, rows};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()
@@ -33,6 +34,21 @@ fn a_pass_is_due_once_one_version_in_eight_is_superseded() {
     assert!(purges(&replica.run_steps_after(4_000)).is_empty());
     replica.run_steps_after(2_000);
     assert_eq!(replica.count(Family::Records), 14);
+}
+
+#[test]
+fn a_large_layer_waits_longer_for_its_next_pass_but_not_without_limit() {
+    for (versions, due_ms) in [(1_000, 5_000), (120_000, 12_000), (1_000_000_000, 20_000)] {
+        let mut replica = Replica::with_history(0);
+        replica.edit("c", "a=1 a=2");
+        assert_eq!(purges(&replica.run_steps_after(60_000)).len(), 1);
+        let id = replica.layer_of("c");
+        let mut layer = catalog::layer(&replica.view(), id).unwrap();
+        (layer.stored.versions, layer.stored.superseded) = (versions, versions / 2);
+        replica.put_row(Family::Meta, key::Key::Layer(id).encode(), stored::encode(&layer));
+        assert!(purges(&replica.run_steps_after(due_ms - 1)).is_empty(), "{versions}");
+        assert_eq!(purges(&replica.run_steps_after(1)).len(), 1, "{versions}");
+    }
 }
 
 #[test]
