@@ -221,19 +221,21 @@ recorded-data: prepare ## Start, upgrade and restore the recorded data directori
 	$(PYTHON) -m pytest -q -p no:cacheprovider tests/fixtures $(ARGS)
 
 # The previous release is built in the same target directory. Then .ci/prepare makes cargo forget its packages.
+# FROM selects an earlier release.
 .PHONY: previous
 previous: prepare
-	tests/upgrades/build-previous "$(CACHE)" "$(BIN)/ratoon-previous"
+	tests/upgrades/build-previous "$(CACHE)" "$(BIN)/ratoon-previous" $(FROM)
 	@.ci/prepare --python
 
 .PHONY: upgrade
-upgrade: previous ## Build the previous release, and test upgrades from it with both programs. Arguments: ARGS='-k snapshot'.
+upgrade: previous ## Build the previous release, and test upgrades from it with both programs. Arguments: FROM=0.2.0 ARGS='-k snapshot'.
 	$(BUILD) --bin ratoon --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" --scenario upgrade
 	$(WITH_PREVIOUS) $(PYTHON) -m pytest -q -p no:cacheprovider tests/upgrades $(ARGS)
 
 .PHONY: bench-compression
-bench-compression: previous ## Compare the space, traffic and speed of files with the previous release. Arguments: ARGS='--tree DIR'.
+bench-compression: FROM = 0.2.0
+bench-compression: previous ## Compare the space, traffic and speed of files with the last release without compression. Arguments: ARGS='--tree DIR'.
 	$(BUILD) --bin ratoon
 	$(WITH_PREVIOUS) $(PYTHON) benches/python/compression.py $(ARGS)
 

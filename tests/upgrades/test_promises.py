@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import itertools
+import os
 import random
 import re
 
 import pytest
 import workload
 from nodes import COLLECTION, MIB, PORTS, RELAY_PORTS, ROOT, Cluster, Lab, Node, wait_for
-from programs import BOTH_DIRECTIONS, NEW, OLD, assert_content, assert_packs_match_level, finalize, put_text, roll
+from programs import BOTH_DIRECTIONS, NEW, OLD, VERSIONS, assert_content, assert_packs_match_level, finalize, put_text, roll
 from relay import TcpRelay
 
 PAGE = (ROOT / "docs/operating/upgrade.md").read_text()
@@ -137,6 +138,7 @@ def test_a_transfer_of_a_file_continues_at_a_node_of_the_other_release(lab, one,
     workload.assert_replicas_equal(cluster)
 
 
+@pytest.mark.skipif(VERSIONS[OLD] != "0.2.0", reason="later releases accept compressed chunks; use FROM=0.2.0")
 def test_chunks_that_were_meant_for_a_new_node_reach_an_old_one(lab):
     """The limited rate lets chunks wait after the new node has agreed to their compression."""
     (centre, nodes), site = mixed_cluster(lab), lab.cluster(name="site")
@@ -155,6 +157,7 @@ def printed_on_page(command: str) -> str:
     return re.search(rf"^\$ ratoon {command}\n(.*?)```", PAGE, re.DOTALL | re.MULTILINE)[1]
 
 
+@pytest.mark.skipif(bool(os.environ.get("FROM")), reason="the page shows an upgrade from the previous release")
 def test_the_page_on_upgrades_shows_what_the_programs_print(lab):
     cluster, _ = mixed_cluster(lab)
     for program in (OLD, NEW):
