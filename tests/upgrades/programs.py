@@ -1,6 +1,7 @@
 """The two programs, and the steps of an upgrade. The new one must support a higher feature level than the old one."""
 
 import hashlib
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -77,6 +78,14 @@ def put_text(cluster: Cluster, key: str, *flags: str, size: int = MIB) -> bytes:
     content = workload.text(key, size)
     workload.put_file(cluster, COLLECTION, key, content, *flags)
     return content
+
+
+def put_batch(node: Node, prefix: str) -> dict[str, bytes]:
+    """Returns the records. From feature level 3 on, they share rows of the change log."""
+    numbers = {f"{prefix}-{number}": number for number in range(100)}
+    writes = [{"op": "put", "collection": COLLECTION, "key": key, "json": number} for key, number in numbers.items()]
+    node.call("POST /v1/batch", json.dumps({"writes": writes}).encode())
+    return {key: str(number).encode() for key, number in numbers.items()}
 
 
 def assert_content(cluster: Cluster, records: dict[str, bytes], *flags: str, collection: str = COLLECTION) -> None:

@@ -18,6 +18,7 @@ from programs import (
     join,
     lead,
     level,
+    put_batch,
     put_text,
     refusal,
     roll,
@@ -86,10 +87,12 @@ def test_a_cluster_goes_up_down_and_up_again(lab):
             roll(cluster, program, [node])
             key = f"{step}-{node.id}"
             records[key] = put_text(cluster.using(program), key, at(node), size=200_000)
+            records |= put_batch(node, key)
         assert level(cluster) == first_level
         assert_content(cluster, records)
     finalize(cluster)
     records["last"] = put_text(cluster, "last")
+    records |= put_batch(cluster.leader(), "last")
     assert_packs_match_level(cluster)
     assert_content(cluster, records)
     assert_replicas_equal(cluster)
@@ -246,7 +249,7 @@ def test_the_old_program_halts_where_the_level_rises_and_the_new_one_continues(l
     node.kill()
     node.raft_link.delay_seconds = 0
     assert (node.data / "LEVEL").read_bytes() == noted_level, "the entry has arrived too early"
-    records = {"compressed": put_text(cluster, "compressed")}
+    records = {"compressed": put_text(cluster, "compressed")} | put_batch(leader, "grouped")
     if source == "snapshot":
         records |= outrun(cluster, node)
 

@@ -13,6 +13,8 @@ pub type FeatureLevel = u32;
 
 /// From this level on, the chunks in a pack may be compressed. Since 0.3.0.
 pub const COMPRESSED_PACKS: FeatureLevel = 2;
+/// From this level on, the writes of a batch share rows of the change log. Since 0.4.0.
+pub const GROUPED_CHANGES: FeatureLevel = 3;
 
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +29,7 @@ impl Release {
     /// The release of this build.
     pub const THIS: Release = Release {
         version: env!("CARGO_PKG_VERSION"),
-        levels: FeatureLevels { lowest: 1, highest: COMPRESSED_PACKS },
+        levels: FeatureLevels { lowest: 1, highest: GROUPED_CHANGES },
     };
 
     /// Fails with [`Code::Incompatible`] unless it supports the level of `subject`, like "the backup".

@@ -1,8 +1,8 @@
 //! The *change log* of a layer: which keys each version has written, in the order of version and key.
 //!
-//! A write of a client has a row of its own. A load, a merge or a link writes many sorted keys at once, and
-//! these share rows, because the store pays far more for a row than for its bytes. Such a *group* is stored
-//! under its last key, so a seek to any of its keys finds it. The groups of one version never overlap:
+//! A load, a merge or a link writes many keys at once, and these share rows, because the store pays far more for a
+//! row than for its bytes. From feature level 3 on, so do the keys of a batch. Such a *group* is stored under its
+//! last key, so a seek to any of its keys finds it. The groups of one version never overlap:
 //!
 //! | step | rows of the version |
 //! |---|---|
@@ -97,6 +97,10 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     (size_of::<(LayerId, Index)>() + key.len()) as u64
 }
 
+fn total_bytes(changes: &[(&Bytes, Change)]) -> u64 {
+    changes.iter().map(|(key, _)| change_bytes(key)).sum()
+}
+
 /// The rows of a layer up to a version, inclusive.
 pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
     let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
@@ -189,13 +193,25 @@ impl Execution<'_> {
         self.put_group(id, self.index(), [key].into_iter(), change);
     }
 
+    /// Adds all changes that this entry makes to a layer. Their keys are distinct, and in any order.
+    pub fn log_all_changes(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        mut changes: Vec<(&Bytes, Change)>,
+    ) {
+        changes.sort_unstable_by_key(|(key, _)| *key);
+        layer.changes.bytes += total_bytes(&changes);
+        self.put_groups(id, self.index(), &changes);
+    }
+
     /// Adds changes whose keys ascend, and are new in this version.
     pub fn log_sorted_changes(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
         version: Index,
-        mut changes: &[(&Bytes, Change)],
+        changes: &[(&Bytes, Change)],
     ) -> Result<(), StateError> {
         let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
             return Ok(());
@@ -204,19 +220,18 @@ impl Execution<'_> {
         if version <= layer.changes.trimmed_to {
             return Ok(());
         }
-        layer.changes.bytes += changes.iter().map(|(key, _)| change_bytes(key)).sum::<u64>();
+        layer.changes.bytes += total_bytes(changes);
         let is_among_others =
             self.next_group(id, version, first)?.is_some_and(|next| next.keys[0] <= **last);
         if is_among_others {
             for key in self.keys_within_groups(id, version, changes)? {
                 self.split_group(id, version, key)?;
             }
-        }
-        while !changes.is_empty() {
-            let (group, rest) =
-                changes.split_at(if is_among_others { 1 } else { group_length(changes) });
-            self.put_group(id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
-            changes = rest;
+            for (key, change) in changes {
+                self.put_group(id, version, [*key].into_iter(), change.clone());
+            }
+        } else {
+            self.put_groups(id, version, changes);
         }
         Ok(())
     }
@@ -280,6 +295,15 @@ impl Execution<'_> {
         self.put_group(id, version, keys.iter().filter(|other| *other < key), change.clone());
         self.put_group(id, version, keys.iter().filter(|other| *other > key), change);
         Ok(())
+    }
+
+    /// The keys ascend, and the version has no other change between the first and the last.
+    fn put_groups(&mut self, id: LayerId, version: Index, mut changes: &[(&Bytes, Change)]) {
+        while !changes.is_empty() {
+            let (group, rest) = changes.split_at(group_length(changes));
+            self.put_group(id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
+            changes = rest;
+        }
     }
 
     /// Does nothing without keys.

@@ -2,7 +2,9 @@
 
 use crate::kv::Family;
 use crate::limits::SLOT_IDLE_MS_MAX;
-use crate::proto::internal::v1::AdvanceMerge;
+use crate::proto::internal::v1::{AdvanceMerge, RaiseFeatureLevel};
+use crate::state::catalog;
+use crate::state::change_log::changes_from;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
 
@@ -28,6 +30,63 @@ fn watched(replica: &Replica, after: Index, is_latest: bool) -> Result<String, F
         .map(|it| format!("{}={}", escape(&it.key), escape(&it.value)))
         .collect::<Vec<_>>()
         .join(" "))
+}
+
+#[test]
+fn from_its_feature_level_on_a_batch_shares_a_row_and_watches_see_no_difference() {
+    let mut replica = Replica::at_level(GROUPED_CHANGES - 1);
+    replica.run(create_with_history("c", 0)).unwrap();
+    let from = replica.state.applied();
+    replica.write(["c", "a", "b"].map(|key| put(key, "1")).into()).unwrap();
+    assert_eq!(replica.count(Family::Changes), 3);
+    replica.run(RaiseFeatureLevel { level: GROUPED_CHANGES, confirmed: vec![1] }).unwrap();
+    replica.write(["c", "a", "b"].map(|key| put(key, "2")).into()).unwrap();
+    assert_eq!(replica.count(Family::Changes), 4);
+    assert_eq!(watched(&replica, from, false).unwrap(), "a=1 b=1 c=1 a=2 b=2 c=2");
+    replica.run_steps_after(60_000);
+    assert_eq!(replica.count(Family::Changes), 0);
+}
+
+#[test]
+fn a_batch_logs_the_same_changes_at_every_feature_level() {
+    let logs = |level| {
+        let mut replica = Replica::at_level(level);
+        for name in ["c", "d"] {
+            replica.run(Command::create_collection(collection(name))).unwrap();
+        }
+        replica.edit("c", "50x=old");
+        // The keys descend, alternate between the collections, and need several groups.
+        let puts = (0..200).rev().zip(["c", "d"].iter().cycle());
+        let puts = puts.map(|(key, name)| Write::put(&collection(name), key.to_string(), "new"));
+        replica.write(puts.chain([delete("50x"), delete("absent")]).collect()).unwrap();
+        ["c", "d"].map(|name| {
+            let (view, id) = (replica.view(), replica.layer_of(name));
+            let changes = changes_from(&view, id, 0, Default::default()).map(Result::unwrap);
+            (Vec::from_iter(changes), catalog::layer(&view, id).unwrap().changes.bytes)
+        })
+    };
+    let grouped = logs(GROUPED_CHANGES);
+    assert_eq!(grouped.each_ref().map(|(changes, _)| changes.len()), [102, 100]);
+    assert_eq!(grouped, logs(GROUPED_CHANGES - 1));
+}
+
+/// python-etcd3 #729: a watch that had stopped within a transaction lost or repeated events.
+#[test]
+fn a_watch_continues_in_the_middle_of_a_batch() {
+    let mut replica = Replica::with_collection();
+    let from = Moment::Index(replica.state.applied());
+    let keys: Vec<String> = (10..90).map(|key| key.to_string()).collect();
+    replica.write(keys.iter().rev().map(|key| put(key, "v")).collect()).unwrap();
+    let (view, page) = (replica.view(), ScanBudget { rows: 7, bytes: 10_000 });
+    let mut cursor = read::start_watch(&view, &scope(), &from, false).unwrap();
+    let mut watched = Vec::new();
+    for _ in 0..keys.len() {
+        let events = read::watch(&view, &scope(), &mut cursor, false, page).unwrap().events;
+        assert!(events.len() < keys.len(), "the batch needs several pages");
+        let records = events.into_iter().flat_map(|event| event.record);
+        watched.extend(records.map(|record| escape(&record.key)));
+    }
+    assert_eq!(watched, keys);
 }
 
 #[test]

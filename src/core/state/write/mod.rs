@@ -18,8 +18,8 @@ use crate::codec::stored::{
 use crate::kv::Family;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
 use crate::types::{
-    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, Reply, ShownDuration,
-    Write, WriteBatch, escape,
+    Action, Code, CollectionName, Condition, Expiry, Failure, GROUPED_CHANGES, Index, LayerId,
+    Reply, ShownDuration, Write, WriteBatch, escape,
 };
 
 use super::apply::Execution;
@@ -44,12 +44,17 @@ const KEYS_SOUGHT_TOGETHER_MIN: usize = 4;
 pub type Values = BTreeMap<Bytes, Option<Value>>;
 
 /// A collection that a batch writes to.
-struct Target {
+struct Target<'b> {
     layer: LayerId,
     /// The layer's row, updated by the writes so far.
     row: Layer,
     read_view: ReadView,
+    /// The changes that are logged together, after the last write.
+    changes: Vec<(&'b Bytes, Change)>,
 }
+
+/// Boxed, because a node of the map has room for eleven values, and most batches have one target.
+type Targets<'b> = BTreeMap<&'b CollectionName, Box<Target<'b>>>;
 
 struct OldValue {
     bytes: usize,
@@ -94,7 +99,7 @@ struct CheckedWrite {
 impl Execution<'_> {
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Reply, RequestError> {
         validate_writes(batch)?;
-        let mut targets = self.targets(batch)?;
+        let targets = self.targets(batch)?;
         let mut lookup = Lookup::new(&self.transaction);
         let mut checked = Vec::with_capacity(batch.writes.len());
         let (mut patched_bytes, mut read_bytes) = (0, 0);
@@ -127,25 +132,38 @@ impl Execution<'_> {
         let existed = checked.iter().map(|one| one.old.as_ref().is_some_and(|old| !old.is_expired));
         let existed = existed.collect();
         let sums = checked.iter().filter_map(|one| one.sum).collect();
+        self.store_batch(batch, checked, targets)?;
+        Ok(Reply::Written { existed, sums })
+    }
+
+    fn store_batch<'b>(
+        &mut self,
+        batch: &'b WriteBatch,
+        checked: Vec<CheckedWrite>,
+        mut targets: Targets<'b>,
+    ) -> Result<(), StateError> {
+        let groups_changes = self.state.feature_level() >= GROUPED_CHANGES;
         for (write, checked) in batch.writes.iter().zip(checked) {
             let Some(record) = checked.effect.record() else { continue };
-            let Target { layer, row, .. } =
+            let Target { layer, row, changes, .. } =
                 &mut **targets.get_mut(&write.collection).expect("every target was looked up");
             let old = checked.old.map(|old| old.map(|value| value.bytes));
             let change =
                 self.store(*layer, row, self.index(), NewVersion { key: &write.key, record, old })?;
-            self.log_change(*layer, row, &write.key, change);
+            if groups_changes {
+                changes.push((&write.key, change));
+            } else {
+                self.log_change(*layer, row, &write.key, change);
+            }
         }
-        for target in targets.into_values() {
+        for mut target in targets.into_values() {
+            self.log_all_changes(target.layer, &mut target.row, target.changes);
             self.transaction.put(&Key::Layer(target.layer), &target.row);
         }
-        Ok(Reply::Written { existed, sums })
+        Ok(())
     }
 
-    fn targets<'b>(
-        &self,
-        batch: &'b WriteBatch,
-    ) -> Result<BTreeMap<&'b CollectionName, Box<Target>>, RequestError> {
+    fn targets<'b>(&self, batch: &'b WriteBatch) -> Result<Targets<'b>, RequestError> {
         let mut targets = BTreeMap::new();
         for Write { collection, .. } in &batch.writes {
             if targets.contains_key(collection) {
@@ -155,8 +173,8 @@ impl Execution<'_> {
             let row = self.layer(layer)?;
             self.require_writable(collection, &row)?;
             let read_view = ReadView::of_layer(layer, &row, self.index(), self.time());
-            // A node of the map has room for eleven values, and most batches have one target.
-            targets.insert(collection, Box::new(Target { layer, row, read_view }));
+            let target = Target { layer, row, read_view, changes: Vec::new() };
+            targets.insert(collection, Box::new(target));
         }
         Ok(targets)
     }
@@ -165,7 +183,7 @@ impl Execution<'_> {
         &self,
         lookup: &mut Lookup<'_>,
         write: &Write,
-        target: &Target,
+        target: &Target<'_>,
     ) -> Result<CheckedWrite, RequestError> {
         let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
         let mut old =
