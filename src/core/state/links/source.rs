@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::stored::{Applied, Cluster, FreezeReason, Slot};
+use crate::codec::stored::{Applied, Cluster, CommitTime, FreezeReason, Slot};
 use crate::kv::View;
 use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
 use crate::proto::internal::v1::wanted_range::Kind;
@@ -274,7 +274,8 @@ struct Source<'a> {
 impl Source<'_> {
     /// Lists the collections of the scope, opens a read view of each, and completes the header.
     fn read_catalog(&mut self) -> Result<Vec<SourceCollection>, RequestError> {
-        let Applied { mut index, mut time, .. } = rows::required(self.view, &Key::Applied)?;
+        let Applied { mut index, time: now, .. } = rows::required(self.view, &Key::Applied)?;
+        let mut time = self.expiry_time(now)?;
         let mut catalog = Vec::new();
         let mut has_mirror = is_mirror(self.view, &self.scope)?;
         for (name, entry) in collections_of(self.view, &self.scope)? {
@@ -314,6 +315,24 @@ impl Source<'_> {
         header.unix_ms = time.unix_ms;
         header.time = Some(self.offset.to_lineage(time.deadline(0)));
         Ok(catalog)
+    }
+
+    /// The time that decides which records the pages omit as expired.
+    ///
+    /// Nothing expires behind a fence, so mirrors get the time of the fence. Otherwise a promoted mirror would
+    /// lack records that readers still see here, and no change would tell a failback to delete them. A new
+    /// mirror gets the present time once, because it compares its own clocks with its first page.
+    fn expiry_time(&self, now: CommitTime) -> Result<CommitTime, RequestError> {
+        let is_following = self.request.is_mirror && self.request.epoch.is_some();
+        if !(is_following && self.header.has_ended) {
+            return Ok(now);
+        }
+        // One entry has frozen all collections of the scope.
+        let Some((_, entry)) = collections_of(self.view, &self.scope)?.pop() else {
+            return Ok(now);
+        };
+        let frozen = catalog::layer(self.view, entry.layer)?.frozen;
+        Ok(frozen.map_or(now, |frozen| CommitTime { unix_ms: now.unix_ms, ..frozen.cut.time }))
     }
 
     /// The pages of the answer. There is at least one.

@@ -182,6 +182,19 @@ fn a_sum_of_the_source_omits_what_has_expired_at_the_cut_of_the_receiver() {
 }
 
 #[test]
+fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(expiring("c", "e", 1_000)).unwrap();
+    let before_fence = replica.shown("c");
+    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.clock_ms += 2_000;
+    replica.follow("m").unwrap();
+    assert_eq!([replica.shown("c"), replica.shown("m")], [before_fence.clone(), before_fence]);
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.assert_shows("m", "a=1 b=1");
+}
+
+#[test]
 fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     for mirror in ["m", "n"] {
