@@ -114,6 +114,8 @@ pub struct Planner {
     pass_is_next: BTreeSet<LayerId>,
     /// Set if the last step has deleted commit times, or has prepared that: the oldest one to keep, ms.
     trimming_to_ms: Option<u64>,
+    /// Too few commit times are obsolete as long as an older one than this is needed, ms.
+    times_due_ms: u64,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
     /// The merge that has had the last step, and the steps of merges since another one had a chance.
@@ -311,8 +313,7 @@ impl Planner {
             if inspector.is_time_step_due(&round) {
                 return Ok(Some(Step::Time));
             }
-            if let Some(step) = inspector.trim_times(round.needed_ms)? {
-                self.trimming_to_ms = Some(round.needed_ms);
+            if let Some(step) = self.begin_trimming(inspector, round.needed_ms)? {
                 return Ok(Some(step));
             }
             // A layer that had a step may need another one.
@@ -320,6 +321,27 @@ impl Planner {
                 return Ok(None);
             }
         }
+    }
+
+    /// The first step that deletes commit times, if enough of them are obsolete. During a pass, a round ends after
+    /// every step, so this counts them only when their number can have become large enough.
+    fn begin_trimming(
+        &mut self,
+        inspector: &Inspector<'_>,
+        needed_ms: u64,
+    ) -> Result<Option<Step>, StateError> {
+        if needed_ms < self.times_due_ms {
+            return Ok(None);
+        }
+        let obsolete = inspector.obsolete_times(needed_ms)?;
+        // Each further millisecond adds at most one.
+        let missing = self.sizes.times.saturating_sub(obsolete.count) as u64;
+        self.times_due_ms = needed_ms.min(inspector.applied.time.monotonic_ms) + missing;
+        let step = obsolete.step(self.sizes);
+        if step.is_some() {
+            (self.trimming_to_ms, self.times_due_ms) = (Some(needed_ms), 0);
+        }
+        Ok(step)
     }
 
     /// No materialization copies records before this time, by the clock passed to `next`. Running
@@ -364,6 +386,20 @@ impl Planner {
             }
         }
         Ok(Inspection::RoundEnded)
+    }
+}
+
+/// Commit times that no layer needs.
+struct ObsoleteTimes {
+    count: usize,
+    newest_ms: u64,
+}
+
+impl ObsoleteTimes {
+    /// Deletes all but the newest, if they are enough.
+    fn step(&self, sizes: StepSizes) -> Option<Step> {
+        let trim = Command::TrimTimes(TrimTimes { to_ms: self.newest_ms });
+        (self.count > sizes.times).then_some(Step::Collect(trim))
     }
 }
 
@@ -615,24 +651,21 @@ impl Inspector<'_> {
             rows::required::<Counters>(self.view, &Key::Counters)?.horizons;
         match pass {
             Some(_) => Ok(Some(Step::Collect(Command::TrimTimes(TrimTimes { to_ms: 0 })))),
-            None => self.trim_times(floor_ms.min(needed_ms)),
+            None => Ok(self.obsolete_times(floor_ms.min(needed_ms))?.step(self.sizes)),
         }
     }
 
-    /// Deletes the oldest commit times, if enough of them are no longer needed.
-    fn trim_times(&self, needed_ms: u64) -> Result<Option<Step>, StateError> {
-        // The newest of the obsolete commit times stays.
-        let (mut times, mut to_ms) = (0, 0);
+    /// The oldest commit times up to `needed_ms`, as many as one step can delete.
+    fn obsolete_times(&self, needed_ms: u64) -> Result<ObsoleteTimes, StateError> {
+        let mut obsolete = ObsoleteTimes { count: 0, newest_ms: 0 };
         for row in rows::times().rows(self.view).take(self.sizes.rows + 1) {
             let (time, _) = row?;
             if time > needed_ms {
                 break;
             }
-            times += 1;
-            to_ms = time;
+            obsolete = ObsoleteTimes { count: obsolete.count + 1, newest_ms: time };
         }
-        let trim = Command::TrimTimes(TrimTimes { to_ms });
-        Ok((times > self.sizes.times).then_some(Step::Collect(trim)))
+        Ok(obsolete)
     }
 
     /// The GC horizon of a layer, or the one that an entry would set now.
