@@ -1,73 +1,75 @@
-//! The least that ratoon must do for a large PUT: receive the bytes by TCP, hash them, cut them into chunks,
-//! and sync these to files.
+//! The least that the format of files needs for a large PUT: receive the bytes by TCP, compute their MD5 and
+//! BLAKE3, find the ends of the chunks, hash these, and sync them to a file.
+//!
+//! It calls only the kernel and the libraries, and none of ratoon's code. It also copies nothing: the received bytes
+//! are discarded, and the chunks are slices of the client's object.
 
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::fs::File;
+use std::hint::black_box;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use fastcdc::v2020::FastCDC;
 use futures::{StreamExt, TryStreamExt, stream};
-use ratoon_core::files::{Chunk, ChunkRef, ChunkSink, File, FileWriter, Upload};
-use ratoon_core::limits::KIB;
-use ratoon_core::types::{Code, Failure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use md5::{Digest as _, Md5};
+use ratoon_core::limits::{FILE_CHUNK_BYTES, FILE_CHUNK_BYTES_MAX, MIB};
+use tokio::task::spawn_blocking;
 
 use crate::support::Failed;
 use crate::support::comparisons::timed;
 
-/// Stores each batch of chunks in a file of this directory.
-struct Files(PathBuf);
-
-#[tonic::async_trait]
-impl ChunkSink for Files {
-    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        Ok(vec![true; chunks.len()])
-    }
-
-    fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
-        let path = self.0.join(rand::random::<u64>().to_string());
-        let writing = tokio::task::spawn_blocking(move || {
-            let mut file = std::fs::File::create_new(path)?;
-            chunks.iter().try_for_each(|chunk| file.write_all(&chunk.bytes))?;
-            file.sync_all()
-        });
-        Box::pin(async {
-            let written = writing.await.map_err(std::io::Error::other).flatten();
-            written.map_err(|error| Failure::new(Code::Internal, error.to_string()))
-        })
-    }
-
-    fn now_ms(&self) -> u64 {
-        0
-    }
-}
+/// A sync begins after this many bytes, so that the disk works while the processors hash.
+const SYNC_BYTES: usize = 2 * MIB;
 
 /// Objects a second. The files stay in `directory`, as those of a server do.
 pub async fn run(directory: &Path, objects: &[Bytes], clients: usize) -> Result<f64, Failed> {
-    let files = Arc::new(Files(tempfile::tempdir_in(directory)?.keep()));
-    let uploads = stream::iter(objects).map(|object| upload(object.clone(), files.clone()));
+    let directory = tempfile::tempdir_in(directory)?.keep();
+    let uploads = stream::iter(objects.iter().cloned().enumerate()).map(|(number, object)| {
+        let path = directory.join(number.to_string());
+        async move { spawn_blocking(move || upload(&object, &path)).await? }
+    });
     let took_ms = timed(uploads.buffer_unordered(clients).try_collect::<()>()).await?;
     Ok(1000.0 * objects.len() as f64 / took_ms)
 }
 
-async fn upload(object: Bytes, files: Arc<Files>) -> Result<(), Failed> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let mut client = TcpStream::connect(listener.local_addr()?).await?;
-    let receiving = tokio::spawn(receive(listener.accept().await?.0, files));
-    client.write_all(&object).await?;
-    client.shutdown().await?;
-    receiving.await?
+fn upload(object: &[u8], path: &Path) -> io::Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (connection, _) = listener.accept()?;
+    let file = &File::create_new(path)?;
+    std::thread::scope(|threads| {
+        // If the client fails, its connection closes, and `receive` fails, too.
+        threads.spawn(move || client.write_all(object));
+        let mut syncs = Vec::new();
+        receive(connection, object, file, || syncs.push(threads.spawn(|| file.sync_data())))?;
+        syncs.into_iter().try_for_each(|sync| sync.join().expect("a sync does not panic"))
+    })
 }
 
-async fn receive(mut connection: TcpStream, files: Arc<Files>) -> Result<(), Failed> {
-    let in_flight_max = 1;
-    let (mut upload, mut writer) = (Upload::new(files, in_flight_max), FileWriter::default());
-    let mut buffer = vec![0; 256 * KIB];
-    while let length @ 1.. = connection.read(&mut buffer).await? {
-        writer.write(&mut upload, &buffer[..length]).await?;
+fn receive(
+    mut connection: TcpStream,
+    object: &[u8],
+    mut file: &File,
+    mut begin_sync: impl FnMut(),
+) -> io::Result<()> {
+    let mut unsynced_bytes = 0;
+    let mut discarded = vec![0; FILE_CHUNK_BYTES_MAX];
+    let (mut md5, mut blake3) = (Md5::new(), blake3::Hasher::new());
+    for cut in FastCDC::new(object, FILE_CHUNK_BYTES / 4, FILE_CHUNK_BYTES, FILE_CHUNK_BYTES_MAX) {
+        connection.read_exact(&mut discarded[..cut.length])?;
+        let chunk = &object[cut.offset..][..cut.length];
+        md5.update(chunk);
+        blake3.update(chunk);
+        black_box(blake3::hash(chunk));
+        file.write_all(chunk)?;
+        unsynced_bytes += chunk.len();
+        if unsynced_bytes >= SYNC_BYTES {
+            unsynced_bytes = 0;
+            begin_sync();
+        }
     }
-    writer.finish(&mut upload, File::default()).await?;
-    Ok(upload.flush().await?)
+    black_box((md5.finalize(), blake3.finalize()));
+    file.sync_all()
 }

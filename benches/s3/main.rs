@@ -42,6 +42,9 @@ struct Flags {
     /// Concurrent requests.
     #[arg(long, default_value_t = 8)]
     clients: usize,
+    /// Measure only objects of this size.
+    #[arg(long, value_parser = SIZES.map(|(name, _, _)| name))]
+    size: Option<String>,
 }
 
 /// Objects a second in each run: by operation and size, and then by server.
@@ -66,6 +69,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let (mut rates, mut floors) = (Rates::new(), Vec::new());
     for run in 0..flags.common.runs {
         for (size, (name, bytes, count)) in SIZES.into_iter().enumerate() {
+            if flags.size.as_ref().is_some_and(|only| only != name) {
+                continue;
+            }
             let objects = objects(bytes, count);
             // The first server also pays for the growth of the client's heap, so each goes first in turn.
             let turns = servers.iter().enumerate().cycle().skip(run);
@@ -90,11 +96,11 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         }
     }
     let names: Vec<_> = servers.iter().map(|server| server.name).collect();
-    let note = format!(
-        "the floor of ratoon's largest PUT, without HTTP, raft and metadata, is {} objects a second",
-        shown(Spread::of(floors.into_iter()))
-    );
-    show(&rates, &names, &[note], &machine, &flags.common)
+    let note = Spread::of(floors).map(|spread| {
+        let floor = shown(Some(spread));
+        format!("the floor of the largest PUT, without ratoon's code, is {floor} objects a second")
+    });
+    show(&rates, &names, note.as_slice(), &machine, &flags.common)
 }
 
 /// All differ, because ratoon and Garage store equal content once.
