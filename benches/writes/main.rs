@@ -144,6 +144,10 @@ async fn http_store(
     Ok(Store::http(cluster, access))
 }
 
+/// The clients share the processors with the stores, and spent a fifth of their time in `malloc` and `free`.
+#[global_allocator]
+static ALLOCATOR: ratoon::allocator::BySize = ratoon::allocator::BySize;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     report::finish(run(Flags::parse())).await

@@ -2,12 +2,14 @@
 
 #![allow(unsafe_code)]
 
+mod thread_cache;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use mimalloc::MiMalloc;
 use ratoon_core::limits::MIB;
+use thread_cache::ThreadCached;
 
 /// mimalloc keeps large blocks apart by size and by thread. With the chunks of files, whose sizes vary, it
 /// holds three times the memory that is in use.
@@ -30,7 +32,7 @@ pub struct BySize;
 
 #[inline(always)]
 fn allocator(bytes: usize) -> &'static dyn GlobalAlloc {
-    if bytes <= SMALL_BYTES_MAX { &MiMalloc } else { &LARGE }
+    if bytes <= SMALL_BYTES_MAX { &ThreadCached } else { &LARGE }
 }
 
 // SAFETY: callers pass the size of a block with every call, so it returns to the allocator that made it.
@@ -55,19 +57,37 @@ unsafe impl GlobalAlloc for BySize {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // SAFETY: the caller guarantees that `bytes` is valid with this alignment. The two blocks are
-        // distinct, and both have the copied length.
+        // SAFETY: the contract is the caller's.
         unsafe {
             if (layout.size() <= SMALL_BYTES_MAX) == (bytes <= SMALL_BYTES_MAX) {
                 return allocator(bytes).realloc(block, layout, bytes);
             }
-            let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
-            if !moved.is_null() {
-                block.copy_to_nonoverlapping(moved, layout.size().min(bytes));
-                self.dealloc(block, layout);
-            }
-            moved
+            move_block(self, block, layout, bytes)
         }
+    }
+}
+
+/// Resizes a block by copying it to a new one.
+///
+/// # Safety
+///
+/// As for `GlobalAlloc::realloc`.
+#[inline]
+unsafe fn move_block(
+    allocator: &impl GlobalAlloc,
+    block: *mut u8,
+    layout: Layout,
+    bytes: usize,
+) -> *mut u8 {
+    // SAFETY: the caller guarantees that `bytes` is valid with this alignment. The two blocks are
+    // distinct, and both have the copied length.
+    unsafe {
+        let moved = allocator.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+        if !moved.is_null() {
+            block.copy_to_nonoverlapping(moved, layout.size().min(bytes));
+            allocator.dealloc(block, layout);
+        }
+        moved
     }
 }
 
