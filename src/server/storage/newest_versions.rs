@@ -95,6 +95,7 @@ impl NewestVersions {
         let mut entries = self.0.lock();
         if entries.current <= sequence {
             let since = entries.current;
+            entries.remove(record);
             entries.insert(record.into(), Entry { since, newest });
         }
     }
@@ -110,8 +111,8 @@ impl Entries {
         Some(entry)
     }
 
+    /// The cache must not have the record.
     fn insert(&mut self, record: Box<[u8]>, entry: Entry) {
-        self.remove(&record);
         let bytes = entry.bytes(&record);
         if self.recent_bytes + bytes > self.generation_bytes_max {
             std::mem::swap(&mut self.recent, &mut self.older);
