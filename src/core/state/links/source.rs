@@ -320,10 +320,10 @@ impl Source<'_> {
     /// The time that decides which records the pages omit as expired.
     ///
     /// Nothing expires behind a fence, so mirrors get the time of the fence. Otherwise a promoted mirror would
-    /// lack records that readers still see here, and no change would tell a failback to delete them. A new
-    /// mirror gets the present time once, because it compares its own clocks with its first page.
+    /// lack records that readers still see here, and no change would tell a failback to delete them. A first
+    /// page has the present time, because the receiver compares its own clocks with it.
     fn expiry_time(&self, now: CommitTime) -> Result<CommitTime, RequestError> {
-        let is_following = self.request.is_mirror && self.request.epoch.is_some();
+        let is_following = self.request.is_mirror && self.has_position();
         if !(is_following && self.header.has_ended) {
             return Ok(now);
         }
@@ -335,14 +335,17 @@ impl Source<'_> {
         Ok(frozen.map_or(now, |frozen| CommitTime { unix_ms: now.unix_ms, ..frozen.cut.time }))
     }
 
+    /// A first request has no position in the change feed.
+    fn has_position(&self) -> bool {
+        self.request.cursor.is_some() || self.request.from_index > 0
+    }
+
     /// The pages of the answer. There is at least one.
     fn read(&mut self) -> Result<Vec<Page>, RequestError> {
-        let PageRequest { cursor, from_index, moment, page_bytes, total_bytes, .. } = self.request;
-        // A first request has no position. A copy of a fixed moment must start over if that moment
-        // now resolves to another index.
-        let has_no_position = cursor.is_none() && *from_index == 0;
+        let PageRequest { from_index, moment, page_bytes, total_bytes, .. } = self.request;
+        // A copy of a fixed moment must start over if that moment now resolves to another index.
         let is_other_moment = moment.is_some() && *from_index != self.header.index;
-        if has_no_position || is_other_moment {
+        if !self.has_position() || is_other_moment {
             return Ok(vec![self.gap()?]);
         }
         self.header.cursor = self.first_cursor()?;

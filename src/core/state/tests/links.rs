@@ -195,6 +195,20 @@ fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
 }
 
 #[test]
+fn a_mirror_that_starts_over_compares_its_clocks_with_the_present_time_of_a_fenced_source() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.clock_ms += 2_000;
+    replica.run(Command::OPEN_SESSION).unwrap();
+    let following = replica.link("m").1.unwrap();
+    let starting = PageRequest { cursor: None, from_index: 0, ..following.clone() };
+    let [fence_ms, present_ms] = [following, starting].map(|request| {
+        links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap()[0].time.unwrap().ms
+    });
+    assert!(present_ms >= fence_ms + 2_000);
+}
+
+#[test]
 fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     for mirror in ["m", "n"] {
