@@ -39,6 +39,7 @@ pub(super) struct Proposals {
     waiting_bytes: usize,
     /// When requests were last proposed or forwarded.
     sent_ms: u64,
+    last_forwarded: RequestId,
     /// While `pace` holds commands back: when it releases them at the latest.
     pub held_until_ms: Option<u64>,
     /// The last index of the group whose commit is being timed, and when it was proposed.
@@ -124,16 +125,24 @@ impl Proposals {
         if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
             cx.pacing.note_round(begun_ms, now_ms);
         }
-        let requests = match cx.leads() {
-            true => self.proposed.len(),
-            false => self.forwarded.len().div_ceil(PACED_CALLS),
-        };
-        let under_way = UnderWay { requests, begun_ms: self.sent_ms };
+        let under_way = UnderWay { requests: self.wanted_group_size(cx), begun_ms: self.sent_ms };
         let holds = self.has_parked()
             && self.waiting_bytes < APPEND_BYTES_MAX as usize
             && cx.pacing.holds(now_ms, self.parked.len(), under_way);
         self.held_until_ms = holds.then(|| under_way.overdue_ms());
         holds
+    }
+
+    /// Fewer parked commands than this wait for more.
+    fn wanted_group_size(&self, cx: &Context) -> usize {
+        if cx.leads() {
+            self.proposed.len()
+        } else if self.forwarded.contains_key(&self.last_forwarded) {
+            self.forwarded.len().div_ceil(PACED_CALLS)
+        } else {
+            // The newest call has overtaken all others, so these may be stalled.
+            0
+        }
     }
 
     fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
@@ -191,7 +200,7 @@ impl Proposals {
         };
         self.forwarded.insert(request_id, Forwarded { to, successor, bytes, deadline_ms });
         self.waiting_bytes += bytes;
-        self.sent_ms = cx.now.monotonic_ms;
+        (self.last_forwarded, self.sent_ms) = (request_id, cx.now.monotonic_ms);
         match cx.outputs.back_mut() {
             Some(Output::Forward { to: leader, requests })
                 if *leader == to && may_join(requests, &request) =>

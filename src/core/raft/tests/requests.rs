@@ -327,6 +327,10 @@ fn a_follower_waits_neither_for_a_stalled_call_nor_for_a_replaced_leader() {
     assert_eq!(node.core.timeout_ms(), Some(node.now.monotonic_ms));
     node.core.advance(node.now).unwrap();
     assert_eq!((node.take_calls(), node.core.timeout_ms()), (vec![2], None));
+    let result = Ok(Answer::Applied(7, Reply::Done));
+    node.input(Input::Forwarded { request_id: node.last_request, result });
+    node.request(command(10));
+    assert_eq!(node.take_calls(), [1]);
 
     let (mut node, _) = busy_follower();
     node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
