@@ -52,6 +52,16 @@ enum Step {
     Outside,
 }
 
+/// What has ended a document.
+enum Ending {
+    /// Its outermost bracket, outside an array.
+    OwnBracket,
+    /// A byte that does not belong to it.
+    Byte(u8),
+    /// The end of the input.
+    Input,
+}
+
 impl Document {
     fn push(&mut self, byte: u8) -> Step {
         if self.in_string {
@@ -95,6 +105,13 @@ impl Document {
         }
     }
 
+    fn line(&self) -> Line<'_> {
+        match self.length > self.limit as u64 {
+            true => Line::TooLong(self.length),
+            false => Line::Whole(&self.text),
+        }
+    }
+
     fn clear(&mut self) {
         self.text.clear();
         (self.length, self.depth) = (0, 0);
@@ -129,65 +146,68 @@ impl<R: BufRead> ElementReader<R> {
     }
 
     pub fn next_element(&mut self) -> io::Result<Option<Line<'_>>> {
-        match self.position {
-            Position::Before | Position::AfterComma => {}
-            Position::AfterArray => {
-                let after = self.next_token()?;
-                self.number = self.line;
-                match after {
-                    // Several answers of a server, one after the other.
-                    Some(b'[') => self.position = Position::Before,
-                    after => {
-                        self.position = Position::End;
-                        let problem = "follows the end of an array, and is no other array";
-                        return Ok(after.map(|_| Line::Broken(problem.into())));
+        // An empty array has no element, and any number of them may follow each other.
+        loop {
+            match self.position {
+                Position::Before | Position::AfterComma => {}
+                Position::AfterArray => {
+                    let after = self.next_token()?;
+                    self.number = self.line;
+                    match after {
+                        // Several answers of a server, one after the other.
+                        Some(b'[') => self.position = Position::Before,
+                        Some(_) => {
+                            let problem = "follows the end of an array, and is no other array";
+                            return Ok(Some(self.give_up(problem.into())));
+                        }
+                        None => return Ok(None),
                     }
                 }
+                Position::End => return Ok(None),
             }
-            Position::End => return Ok(None),
+            let ending = self.read_document()?;
+            let (is_array, is_empty) = (self.is_array, self.document.length == 0);
+            match ending {
+                Ending::OwnBracket => {}
+                Ending::Byte(b',') if is_array && !is_empty => self.position = Position::AfterComma,
+                Ending::Byte(b']') if is_array && !is_empty => self.position = Position::AfterArray,
+                Ending::Byte(b']') if is_array && self.position == Position::Before => {
+                    self.position = Position::AfterArray;
+                    continue;
+                }
+                Ending::Byte(byte) => {
+                    let problem = format!("has an unexpected `{}`", char::from(byte));
+                    return Ok(Some(self.give_up(problem)));
+                }
+                Ending::Input if is_empty && !is_array => return Ok(None),
+                Ending::Input => {
+                    let problem = "starts a document or an array without an end";
+                    return Ok(Some(self.give_up(problem.into())));
+                }
+            }
+            return Ok(Some(self.document.line()));
         }
+    }
+
+    fn read_document(&mut self) -> io::Result<Ending> {
         self.document.clear();
-        loop {
-            let Some(byte) = self.next_byte()? else { return Ok(self.at_end()) };
+        while let Some(byte) = self.next_byte()? {
             if self.document.length == 0 {
                 self.number = self.line;
             }
             match self.document.push(byte) {
-                Step::Complete if !self.is_array => break,
+                Step::Complete if !self.is_array => return Ok(Ending::OwnBracket),
                 Step::Inside | Step::Complete => {}
-                Step::Outside => {
-                    let is_empty = self.document.length == 0;
-                    match byte {
-                        b',' if self.is_array && !is_empty => {
-                            self.position = Position::AfterComma;
-                            break;
-                        }
-                        b']' if self.is_array && !is_empty => {
-                            self.position = Position::AfterArray;
-                            break;
-                        }
-                        b']' if self.is_array && self.position == Position::Before => {
-                            self.position = Position::AfterArray;
-                            return self.next_element();
-                        }
-                        _ => {}
-                    }
-                    self.position = Position::End;
-                    let byte = char::from(byte);
-                    return Ok(Some(Line::Broken(format!("has an unexpected `{byte}`"))));
-                }
+                Step::Outside => return Ok(Ending::Byte(byte)),
             }
         }
-        Ok(Some(match self.document.length > self.document.limit as u64 {
-            true => Line::TooLong(self.document.length),
-            false => Line::Whole(&self.document.text),
-        }))
+        Ok(Ending::Input)
     }
 
-    fn at_end(&mut self) -> Option<Line<'_>> {
+    /// After a broken document, the start of the next one is unknown.
+    fn give_up(&mut self, problem: String) -> Line<'static> {
         self.position = Position::End;
-        let is_complete = !self.is_array && self.document.length == 0;
-        (!is_complete).then(|| Line::Broken("starts a document or an array without an end".into()))
+        Line::Broken(problem)
     }
 
     fn next_byte(&mut self) -> io::Result<Option<u8>> {
@@ -252,6 +272,11 @@ mod tests {
         assert_eq!(texts(" [ ] ", true), [""; 0]);
         assert_eq!(read("[\"12345\",1]", true, 6), [(1, "<7>".into()), (1, "1".into())]);
         assert_eq!(texts("[1, 2][3]\n[ ]\n[4]", true), ["1", "2", "3", "4"]);
+    }
+
+    #[test]
+    fn a_long_series_of_empty_arrays_does_not_overflow_the_stack() {
+        assert_eq!(texts(&format!("{}[7]", "[]\n".repeat(100_000)), true), ["7"]);
     }
 
     #[test]
