@@ -170,6 +170,16 @@ impl Tester {
 
     fn try_input(&mut self, input: Input) -> Result<(), Halt> {
         self.core.handle(self.now, input)?;
+        self.run_until_idle()
+    }
+
+    /// Lets the time pass until the core asks to be called, and calls it.
+    fn time_out(&mut self) {
+        self.now.monotonic_ms = self.core.timeout_ms().unwrap();
+        self.run_until_idle().unwrap();
+    }
+
+    fn run_until_idle(&mut self) -> Result<(), Halt> {
         loop {
             self.core.advance(self.now)?;
             let outputs: Vec<Output> = std::iter::from_fn(|| self.core.poll_output()).collect();

@@ -272,8 +272,7 @@ fn a_command_waits_for_the_applier_but_not_for_long() {
     let (committed, began_ms) = (node.core.commit_index(), node.now.monotonic_ms);
     node.request(command(10));
     while node.core.cx.raw.raft.raft_log.last_index() == committed {
-        node.now.monotonic_ms = node.core.timeout_ms().unwrap();
-        node.core.advance(node.now).unwrap();
+        node.time_out();
     }
     assert_eq!(node.now.monotonic_ms - began_ms, 50);
 }
@@ -323,9 +322,8 @@ fn a_busy_follower_calls_once_a_quarter_of_its_forwarded_commands_wait() {
 #[test]
 fn a_follower_waits_neither_for_a_stalled_call_nor_for_a_replaced_leader() {
     let (mut node, _) = busy_follower();
-    node.now.monotonic_ms += 50;
-    assert_eq!(node.core.timeout_ms(), Some(node.now.monotonic_ms));
-    node.core.advance(node.now).unwrap();
+    assert_eq!(node.core.timeout_ms(), Some(node.now.monotonic_ms + 50));
+    node.time_out();
     assert_eq!((node.take_calls(), node.core.timeout_ms()), (vec![2], None));
     let result = Ok(Answer::Applied(7, Reply::Done));
     node.input(Input::Forwarded { request_id: node.last_request, result });
@@ -352,8 +350,6 @@ fn a_series_of_writes_sends_its_commit_index_alone_only_after_the_last() {
     node.request(command(10));
     node.request(command(10));
     assert_eq!(appends(&mut node), [(1, before), (1, before + 1)]);
-    node.now.monotonic_ms = node.core.timeout_ms().unwrap();
-    node.core.advance(node.now).unwrap();
-    node.outputs.extend(std::iter::from_fn(|| node.core.poll_output()));
+    node.time_out();
     assert_eq!((appends(&mut node), node.core.timeout_ms()), (vec![(0, before + 2)], None));
 }
