@@ -332,7 +332,7 @@ impl Source<'_> {
             return Ok(now);
         };
         let frozen = catalog::layer(self.view, entry.layer)?.frozen;
-        Ok(frozen.map_or(now, |frozen| CommitTime { unix_ms: now.unix_ms, ..frozen.cut.time }))
+        Ok(frozen.map_or(now, |frozen| frozen.cut.time))
     }
 
     /// A first request has no position in the change feed.

@@ -188,8 +188,14 @@ fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
     let before_fence = replica.shown("c");
     replica.run(change("c", LinkAction::Fence)).unwrap();
     replica.clock_ms += 2_000;
+    replica.run(Command::OPEN_SESSION).unwrap();
     replica.follow("m").unwrap();
     assert_eq!([replica.shown("c"), replica.shown("m")], [before_fence.clone(), before_fence]);
+    let [at_source, at_mirror] = ["c", "m"].map(|name| {
+        let record = read::get(&replica.view(), &collection(name), b"e", &Moment::Now);
+        record.unwrap().unwrap().expires_unix_ms.unwrap()
+    });
+    assert_eq!(at_mirror, at_source);
     replica.run(change("m", LinkAction::ForcePromote)).unwrap();
     replica.assert_shows("m", "a=1 b=1");
 }
