@@ -119,3 +119,15 @@ fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
     cluster.stop(1);
     drop(disk);
 }
+
+#[test]
+fn an_import_does_without_sorting_if_that_takes_the_space_for_its_check() {
+    let cluster = Cluster::of_one(&[]);
+    let line = |id| format!("{{\"id\":\"{id:08}\",\"v\":\"{}\"}}\n", "x".repeat(120));
+    let lines: String = (0..300_000).map(line).collect();
+    std::fs::write(cluster.directory().join("in.jsonl"), lines).unwrap();
+    // A sorted run has about 28 MiB, and the search for duplicate keys needs 10 MiB.
+    let _disk = SmallDisk::mount(cluster.directory().join("small"), 37 * MIB).unwrap();
+    let outcome = cluster.script("TMPDIR=small ratoon import in.jsonl default/c --key id --create");
+    assert!(outcome.stdout.contains("default/c: 300000 records"), "{}", outcome.stdout);
+}

@@ -29,6 +29,8 @@ pub const EXIT_SIGNAL: u8 = 128;
 /// The reader of stdout, for example `head`, has closed it.
 const EXIT_OUTPUT_CLOSED: u8 = EXIT_SIGNAL + libc::SIGPIPE as u8;
 
+const FILE_CODE: &str = "file";
+
 /// An error as it is printed.
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize)]
 #[error("{message}")]
@@ -106,7 +108,7 @@ impl CliError {
                 }
                 _ => "correct the problem with this file, then try again".to_owned(),
             };
-            Self::new(EXIT_REFUSED, "file", format!("{attempted}: {cause}"), hint)
+            Self::new(EXIT_REFUSED, FILE_CODE, format!("{attempted}: {cause}"), hint)
         }
     }
 
@@ -114,10 +116,15 @@ impl CliError {
     pub fn temporary(cause: io::Error) -> Self {
         let directory = std::env::temp_dir();
         Self::refused(
-            "file",
+            FILE_CODE,
             format!("could not use a temporary file in {}: {cause}", directory.display()),
             "set TMPDIR to a directory that exists, is writable, and has enough space",
         )
+    }
+
+    /// Whether it is from `file` or `temporary`.
+    pub fn is_about_file(&self) -> bool {
+        self.code == FILE_CODE
     }
 
     pub(crate) fn no_threads(cause: &io::Error) -> Self {

@@ -435,20 +435,13 @@ async fn check(
 ) -> Result<Checked, CliError> {
     let progress = Progress::unbounded(context.output, "checking the input");
     let checking = tokio::task::spawn_blocking(move || {
-        // Sorting only saves time, so the import goes on without it if there is no temporary space.
-        let mut sorter = sorts.then(Sorter::new);
-        let mut shown_bytes = 0;
-        let plan = input.plan(skip, &mut |Seen { bytes, record }| {
-            if bytes >= shown_bytes + PROGRESS_STEP_BYTES {
-                shown_bytes = bytes;
-                progress.set(bytes);
+        let (plan, sorter) = match plan_and_sort(&input, skip, sorts.then(Sorter::new), &progress) {
+            // The sorter may have taken the temporary space that the check itself needs.
+            Err(error) if sorts && error.is_about_file() => {
+                plan_and_sort(&input, skip, None, &progress)?
             }
-            if let Some(record) = record {
-                sorter.take_if(|sorter| {
-                    bytes > IMPORT_LOADED_BYTES_MAX || sorter.add(record).is_err()
-                });
-            }
-        })?;
+            planned => planned?,
+        };
         let is_usable =
             load::suits_empty_collection(&input, &plan) && input.has_same_documents(&plan);
         let sorted = sorter.filter(|_| is_usable).and_then(|sorter| sorter.finish().ok());
@@ -469,6 +462,26 @@ async fn check(
         }
     }
     Ok(checked)
+}
+
+/// Sorting only saves time. So the sorter is dropped if it has no temporary space, or the input is too large.
+fn plan_and_sort(
+    input: &Input,
+    skip: Skip,
+    mut sorter: Option<Sorter>,
+    progress: &Progress,
+) -> Result<(Plan, Option<Sorter>), CliError> {
+    let mut shown_bytes = 0;
+    let plan = input.plan(skip, &mut |Seen { bytes, record }| {
+        if bytes >= shown_bytes + PROGRESS_STEP_BYTES {
+            shown_bytes = bytes;
+            progress.set(bytes);
+        }
+        if let Some(record) = record {
+            sorter.take_if(|sorter| bytes > IMPORT_LOADED_BYTES_MAX || sorter.add(record).is_err());
+        }
+    })?;
+    Ok((plan, sorter))
 }
 
 /// The result of an import.

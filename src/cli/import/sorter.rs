@@ -73,6 +73,13 @@ impl Sorter {
     }
 }
 
+/// Frees the temporary space at once, although another thread may have the file.
+impl Drop for Sorter {
+    fn drop(&mut self) {
+        let _unused = self.spilling.take().map(JoinHandle::join);
+    }
+}
+
 impl Unsorted {
     fn add(&mut self, Record { key, value, content_type, expires_unix_ms, .. }: &Record) {
         let mut head = [0; 16];
@@ -237,7 +244,7 @@ mod tests {
     use super::*;
 
     fn sorted(records: &[Record], run_bytes: usize) -> Vec<Record> {
-        let mut sorter = Sorter { run_bytes, ..Sorter::new() };
+        let mut sorter = Sorter { run: Unsorted::default(), run_bytes, spilling: None };
         records.iter().for_each(|record| sorter.add(record).unwrap());
         let mut read = Vec::new();
         let mut collect = |record| {
