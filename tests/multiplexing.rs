@@ -185,3 +185,19 @@ fn an_idle_stream_does_not_delay_a_shutdown() {
     // A node that gives up waiting breaks the stream instead.
     assert_eq!(runtime.block_on(responses.message()).unwrap(), None, "after {:?}", began.elapsed());
 }
+
+#[test]
+fn a_stalled_stream_does_not_stop_the_reads_of_other_processes_of_its_client() {
+    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
+    let app = prepare(&cluster, &runtime);
+    runtime.block_on(async {
+        // All answers together are a quarter of a client's share.
+        app.put(&notes(), "k", vec![7_u8; 16 << 10]).await.unwrap();
+        let requests = stream::iter((0..1_000).map(get)).chain(stream::pending());
+        let _unread = Api::new(&cluster, 1).multiplexer().multiplex(requests).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        // The node ends a stalled connection only after 30 s.
+        let same_client = cluster.client(1).with_timeout(Duration::from_secs(10));
+        assert_eq!(code(same_client.get(&notes(), "k").await), None);
+    });
+}

@@ -95,6 +95,13 @@ impl Budget {
         kept.map_or_else(|| self.hold(bytes), Ok)
     }
 
+    /// Returns what a read has reserved beyond its result, which has this size and waits in a queue.
+    pub fn shrink_read(&self, bytes: usize) {
+        if let Some(units) = &mut *lock(&self.answer_bytes) {
+            units.resize(bytes.min(units.count()));
+        }
+    }
+
     /// For a read whose result is not part of the answer.
     pub fn release_read(&self) {
         lock(&self.answer_bytes).take();

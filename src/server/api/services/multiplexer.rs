@@ -145,6 +145,9 @@ impl<R: Records> Exchange<R> {
         });
         let data_age_ms = self.middleware.data_age_ms();
         let response = MultiplexResponse { id: request.id, result: Some(result), data_age_ms };
+        if let Some(budget) = &budget {
+            budget.shrink_read(response.encoded_len());
+        }
         Answered { response, _budget: budget }
     }
 }
