@@ -275,8 +275,8 @@ pub struct ClientOptions {
     /// Time after which a call fails if the cluster is down: nothing listens at any endpoint, or a
     /// majority of the voters is unreachable. Default: 30 s.
     pub outage_timeout: Duration,
-    /// Concurrent writes; further ones wait. Each write in progress uses a session in the cluster.
-    /// Default: 256.
+    /// Concurrent writes; further ones wait. Each write in progress uses a session in the cluster, also while it
+    /// waits for a retry. So writes to a busy collection can delay those to others. Default: 256.
     pub writes_max: usize,
     /// Adds the addresses that the nodes advertise to the endpoints, and saves them in [`Profile::file`].
     /// A client whose endpoints no node advertises, such as a tunnel or a load balancer, keeps them as they

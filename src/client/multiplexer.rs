@@ -6,13 +6,16 @@
 //!
 //! A request that is alone at its endpoint is an ordinary call. The first concurrent one opens a stream,
 //! which takes all requests for `STREAM_LIFE`, and ends once they are answered.
+//!
+//! A node does not learn that a get was given up, and its answer may be large. So later requests take a new
+//! stream instead of waiting behind that answer, unless the stream is younger than `STREAM_LIFE_MIN`.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -36,6 +39,8 @@ use super::status::{failure_in_status, failure_to_status};
 /// The headers of a new stream tell the client about new nodes and due renewals. A short life also keeps
 /// proxies from ending idle streams.
 const STREAM_LIFE: Duration = Duration::from_secs(5);
+/// A younger stream is not replaced for a get that was given up, or a client could open one for each request.
+const STREAM_LIFE_MIN: Duration = Duration::from_millis(100);
 /// How often an old stream checks whether all its requests were given up.
 const DRAIN_CHECK: Duration = Duration::from_secs(1);
 /// Further requests wait, as calls do.
@@ -90,8 +95,10 @@ pub(super) struct Multiplexer {
     newest: Mutex<Option<Arc<Stream>>>,
 }
 
-#[derive(Default)]
-struct Stream(Mutex<StreamState>);
+struct Stream {
+    opened_at: Instant,
+    state: Mutex<StreamState>,
+}
 
 #[derive(Default)]
 struct StreamState {
@@ -121,6 +128,7 @@ enum Reply {
 struct Ticket {
     stream: Arc<Stream>,
     id: u64,
+    is_get: bool,
     reply: oneshot::Receiver<Reply>,
 }
 
@@ -188,20 +196,19 @@ impl Multiplexer {
         let mut newest = self.newest.lock();
         loop {
             if let Some(stream) = &*newest {
-                let mut state = stream.0.lock();
+                let mut state = stream.state.lock();
                 if !state.is_closed {
                     let (message, spare) = match state.is_accepted {
                         true => (request.into_inner(), None),
                         false => (request.get_ref().clone(), Some(request)),
                     };
-                    let (id, reply) = state.push(message.into_body());
-                    return Ok((Ticket { stream: stream.clone(), id, reply }, spare));
+                    return Ok((state.push(stream, message.into_body()), spare));
                 }
             }
             if self.in_progress.available_permits() + 1 == IN_PROGRESS_MAX {
                 return Err(Box::new(request));
             }
-            let stream = newest.insert(Arc::default());
+            let stream = newest.insert(Stream::new(Instant::now()));
             tokio::spawn(Running(stream.clone()).run(channel.clone()));
         }
     }
@@ -210,19 +217,23 @@ impl Multiplexer {
 impl Drop for Multiplexer {
     fn drop(&mut self) {
         if let Some(stream) = self.newest.get_mut() {
-            stream.0.lock().close();
+            stream.state.lock().close();
         }
     }
 }
 
 impl Stream {
+    fn new(opened_at: Instant) -> Arc<Stream> {
+        Arc::new(Stream { opened_at, state: Mutex::default() })
+    }
+
     /// The next request for the transport. None: the stream is closed, and all are sent.
     async fn next_unsent(&self) -> Option<MultiplexRequest> {
         loop {
-            if let Some((id, body)) = self.0.lock().unsent.pop_first() {
+            if let Some((id, body)) = self.state.lock().unsent.pop_first() {
                 return Some(MultiplexRequest { id, request: Some(body) });
             }
-            if !poll_fn(|context| self.0.lock().poll_unsent(context)).await {
+            if !poll_fn(|context| self.state.lock().poll_unsent(context)).await {
                 return None;
             }
             // The runtime runs a woken task next, so the transport would send each request alone.
@@ -232,18 +243,25 @@ impl Stream {
 }
 
 impl StreamState {
-    fn push(&mut self, body: Body) -> (u64, oneshot::Receiver<Reply>) {
+    /// `stream` is the one with this state.
+    fn push(&mut self, stream: &Arc<Stream>, body: Body) -> Ticket {
         let (sender, reply) = oneshot::channel();
+        let is_get = matches!(body, Body::Get(_));
         self.last_id += 1;
         self.unsent.insert(self.last_id, body);
         self.waiting.insert(self.last_id, sender);
         self.wake_transport();
-        (self.last_id, reply)
+        Ticket { stream: stream.clone(), id: self.last_id, is_get, reply }
     }
 
     fn close(&mut self) {
         self.is_closed = true;
         self.wake_transport();
+    }
+
+    /// Whether no request waits for the stream, and none ever will.
+    fn is_abandoned(&self) -> bool {
+        self.is_closed && self.waiting.is_empty()
     }
 
     fn wake_transport(&mut self) {
@@ -273,10 +291,15 @@ impl StreamState {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if !self.reply.is_terminated() {
-            let mut state = self.stream.0.lock();
-            state.unsent.remove(&self.id);
-            state.waiting.remove(&self.id);
+        if self.reply.is_terminated() {
+            return;
+        }
+        let mut state = self.stream.state.lock();
+        let was_sent = state.unsent.remove(&self.id).is_none();
+        let is_unanswered = state.waiting.remove(&self.id).is_some();
+        let may_delay_others = self.is_get && was_sent && is_unanswered;
+        if may_delay_others && self.stream.opened_at.elapsed() >= STREAM_LIFE_MIN {
+            state.close();
         }
     }
 }
@@ -293,7 +316,7 @@ impl Running {
     }
 
     async fn exchange(&self, channel: Channel) {
-        let (stream, state) = (self.0.clone(), &self.0.0);
+        let (stream, state) = (self.0.clone(), &self.0.state);
         let requests = futures::stream::unfold(stream, |stream| async move {
             stream.next_unsent().await.map(|request| (request, stream))
         });
@@ -308,9 +331,14 @@ impl Running {
             match responses.message().await {
                 Ok(Some(response)) => {
                     let sender = state.lock().waiting.remove(&response.id);
-                    if let Some(sender) = sender {
-                        let _given_up =
-                            sender.send(Reply::Answered(response, std::mem::take(&mut headers)));
+                    match sender {
+                        Some(sender) => {
+                            let headers = std::mem::take(&mut headers);
+                            let _given_up = sender.send(Reply::Answered(response, headers));
+                        }
+                        // The node then discards the other answers that nobody wants.
+                        None if state.lock().is_abandoned() => return,
+                        None => {}
                     }
                 }
                 Ok(None) => return,
@@ -328,10 +356,10 @@ impl Running {
     /// would never end it.
     async fn retire(&self) {
         tokio::time::sleep(STREAM_LIFE).await;
-        self.0.0.lock().close();
+        self.0.state.lock().close();
         loop {
             tokio::time::sleep(DRAIN_CHECK).await;
-            if self.0.0.lock().waiting.is_empty() {
+            if self.0.state.lock().is_abandoned() {
                 return;
             }
         }
@@ -345,7 +373,7 @@ fn is_refusal(status: &Status) -> bool {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.0.lock().end(|| Reply::Broken(unanswered("the node has ended it")));
+        self.0.state.lock().end(|| Reply::Broken(unanswered("the node has ended it")));
     }
 }
 

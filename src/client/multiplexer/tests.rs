@@ -9,6 +9,7 @@ use tonic::Streaming;
 use tonic::service::Routes;
 
 use super::*;
+use crate::ClientOptions;
 use crate::grpc_server::multiplexer_server::{self, MultiplexerServer};
 use crate::grpc_server::records_server::RecordsServer;
 use crate::tests::{Node, Trust, options, serve_routes, users};
@@ -54,7 +55,9 @@ async fn busy_client() -> (Client, mpsc::UnboundedReceiver<Opened>) {
     let routes = Routes::new(RecordsServer::new(Node::default()))
         .add_service(MultiplexerServer::new(Puppet(opening)));
     let address = serve_routes(&trust, routes).await;
-    let client = Client::connect_with(&trust.profile(&[address]), options()).unwrap();
+    // A retry would look like another request of the test.
+    let options = ClientOptions { attempt_timeout: STREAM_LIFE, ..options() };
+    let client = Client::connect_with(&trust.profile(&[address]), options).unwrap();
     client.put(&users(), "alone", "").await.unwrap();
     assert!(opened.is_empty(), "a request that is alone is a call");
     client.endpoints.choose().unwrap().multiplexer.in_progress.try_acquire().unwrap().forget();
@@ -69,6 +72,11 @@ fn get(
     tokio::spawn(async move { client.get(&users(), key).await })
 }
 
+fn found(key: bytes::Bytes) -> Outcome {
+    let record = Some(v1::Record { key, ..Default::default() });
+    Outcome::Get(v1::GetResponse { record, index: 1 })
+}
+
 #[tokio::test]
 async fn responses_find_their_requests_in_any_order() {
     let (client, mut opened) = busy_client().await;
@@ -76,8 +84,7 @@ async fn responses_find_their_requests_in_any_order() {
     let mut stream = opened.recv().await.unwrap();
     for (id, body) in [stream.next().await, stream.next().await].into_iter().rev() {
         let Body::Get(request) = body else { panic!("{body:?}") };
-        let record = Some(v1::Record { key: request.key, ..Default::default() });
-        stream.answer(id, Outcome::Get(v1::GetResponse { record, index: 1 }));
+        stream.answer(id, found(request.key));
     }
     for (key, get) in gets {
         assert_eq!(get.await.unwrap().unwrap().unwrap().key, key);
@@ -132,18 +139,55 @@ async fn a_stream_ends_with_its_client() {
     assert_eq!(ended.unwrap().unwrap(), None);
 }
 
+#[tokio::test]
+async fn a_get_that_is_given_up_delays_no_later_request_and_its_answer_reaches_none() {
+    let (client, mut opened) = busy_client().await;
+    let given_up = get(&client, "a");
+    let mut old = opened.recv().await.unwrap();
+    let (old_id, _) = old.next().await;
+    tokio::time::sleep(STREAM_LIFE_MIN).await;
+    given_up.abort();
+    assert!(given_up.await.is_err());
+
+    let later = get(&client, "b");
+    let mut new = tokio::time::timeout(STREAM_LIFE / 2, opened.recv()).await.unwrap().unwrap();
+    let (new_id, _) = new.next().await;
+    old.answer(old_id, found("a".into()));
+    old.responses.closed().await;
+    new.answer(new_id, found("b".into()));
+    assert_eq!(later.await.unwrap().unwrap().unwrap().key, "b");
+}
+
+fn push(stream: &Arc<Stream>, body: Body) -> Ticket {
+    stream.state.lock().push(stream, body)
+}
+
+fn take_unsent(stream: &Stream) -> Option<u64> {
+    futures::FutureExt::now_or_never(stream.next_unsent()).map(|sent| sent.unwrap().id)
+}
+
 #[test]
 fn a_request_that_is_given_up_before_the_transport_takes_it_is_never_sent() {
-    let stream = Arc::<Stream>::default();
-    let ticket = || {
-        let (id, reply) = stream.0.lock().push(Body::Get(v1::GetRequest::default()));
-        Ticket { stream: stream.clone(), id, reply }
-    };
-    let (given_up, kept) = (ticket(), ticket());
+    let stream = Stream::new(Instant::now() - STREAM_LIFE_MIN);
+    let [given_up, kept] = [(); 2].map(|()| push(&stream, Body::Get(v1::GetRequest::default())));
     drop(given_up);
-    let next =
-        || futures::FutureExt::now_or_never(stream.next_unsent()).map(|sent| sent.unwrap().id);
-    assert_eq!([next(), next()], [Some(kept.id), None]);
+    assert_eq!([take_unsent(&stream), take_unsent(&stream)], [Some(kept.id), None]);
     drop(kept);
-    assert!(stream.0.lock().waiting.is_empty());
+    assert!(stream.state.lock().waiting.is_empty());
+}
+
+#[test]
+fn only_a_get_that_is_given_up_closes_a_stream_and_not_a_new_one() {
+    let closes = |opened_at, body| {
+        let stream = Stream::new(opened_at);
+        let given_up = push(&stream, body);
+        take_unsent(&stream);
+        drop(given_up);
+        stream.state.lock().is_closed
+    };
+    let (old, new) = (Instant::now() - STREAM_LIFE_MIN, Instant::now() + STREAM_LIFE);
+    let (get, batch) = (Body::Get(Default::default()), Body::Batch(Default::default()));
+    assert!(closes(old, get.clone()));
+    assert!(!closes(new, get));
+    assert!(!closes(old, batch));
 }
