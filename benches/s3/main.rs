@@ -1,6 +1,7 @@
 //! Measures PUT, GET and LIST of the S3 endpoint beside MinIO and Garage. docs/benches.md explains the results.
 
-mod floor;
+mod get_floor;
+mod put_floor;
 mod servers;
 #[allow(dead_code, reason = "each benchmark uses a part")]
 #[path = "../support/mod.rs"]
@@ -91,16 +92,33 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                 }
             }
             if size + 1 == SIZES.len() {
-                floors.push(floor::run(directories[0].path(), &objects, flags.clients).await?);
+                floors.push(measure_floors(directories[0].path(), &objects, flags.clients).await?);
             }
         }
     }
     let names: Vec<_> = servers.iter().map(|server| server.name).collect();
-    let note = Spread::of(floors).map(|spread| {
-        let floor = shown(Some(spread));
-        format!("the floor of the largest PUT, without ratoon's code, is {floor} objects a second")
+    let notes = ["PUT", "GET"].into_iter().enumerate().filter_map(|(operation, name)| {
+        let floor = shown(Some(Spread::of(floors.iter().map(|run| run[operation]))?));
+        Some(format!(
+            "the floor of the largest {name}, without ratoon's code, is {floor} objects a second"
+        ))
     });
-    show(&rates, &names, note.as_slice(), &machine, &flags.common)
+    show(&rates, &names, &Vec::from_iter(notes), &machine, &flags.common)
+}
+
+/// Objects a second for PUT and GET. The files stay in `parent`, as those of a server do.
+async fn measure_floors(
+    parent: &std::path::Path,
+    objects: &[Bytes],
+    clients: usize,
+) -> Result<[f64; 2], Failed> {
+    let directory = tempfile::tempdir_in(parent)?.keep();
+    let puts = put_floor::run(&directory, objects, clients).await?;
+    let s3 = servers::connect_to_floor(get_floor::serve(directory)?)?;
+    // The servers have their connections from the PUTs, so this opens them before it measures.
+    get_all(&s3, "floor", &objects[..clients.min(objects.len())], clients).await?;
+    let get_ms = timed(get_all(&s3, "floor", objects, clients)).await?;
+    Ok([puts, 1000.0 * objects.len() as f64 / get_ms])
 }
 
 /// All differ, because ratoon and Garage store equal content once.
@@ -120,14 +138,8 @@ async fn measure(
     objects: &[Bytes],
     clients: usize,
 ) -> Result<[f64; 3], Failed> {
-    let path = |number: usize| Path::from(format!("{directory}/{number}"));
-    let put =
-        async |number: usize| s3.put(&path(number), objects[number].clone().into()).await.map(drop);
-    let get = async |number: usize| match s3.get(&path(number)).await?.bytes().await?
-        == objects[number]
-    {
-        true => Ok(()),
-        false => Err(Failed::from("an object has other content")),
+    let put = async |number: usize| {
+        s3.put(&path(directory, number), objects[number].clone().into()).await.map(drop)
     };
     let list = async |_| {
         let listed: Vec<_> = s3.list(Some(&Path::from(directory))).try_collect().await?;
@@ -135,13 +147,33 @@ async fn measure(
             .then_some(())
             .ok_or_else(|| Failed::from("a listing is incomplete"))
     };
-    let numbers = || stream::iter(0..objects.len());
-    let put_ms = timed(numbers().map(put).buffer_unordered(clients).try_collect::<()>()).await?;
-    let get_ms = timed(numbers().map(get).buffer_unordered(clients).try_collect::<()>()).await?;
+    let puts = stream::iter(0..objects.len()).map(put).buffer_unordered(clients);
+    let put_ms = timed(puts.try_collect::<()>()).await?;
+    let get_ms = timed(get_all(s3, directory, objects, clients)).await?;
     let listings = LISTED.div_ceil(objects.len());
     let list_ms =
         timed(stream::iter(0..listings).then(list).try_collect::<()>()).await? / listings as f64;
     Ok([put_ms, get_ms, list_ms].map(|ms| 1000.0 * objects.len() as f64 / ms))
+}
+
+fn path(directory: &str, number: usize) -> Path {
+    Path::from(format!("{directory}/{number}"))
+}
+
+async fn get_all(
+    s3: &AmazonS3,
+    directory: &str,
+    objects: &[Bytes],
+    clients: usize,
+) -> Result<(), Failed> {
+    let get = async |number: usize| {
+        let content = s3.get(&path(directory, number)).await?.bytes().await?;
+        match content == objects[number] {
+            true => Ok(()),
+            false => Err(Failed::from("an object has other content")),
+        }
+    };
+    stream::iter(0..objects.len()).map(get).buffer_unordered(clients).try_collect().await
 }
 
 fn show(

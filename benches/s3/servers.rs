@@ -64,6 +64,11 @@ fn connect(address: SocketAddr, key_id: &str, secret: &str) -> Result<AmazonS3, 
     Ok(builder.with_access_key_id(key_id).with_secret_access_key(secret).build()?)
 }
 
+/// For a server that checks no signatures.
+pub fn connect_to_floor(address: SocketAddr) -> Result<AmazonS3, Failed> {
+    connect(address, KEY_ID, SECRET)
+}
+
 fn free_address() -> SocketAddr {
     Ports::on(Ipv4Addr::LOCALHOST).draw()
 }

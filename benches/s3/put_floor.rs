@@ -23,9 +23,8 @@ use crate::support::comparisons::timed;
 /// A sync begins after this many bytes, so that the disk works while the processors hash.
 const SYNC_BYTES: usize = 2 * MIB;
 
-/// Objects a second. The files stay in `directory`, as those of a server do.
+/// Objects a second. Each becomes a file in `directory`, named by its number.
 pub async fn run(directory: &Path, objects: &[Bytes], clients: usize) -> Result<f64, Failed> {
-    let directory = tempfile::tempdir_in(directory)?.keep();
     let uploads = stream::iter(objects.iter().cloned().enumerate()).map(|(number, object)| {
         let path = directory.join(number.to_string());
         async move { spawn_blocking(move || upload(&object, &path)).await? }
