@@ -1,5 +1,5 @@
-//! Measures `ratoon import`: the first import of a file, the same again, and a replacement with few changes; on
-//! loopback and over a connection with a delay. docs/benches.md explains the results.
+//! Measures `ratoon import`: the first import of a file, the same again, and replacements with few and with many
+//! changes; on loopback and over a connection with a delay. docs/benches.md explains the results.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -11,6 +11,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use ratoon_client::{Client, Failure};
 use ratoon_core::limits::MIB;
 use ratoon_harness::{TcpProxy, measure};
 use serde::Serialize;
@@ -19,6 +20,7 @@ use support::arguments::Common;
 use support::cluster::{self, Cluster};
 use support::machine::Machine;
 use support::report::{self, Spread, shown};
+use tokio_util::sync::CancellationToken;
 
 #[derive(Parser)]
 struct Flags {
@@ -45,16 +47,27 @@ const COLUMNS: &[&str] = &[
     "written records",
     "removed records",
     "seconds / first import",
+    "longest put beside it, ms",
 ];
-/// The name of each import, whether it reads the changed file, and its flags.
-const IMPORTS: [(&str, bool, &[&str]); 3] = [
-    ("first import", false, &[]),
-    ("the same again", false, &[]),
-    ("replacement", true, &["--replace"]),
+/// The name of each import, its input, and its flags.
+const IMPORTS: [(&str, Edition, &[&str]); 4] = [
+    ("first import", Edition::First, &[]),
+    ("the same again", Edition::First, &[]),
+    ("replacement of few", Edition::FewChanged, &["--replace"]),
+    ("replacement of all", Edition::AllChanged, &["--replace"]),
 ];
-/// Changes and deletions of the replacement.
+/// Another client writes to another collection with this pause.
+const BYSTANDER_PAUSE: Duration = Duration::from_millis(50);
+/// Changes and deletions of `Edition::FewChanged`.
 const CHANGED: u64 = 100;
 const REMOVED: u64 = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Edition {
+    First,
+    FewChanged,
+    AllChanged,
+}
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -71,6 +84,7 @@ struct Row {
     written: u64,
     removed: u64,
     ratio: Option<Spread>,
+    longest_put_ms: Option<Spread>,
 }
 
 /// One import.
@@ -79,6 +93,7 @@ struct Import {
     peak_bytes: u64,
     written: u64,
     removed: u64,
+    longest_put: Duration,
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
@@ -87,11 +102,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let directory = common.directory()?;
     let machine = Machine::inspect(directory.path());
     machine.lines().iter().for_each(report::progress);
-    let (first, second) =
-        (directory.path().join("first.jsonl"), directory.path().join("second.jsonl"));
-    write_lines(&first, records, false)?;
-    if !first_only {
-        write_lines(&second, records, true)?;
+    let file_of = |edition| directory.path().join(format!("{edition:?}.jsonl"));
+    for &(_, edition, _) in imports {
+        write_lines(&file_of(edition), records, edition)?;
     }
 
     report::progress(format!("starting {nodes} nodes"));
@@ -111,9 +124,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             let collection =
                 format!("bench/{}-{run}", if rows.is_empty() { "near" } else { "far" });
             let mut run = Vec::new();
-            for (what, is_changed, flags) in imports {
-                let file = if *is_changed { &second } else { &first };
-                let done = import(&cluster, &endpoint, file, &collection, flags)?;
+            for &(what, edition, flags) in imports {
+                let done =
+                    import(&cluster, &endpoint, &file_of(edition), &collection, flags).await?;
                 report::progress(format!("{place}: {what} in {:.2} s", done.seconds));
                 run.push(done);
             }
@@ -133,6 +146,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                 written: last.written,
                 removed: last.removed,
                 ratio: Spread::of(runs.iter().map(|run| run[index].seconds / run[0].seconds)),
+                longest_put_ms: spread(&|done| 1000.0 * done.longest_put.as_secs_f64()),
             });
         }
     }
@@ -140,9 +154,12 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         let (written, removed) = (row.written.to_string(), row.removed.to_string());
         let (seconds, ratio) = (shown(row.seconds), shown(row.ratio));
         let (rate, memory) = (shown(row.records_per_second), shown(row.client_mib));
-        vec![row.what.to_owned(), row.place.clone(), seconds, rate, memory, written, removed, ratio]
+        let (what, place, put) =
+            (row.what.to_owned(), row.place.clone(), shown(row.longest_put_ms));
+        vec![what, place, seconds, rate, memory, written, removed, ratio, put]
     });
-    let notes = [format!("the replacement has {CHANGED} changed and {REMOVED} missing records")];
+    let notes =
+        [format!("the replacement of few has {CHANGED} changed and {REMOVED} missing records")];
     report::result(&machine.lines(), COLUMNS, table.collect(), &notes);
     if let Some(path) = &common.json {
         let document = serde_json::json!({"machine": machine, "records": records, "rows": rows});
@@ -151,15 +168,18 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     Ok(())
 }
 
-/// JSON lines of about 70 bytes, in an order that looks random. The changed ones have other values, and
-/// lack the last records.
-fn write_lines(path: &Path, records: u64, is_changed: bool) -> io::Result<()> {
-    let (records, changed) = if is_changed { (records - REMOVED, CHANGED) } else { (records, 0) };
+/// JSON lines of about 70 bytes, in an order that looks random.
+fn write_lines(path: &Path, records: u64, edition: Edition) -> io::Result<()> {
+    let records = if edition == Edition::FewChanged { records - REMOVED } else { records };
     let mut file = BufWriter::new(File::create(path)?);
     for number in 0..records {
         // An odd factor maps different numbers to different ones.
         let id = (number as u32).wrapping_mul(0x9e37_79b1);
-        let price = if number < changed { 2 } else { 1 };
+        let price = match edition {
+            Edition::FewChanged if number < CHANGED => 2,
+            Edition::First | Edition::FewChanged => 1,
+            Edition::AllChanged => 3,
+        };
         writeln!(
             file,
             r#"{{"id":"article-{id:08x}","name":"An article","price":{price},"stock":{number}}}"#
@@ -168,7 +188,7 @@ fn write_lines(path: &Path, records: u64, is_changed: bool) -> io::Result<()> {
     file.flush()
 }
 
-fn import(
+async fn import(
     cluster: &Cluster,
     endpoint: &str,
     file: &Path,
@@ -178,6 +198,8 @@ fn import(
     let file = file.to_str().ok_or("the directory has no UTF-8 name")?;
     let arguments =
         ["import", file, collection, "--key", "id", "--create", "--json", "--endpoint", endpoint];
+    let has_ended = CancellationToken::new();
+    let bystander = tokio::spawn(longest_put(cluster.client.clone(), has_ended.clone()));
     let started = Instant::now();
     let mut command = cluster.launcher.command();
     let mut client = command.args(arguments).args(flags).stdout(Stdio::piped()).spawn()?;
@@ -185,9 +207,10 @@ fn import(
     while client.try_wait()?.is_none() {
         // A process that has just ended has no memory.
         peak_bytes = measure::memory(client.id()).map_or(peak_bytes, |memory| memory.peak_bytes);
-        std::thread::sleep(Duration::from_millis(20));
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let seconds = started.elapsed().as_secs_f64();
+    has_ended.cancel();
     let output = client.wait_with_output()?;
     if !output.status.success() {
         return Err(format!("`import` failed: {}", String::from_utf8_lossy(&output.stdout)).into());
@@ -199,5 +222,17 @@ fn import(
         peak_bytes,
         written: count("written_records"),
         removed: count("removed_records"),
+        longest_put: bystander.await??,
     })
+}
+
+async fn longest_put(client: Client, has_ended: CancellationToken) -> Result<Duration, Failure> {
+    let (collection, mut longest) = (cluster::collection("records"), Duration::ZERO);
+    while !has_ended.is_cancelled() {
+        let began = Instant::now();
+        client.put(&collection, "bystander", "").await?;
+        longest = longest.max(began.elapsed());
+        tokio::time::sleep(BYSTANDER_PAUSE).await;
+    }
+    Ok(longest)
 }

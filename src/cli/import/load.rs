@@ -17,9 +17,9 @@ const IDLE: Duration = Duration::from_secs(60);
 /// A load ends by itself, so a person need not wait long for its cancellation.
 const CANCELLATION: Duration = Duration::from_secs(2);
 
-/// Whether an input is loaded if its collection is empty. Trees are not, because the upload of their files
-/// takes long, and should continue after an interruption.
-pub fn suits_empty_collection(input: &Input, plan: &Plan) -> bool {
+/// Whether an input is sorted for a load. Only such an input is loaded into an empty collection. Trees are
+/// not, because the upload of their files takes long, and should continue after an interruption.
+pub fn is_worth_sorting(input: &Input, plan: &Plan) -> bool {
     matches!(input, Input::Documents { .. })
         && plan.records > BATCH_WRITES_MAX as u64
         && plan.bytes <= IMPORT_LOADED_BYTES_MAX
@@ -123,7 +123,7 @@ mod tests {
         let suits = |input, records, bytes| {
             let mut plan = Plan::default();
             (plan.records, plan.bytes) = (records, bytes);
-            suits_empty_collection(input, &plan)
+            is_worth_sorting(input, &plan)
         };
         assert!(suits(&documents, 10_001, 1 << 30));
         assert!(!suits(&documents, 10_000, 1) && !suits(&documents, 10_001, (1 << 30) + 1));

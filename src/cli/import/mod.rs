@@ -68,15 +68,15 @@ a header, whose rows become JSON objects. The key is the string or integer in th
 
 The input is checked first. If a value is over 4 MiB, a line has no key, or two lines have the same
 key, all problems are listed and nothing is written. After an interruption or a failure, run the
-same command again: equal records are not written again. Expired records (--format jsonl) are
-skipped and counted.
+same command again: records that the collection already has are not written again. Expired records
+(--format jsonl) are skipped and counted.
 
-From 10,001 documents up to 1 GiB, an empty collection is filled in one atomic step. The documents
-are then sorted in a temporary file first, and an interrupted import leaves nothing.
+Other records of the collection remain, except with --replace. With --prefix, it removes only
+records with this prefix. The grant NS=write suffices.
 
-Other records of the collection remain, except with --replace. It writes all changes in one atomic
-step, so that no reader sees a part of them; only an empty collection is filled in several steps if
-necessary. With --prefix, it removes only records with this prefix. The grant NS=write suffices.
+Two kinds of import are atomic: --replace of a collection that has records, and from 10,001
+documents up to 1 GiB into an empty one. No reader sees a part of their changes, and after an
+interruption they begin again. Documents of that size are sorted in a temporary file first.
 
 `ratoon log` shows the import. If it has replaced records, the content before it stays readable for 30 days.
 
@@ -161,9 +161,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         value_bytes_max: settings.value_bytes_max,
     };
     let is_empty = is_empty(before.as_ref());
-    let may_load = is_empty && !arguments.non_atomic;
+    let may_load = (is_empty || arguments.replace) && !arguments.non_atomic;
     let checked = check(context, input, skip, may_load && !context.global.dry_run).await?;
-    let is_load = may_load && load::suits_empty_collection(&checked.input, &checked.plan);
+    // Otherwise only the comparison shows whether a replacement needs a load.
+    let is_load = may_load && is_empty && load::is_worth_sorting(&checked.input, &checked.plan);
     if arguments.replace && checked.plan.records == 0 {
         return Err(empty_input(collection));
     }
@@ -426,7 +427,7 @@ async fn create(client: &Client, collection: &CollectionName) -> Result<(), CliE
     }
 }
 
-/// Checks the whole input, and lists what will be skipped. `sorts`: also sort it, if it suits a load.
+/// Checks the whole input, and lists what will be skipped. `sorts`: also sort it, if that pays.
 async fn check(
     context: &Context,
     input: Input,
@@ -442,8 +443,7 @@ async fn check(
             }
             planned => planned?,
         };
-        let is_usable =
-            load::suits_empty_collection(&input, &plan) && input.has_same_documents(&plan);
+        let is_usable = load::is_worth_sorting(&input, &plan) && input.has_same_documents(&plan);
         let sorted = sorter.filter(|_| is_usable).and_then(|sorter| sorter.finish().ok());
         let (input, plan, sorted) = (Arc::new(input), Arc::new(plan), sorted.map(Arc::new));
         Ok::<_, CliError>(Checked { input, plan, skip, sorted })

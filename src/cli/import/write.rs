@@ -206,8 +206,10 @@ impl Importer {
         } else {
             self.client.upload(&self.collection.namespace)
         };
-        let batcher =
-            if self.load.is_some() { Batcher::for_runs() } else { Batcher::for_batches() };
+        // Other clients wait behind all batches in flight. A record costs the nodes several times less only if
+        // they need not look for an older one.
+        let is_cheap = self.load.is_some() && !self.compare;
+        let batcher = if is_cheap { Batcher::for_runs() } else { Batcher::for_batches() };
         let reading = tokio::task::spawn_blocking(move || {
             read(&checked, with_keys.then_some(now_unix_ms), Feeder { upload, sender, batcher })
         });
