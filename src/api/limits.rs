@@ -279,7 +279,7 @@ pub const LOG_LINES_WAITING_MAX: usize = 8_192;
 /// exceed it.
 pub const IMPORT_BATCH_BYTES: usize = MIB;
 pub const IMPORT_BATCH_RECORDS: usize = 1_000;
-/// Records in one run of an import that is a load. A run occupies the applier as a step of a merge does.
+/// Records in one run of a load into an empty collection. A run occupies the applier as a step of a merge does.
 pub const IMPORT_RUN_RECORDS: usize = 5_000;
 /// Keys and values of the largest input that is loaded into an empty collection. A larger one is written
 /// in steps, because an interrupted load must begin again.

@@ -122,7 +122,7 @@ impl CliError {
         )
     }
 
-    /// Whether it is from `file` or `temporary`.
+    /// Whether [`Self::file`] or [`Self::temporary`] has created this error.
     pub fn is_about_file(&self) -> bool {
         self.code == FILE_CODE
     }

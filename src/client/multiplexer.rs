@@ -39,7 +39,7 @@ use super::status::{failure_in_status, failure_to_status};
 /// The headers of a new stream tell the client about new nodes and due renewals. A short life also keeps
 /// proxies from ending idle streams.
 const STREAM_LIFE: Duration = Duration::from_secs(5);
-/// A younger stream is not replaced for a get that was given up, or a client could open one for each request.
+/// A cancelled get closes a stream only from this age on, which limits the rate of new streams.
 const STREAM_LIFE_MIN: Duration = Duration::from_millis(100);
 /// How often an old stream checks whether all its requests were given up.
 const DRAIN_CHECK: Duration = Duration::from_secs(1);
@@ -243,7 +243,7 @@ impl Stream {
 }
 
 impl StreamState {
-    /// `stream` is the one with this state.
+    /// `self` must be the locked state of `stream`.
     fn push(&mut self, stream: &Arc<Stream>, body: Body) -> Ticket {
         let (sender, reply) = oneshot::channel();
         let is_get = matches!(body, Body::Get(_));
@@ -336,7 +336,7 @@ impl Running {
                             let headers = std::mem::take(&mut headers);
                             let _given_up = sender.send(Reply::Answered(response, headers));
                         }
-                        // The node then discards the other answers that nobody wants.
+                        // Returning resets the stream, so the node stops sending answers to cancelled requests.
                         None if state.lock().is_abandoned() => return,
                         None => {}
                     }

@@ -77,6 +77,7 @@ records with this prefix. The grant NS=write suffices.
 Two kinds of import are atomic: --replace of a collection that has records, and from 10,001
 documents up to 1 GiB into an empty one. No reader sees a part of their changes, and after an
 interruption they begin again. Documents of that size are sorted in a temporary file first.
+--non-atomic writes in steps instead.
 
 `ratoon log` shows the import. If it has replaced records, the content before it stays readable for 30 days.
 
@@ -163,7 +164,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let is_empty = is_empty(before.as_ref());
     let may_load = (is_empty || arguments.replace) && !arguments.non_atomic;
     let checked = check(context, input, skip, may_load && !context.global.dry_run).await?;
-    // Otherwise only the comparison shows whether a replacement needs a load.
+    // If the collection has records, `replace` decides on a load after it has compared them.
     let is_load = may_load && is_empty && load::is_worth_sorting(&checked.input, &checked.plan);
     if arguments.replace && checked.plan.records == 0 {
         return Err(empty_input(collection));

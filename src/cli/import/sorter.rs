@@ -73,7 +73,7 @@ impl Sorter {
     }
 }
 
-/// Frees the temporary space at once, although another thread may have the file.
+/// Waits for the thread that writes the temporary file, so that its space is free afterwards.
 impl Drop for Sorter {
     fn drop(&mut self) {
         let _unused = self.spilling.take().map(JoinHandle::join);

@@ -206,8 +206,8 @@ impl Importer {
         } else {
             self.client.upload(&self.collection.namespace)
         };
-        // Other clients wait behind all batches in flight. A record costs the nodes several times less only if
-        // they need not look for an older one.
+        // Other clients wait behind all batches in flight. Only a load into an empty collection sends larger
+        // ones, because the nodes apply it without a lookup for each key.
         let is_cheap = self.load.is_some() && !self.compare;
         let batcher = if is_cheap { Batcher::for_runs() } else { Batcher::for_batches() };
         let reading = tokio::task::spawn_blocking(move || {

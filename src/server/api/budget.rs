@@ -95,7 +95,7 @@ impl Budget {
         kept.map_or_else(|| self.hold(bytes), Ok)
     }
 
-    /// Returns what a read has reserved beyond its result, which has this size and waits in a queue.
+    /// Reduces the reservation of a read to `bytes`, the size of its answer.
     pub fn shrink_read(&self, bytes: usize) {
         if let Some(units) = &mut *lock(&self.answer_bytes) {
             units.resize(bytes.min(units.count()));
