@@ -231,7 +231,11 @@ impl Cluster {
             .map_err(|halt| anyhow!("it halts at boot: {halt}"))?;
         let (bulk, source) = self.transfer_machines(node, boot_seed);
         let batch_bytes = self.random.magnitude(1, 100_000) as usize;
-        let options = ApplierOptions { batch_bytes, digest_every: DIGEST_EVERY };
+        let options = ApplierOptions {
+            batch_bytes,
+            group_bytes: 1_000 + batch_bytes,
+            digest_every: DIGEST_EVERY,
+        };
         let nodes = state.as_ref().map(State::nodes).unwrap_or_default();
         let known_pins = state.as_ref().map(State::pins).unwrap_or_default();
         let time = state.as_ref().map(State::time).unwrap_or_default();

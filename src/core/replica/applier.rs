@@ -10,7 +10,7 @@ use crate::limits::KIB;
 use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
 use crate::state::{State, require_supported};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
-use crate::types::{Committed, Index};
+use crate::types::{Committed, Index, Payload};
 
 /// Maximum number of `Output::Apply` in one group.
 const GROUP_MAX: usize = 64;
@@ -36,6 +36,9 @@ pub struct ApplyOutput<S> {
 pub struct ApplierOptions {
     /// Write a batch once it has this many bytes. A small one is still in the processor's cache then.
     pub batch_bytes: usize,
+    /// End a step once its entries have this many bytes. Clients get their answers only after a step, and a leader
+    /// whose applier reports nothing for seconds assumes that its disk has failed.
+    pub group_bytes: usize,
     /// Compute a content digest at each multiple of this index, in addition to requested ones; 0:
     /// only requested ones.
     pub digest_every: u64,
@@ -43,7 +46,7 @@ pub struct ApplierOptions {
 
 impl Default for ApplierOptions {
     fn default() -> Self {
-        ApplierOptions { batch_bytes: 256 * KIB, digest_every: 0 }
+        ApplierOptions { batch_bytes: 256 * KIB, group_bytes: 512 * KIB, digest_every: 0 }
     }
 }
 
@@ -66,7 +69,7 @@ impl<S: Storage> Applier<S> {
         Applier { storage, live, state, cache: MetaCache::default(), options }
     }
 
-    /// Executes the next job, or several consecutive `Apply` jobs together. An error halts the
+    /// Executes an install, or a group of entries from one or more `Apply` jobs. An error halts the
     /// node: its state may lack entries that it has confirmed.
     pub fn step(
         &mut self,
@@ -78,12 +81,8 @@ impl<S: Storage> Applier<S> {
             Some(ApplyJob::Apply(..)) if self.live.health.condition() == Condition::Frozen => {
                 Ok(None)
             }
-            Some(ApplyJob::Apply(generation, mut entries)) => {
-                for _ in 1..GROUP_MAX {
-                    let Some(ApplyJob::Apply(_, more)) = jobs.front_mut() else { break };
-                    entries.append(more);
-                    jobs.pop_front();
-                }
+            Some(ApplyJob::Apply(generation, first)) => {
+                let entries = take_group(generation, first, jobs, self.options.group_bytes);
                 let applied = self.apply(generation, &entries).map(Some);
                 applied.or_else(|error| self.live.freeze(error).map(|()| None))
             }
@@ -182,5 +181,75 @@ impl<S: Storage> Applier<S> {
         self.state = Some(state);
         self.storage.directory().finish_install()?;
         Ok(ApplyOutput { report, digests: Vec::new(), replaced })
+    }
+}
+
+/// Takes entries from consecutive jobs until they reach `bytes_max`, and puts the rest back. `entries` are those of
+/// the first job, which has left the queue.
+fn take_group(
+    generation: u64,
+    mut entries: Vec<Committed>,
+    jobs: &mut VecDeque<ApplyJob>,
+    bytes_max: usize,
+) -> Vec<Committed> {
+    let mut bytes: usize = entries.iter().map(command_bytes).sum();
+    for _ in 1..GROUP_MAX {
+        let Some(ApplyJob::Apply(_, more)) = jobs.front_mut().filter(|_| bytes < bytes_max) else {
+            break;
+        };
+        bytes += more.iter().map(command_bytes).sum::<usize>();
+        entries.append(more);
+        jobs.pop_front();
+    }
+    let mut taken_bytes = 0;
+    let last = entries.iter().position(|entry| {
+        taken_bytes += command_bytes(entry);
+        taken_bytes >= bytes_max
+    });
+    let rest = last.map_or_else(Vec::new, |last| entries.split_off(last + 1));
+    if !rest.is_empty() {
+        jobs.push_front(ApplyJob::Apply(generation, rest));
+    }
+    entries
+}
+
+fn command_bytes(entry: &Committed) -> usize {
+    match &entry.payload {
+        Payload::Command(command) => command.len(),
+        Payload::Empty | Payload::ConfChange { .. } => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    fn job(indexes: Range<Index>, bytes: usize) -> ApplyJob {
+        let payload = Payload::Command(vec![0; bytes].into());
+        let entry = |index| Committed { index, term: 1, payload: payload.clone() };
+        ApplyJob::Apply(1, indexes.map(entry).collect())
+    }
+
+    /// The indexes of each group, with a limit of 100 bytes.
+    fn groups(jobs: impl IntoIterator<Item = ApplyJob>) -> Vec<Vec<Index>> {
+        let (mut jobs, mut groups) = (VecDeque::from_iter(jobs), Vec::new());
+        while let Some(ApplyJob::Apply(generation, first)) = jobs.pop_front() {
+            let group = take_group(generation, first, &mut jobs, 100);
+            groups.push(group.iter().map(|entry| entry.index).collect());
+        }
+        groups
+    }
+
+    #[test]
+    fn small_jobs_are_applied_together() {
+        assert_eq!(groups([job(1..3, 10), job(3..4, 10), job(4..6, 10)]), [[1, 2, 3, 4, 5]]);
+    }
+
+    #[test]
+    fn a_backlog_is_applied_in_order_and_in_groups_of_a_limited_size() {
+        let groups = groups([job(1..5, 40), job(5..7, 500), job(7..8, 1)]);
+        assert_eq!(groups, [vec![1, 2, 3], vec![4, 5], vec![6], vec![7]]);
     }
 }
