@@ -8,8 +8,8 @@ use futures::channel::oneshot::Sender;
 use ratoon_core::host::{Host, JobOptions, Priority, Route, ScrubOptions};
 use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
-use ratoon_core::replica::calls;
 use ratoon_core::replica::timing::scrub_call_ms_max;
+use ratoon_core::replica::{ApplyOutput, calls};
 use ratoon_core::types::{self, Code, Failure, Index, NodeId, Role};
 
 use super::calls::Origin;
@@ -30,8 +30,8 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub fn note_applied(&self, report: &Input) {
-        self.host.jobs().note_applied(report);
+    pub fn note_applied<S>(&self, output: &ApplyOutput<S>) {
+        self.host.jobs().note_applied(output);
     }
 }
 

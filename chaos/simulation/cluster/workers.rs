@@ -158,8 +158,8 @@ impl Cluster {
         if matches!(output.report, Input::Installed { .. }) {
             *taint = Default::default();
         }
-        for (_, view) in if taint.differs { Vec::new() } else { output.digests } {
-            self.checks.digest(node, &content_digest(&*view)?)?;
+        for (_, view) in if taint.differs { &[][..] } else { &output.digests } {
+            self.checks.digest(node, &content_digest(&**view)?)?;
         }
         if output.replaced.is_some() {
             self.machine(node).disk.data.directory().remove_old_generations()?;
@@ -173,7 +173,7 @@ impl Cluster {
         let now = self.machine(node).now(self.now_us);
         let process = self.machine_mut(node).alive();
         process.commit_clock.note(&output.report, now);
-        process.jobs.iter().for_each(|jobs| jobs.note_applied(&output.report));
+        process.jobs.iter().for_each(|jobs| jobs.note_applied(&output));
         self.report(node, output.report);
         Ok(())
     }

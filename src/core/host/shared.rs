@@ -1,7 +1,7 @@
 //! What the jobs of one node share with each other, and with its status.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -12,7 +12,7 @@ use super::JobBoard;
 use crate::conditions::Conditions;
 use crate::pack::PackId;
 use crate::raft::Input;
-use crate::replica::{Collected, LoadMeter, PackProgress, Pipeline};
+use crate::replica::{ApplyOutput, Collected, LoadMeter, PackProgress, Pipeline};
 use crate::types::Reply;
 
 #[derive(Default)]
@@ -23,6 +23,8 @@ pub struct JobState {
     pub started: Signal,
     pub load: Mutex<LoadMeter>,
     pub collected: Mutex<Collected>,
+    /// Versions of records that entries of any kind have written since the start of this node.
+    pub written_versions: AtomicU64,
     pub pipeline: Pipeline,
     /// Packs that this node could not read from its own disk, or from anywhere.
     pub suspect_packs: Mutex<BTreeSet<PackId>>,
@@ -32,9 +34,10 @@ pub struct JobState {
 }
 
 impl JobState {
-    /// Call it with each report of the applier.
-    pub fn note_applied(&self, report: &Input) {
-        let Input::Applied { replies, .. } = report else { return };
+    /// Call it with each output of the applier.
+    pub fn note_applied<S>(&self, output: &ApplyOutput<S>) {
+        let Input::Applied { replies, .. } = &output.report else { return };
+        self.written_versions.fetch_add(output.written_versions, Ordering::Relaxed);
         for applied in replies {
             match applied.reply {
                 Ok(Reply::Started) => self.started.raise(),

@@ -1,10 +1,12 @@
 //! Garbage collection, materializations and merges on the leader: one step at a time, with pauses that leave
-//! half of the apply throughput to clients.
+//! at least half of the apply throughput to clients.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 
+use super::pacer::{Pacer, StepReport};
 use crate::backoff::Backoff;
 use crate::host::{Host, Job, JobStep, Route};
 use crate::kv::View;
@@ -23,11 +25,12 @@ const STEP_PAUSE_MS_MIN: u64 = 5;
 pub struct Collector {
     host: Arc<dyn Host>,
     planner: Planner,
+    pacer: Pacer,
 }
 
 impl Collector {
     pub fn new(host: Arc<dyn Host>) -> Collector {
-        Collector { planner: Planner::new(host.options().collect), host }
+        Collector { planner: Planner::new(host.options().collect), pacer: Pacer::default(), host }
     }
 
     fn plan(&mut self, now_ms: u64) -> Result<Option<Step>, Failure> {
@@ -38,6 +41,16 @@ impl Collector {
             self.report_broken_copy(&*view, layer);
         }
         Ok(step)
+    }
+
+    fn pause_after_deleting(&mut self, deleted_rows: u64, took_ms: u64) -> u64 {
+        self.pacer.pause_ms(StepReport {
+            now_ms: self.host.elapsed_ms(),
+            took_ms,
+            deleted_rows,
+            written_versions: self.host.jobs().written_versions.load(Ordering::Relaxed),
+            is_busy: self.host.is_busy(),
+        })
     }
 
     fn report_broken_copy(&self, view: &dyn View, layer: u64) {
@@ -53,12 +66,18 @@ impl Job for Collector {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let now_ms = self.host.now().monotonic_ms;
         let Some(step) = self.plan(now_ms)? else {
+            self.pacer.note_idle();
             return Ok(JobStep::Idle { pause_ms: CHECK_MS });
         };
         let is_purge = matches!(step, Step::Collect(Command::Purge(_)));
         let clients_wait =
             matches!(step, Step::Collect(Command::AdvanceLayer(_) | Command::AdvanceMerge(_)));
+        // These steps take turns with those that delete garbage, so longer pauses would delay them, too.
+        if clients_wait || matches!(step, Step::Collect(Command::CopyBelow(_))) {
+            self.pacer.hurry();
+        }
         let began_ms = self.host.elapsed_ms();
+        self.host.jobs().load.lock().note_job_proposal();
         let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
         match &answer {
             Ok(Answer::Applied(_, Reply::Purged { done: true, .. })) if is_purge => {
@@ -70,8 +89,15 @@ impl Job for Collector {
             }
             _ => {}
         }
-        let took_ms = if clients_wait { 0 } else { self.host.elapsed_ms() - began_ms };
-        answer.map(|_| JobStep::Worked { pause_ms: took_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) })
+        let took_ms = self.host.elapsed_ms() - began_ms;
+        let pause_ms = match answer? {
+            _ if clients_wait => 0,
+            Answer::Applied(_, Reply::Purged { rows, .. }) => {
+                self.pause_after_deleting(rows, took_ms)
+            }
+            _ => took_ms,
+        };
+        Ok(JobStep::Worked { pause_ms: pause_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) })
     }
 
     fn backoff(&self) -> Backoff {

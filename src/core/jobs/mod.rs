@@ -15,6 +15,7 @@
 
 mod collector;
 mod conditions;
+mod pacer;
 #[cfg(test)]
 mod tests;
 

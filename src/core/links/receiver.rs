@@ -67,7 +67,7 @@ pub(super) async fn apply_pages(
             wire_bytes: std::mem::take(&mut wire_bytes),
         };
         let command = Command::ReceivePage(receive);
-        host.jobs().load.lock().note_page();
+        host.jobs().load.lock().note_job_proposal();
         let (index, _) =
             host.commit(Request { session: None, client: client.clone(), command }).await?;
         *step = index;

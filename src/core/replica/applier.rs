@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
-use crate::kv::{Batch, View};
+use crate::kv::{Batch, Family, View};
 use crate::limits::KIB;
 use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
 use crate::state::{State, require_supported};
@@ -28,6 +28,8 @@ pub struct ApplyOutput<S> {
     pub report: Input,
     /// A view of the state at each index whose content digest is due.
     pub digests: Vec<(Index, Arc<dyn View>)>,
+    /// Versions of records that the entries have written.
+    pub written_versions: u64,
     /// The state that an install has replaced. Close it, then call `remove_old_generations`.
     pub replaced: Option<S>,
 }
@@ -103,6 +105,7 @@ impl<S: Storage> Applier<S> {
         let mut replies = Vec::with_capacity(entries.len());
         let (mut digests, mut marks) = (Vec::new(), Vec::with_capacity(entries.len()));
         let (mut pins, mut nodes) = (false, false);
+        let mut written_versions = 0;
         for entry in entries {
             let level = state.feature_level();
             let outcome = state.apply(&view, &mut batch, entry)?;
@@ -119,6 +122,7 @@ impl<S: Storage> Applier<S> {
                 self.live.set_register(state.register());
                 db.write(&batch)?;
                 self.cache.note_written(&batch);
+                written_versions += versions_in(&batch);
                 view = self.cache.view(&latest);
                 batch = Batch::default();
             }
@@ -141,6 +145,7 @@ impl<S: Storage> Applier<S> {
             self.live.set_register(state.register());
             db.write(&batch)?;
             self.cache.note_written(&batch);
+            written_versions += versions_in(&batch);
         }
         self.live.health.note_applied(&marks);
         let report = Input::Applied {
@@ -152,7 +157,7 @@ impl<S: Storage> Applier<S> {
             time: state.time(),
             unconfirmed_ms: state.clock_unconfirmed_ms(),
         };
-        Ok(ApplyOutput { report, digests, replaced: None })
+        Ok(ApplyOutput { report, digests, written_versions, replaced: None })
     }
 
     /// A step interrupted by a crash is repeated at boot: see `Generations`.
@@ -180,7 +185,7 @@ impl<S: Storage> Applier<S> {
         self.live.health.note_applied(&[state.mark()]);
         self.state = Some(state);
         self.storage.directory().finish_install()?;
-        Ok(ApplyOutput { report, digests: Vec::new(), replaced })
+        Ok(ApplyOutput { report, digests: Vec::new(), written_versions: 0, replaced })
     }
 }
 
@@ -218,6 +223,10 @@ fn command_bytes(entry: &Committed) -> usize {
         Payload::Command(command) => command.len(),
         Payload::Empty | Payload::ConfChange { .. } => 0,
     }
+}
+
+fn versions_in(batch: &Batch) -> u64 {
+    batch.family(Family::Records).puts.len() as u64
 }
 
 #[cfg(test)]

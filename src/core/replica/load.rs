@@ -5,25 +5,25 @@ const BUSY_RATE: u64 = 80;
 /// The rate of requests is measured over at least this time, ms.
 const WINDOW_MS: u64 = 250;
 
-/// Measures whether a cluster has work other than its links.
+/// Measures whether a cluster has work other than its links and its garbage collection.
 #[derive(Default)]
 pub struct LoadMeter {
     is_busy: bool,
     /// When the current measurement began, and the activity of clients then.
     window: Option<(u64, u64)>,
-    /// The part of all activity that links have caused.
-    of_links: u64,
+    /// The part of all activity that these jobs have caused.
+    of_jobs: u64,
 }
 
 impl LoadMeter {
-    /// A link proposes a page, which counts as a request and as an entry.
-    pub fn note_page(&mut self) {
-        self.of_links += 2;
+    /// A link proposes a page, or the collector a step. That counts as a request and as an entry.
+    pub fn note_job_proposal(&mut self) {
+        self.of_jobs += 2;
     }
 
     /// See `Host::activity`. Call it often: the result is the average since the last measurement.
     pub fn is_busy(&mut self, now_ms: u64, activity: u64) -> bool {
-        let of_clients = activity.saturating_sub(self.of_links);
+        let of_clients = activity.saturating_sub(self.of_jobs);
         let (began_ms, before) = *self.window.get_or_insert((now_ms, of_clients));
         if let Some(passed_ms @ WINDOW_MS..) = now_ms.checked_sub(began_ms) {
             self.is_busy = of_clients.saturating_sub(before) * 1000 > BUSY_RATE * passed_ms;
@@ -57,12 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_of_clients_make_a_cluster_busy_and_pages_of_links_do_not() {
+    fn requests_of_clients_make_a_cluster_busy_and_proposals_of_jobs_do_not() {
         let mut meter = LoadMeter::default();
         assert!(!meter.is_busy(0, 0));
         assert!(!meter.is_busy(100, 100), "the window is too short");
         assert!(meter.is_busy(1_000, 100));
-        (0..500).for_each(|_| meter.note_page());
+        (0..500).for_each(|_| meter.note_job_proposal());
         assert!(!meter.is_busy(2_000, 1_110));
     }
 }

@@ -544,7 +544,7 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
             });
         }
     }
-    shared.jobs.note_applied(&output.report);
+    shared.jobs.note_applied(&output);
     if matches!(output.report, Input::Installed { .. }) {
         shared.salvage.close();
     }
