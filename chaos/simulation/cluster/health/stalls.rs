@@ -218,6 +218,7 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         run.world.clusters.iter_mut().for_each(|cluster| cluster.settings.faults.operator_ms = 0);
         let mut reported = [Vec::new(), Vec::new()];
         let mut led_seconds = [BTreeMap::new(), BTreeMap::new()];
+        let acknowledged_before = run.acknowledged.each_ref().map(|count| count.load(Relaxed));
         for _ in 0..WATCH_SECONDS {
             run.watch_a_second(&mut unchanged);
             for (site, cluster) in run.world.clusters.iter().enumerate() {
@@ -242,9 +243,15 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
                 continue;
             }
             let conditions = &reported[site];
+            let is_named =
+                |activity: &Activity| conditions.iter().any(|it| activity.is_named_by(it));
+            // Writes may have stopped only after the first seconds. Then no node may lead long enough to miss another.
+            let is_outage_named = run.acknowledged[site].load(Relaxed) == acknowledged_before[site]
+                && is_named(&Activity::Writes);
             for activity in stalled(&unchanged[site]) {
                 seen.insert(activity.kind());
-                if !conditions.iter().any(|condition| activity.is_named_by(condition)) {
+                let is_excused = is_outage_named && matches!(activity, Activity::Replica(_));
+                if !is_named(&activity) && !is_excused {
                     let messages: BTreeSet<_> =
                         conditions.iter().map(|found| &found.message).collect();
                     unnamed.push(format!("seed {seed}, site {site}: {activity:?}; {messages:?}"));
