@@ -304,9 +304,13 @@ impl Quorum {
 
     /// A majority of the current voters that can read the range. A voter that does not answer counts as
     /// able to. With three voters or more, a verdict also needs at least two votes.
+    ///
+    /// After a fork, stale voters count as able, too. Two of five nodes may have applied an entry in the same
+    /// wrong way, and must not outvote a third just because the other two are stale.
     fn votes_needed(&self, sums: &Sums) -> usize {
         let can_read = |node: &&NodeId| sums.get(node).is_none_or(RowSum::is_whole);
-        let able = self.voters.difference(&self.stale).filter(can_read).count();
+        let is_counted = |node: &&NodeId| self.is_forked || !self.stale.contains(node);
+        let able = self.voters.iter().filter(is_counted).filter(can_read).count();
         let majority = able / 2 + 1;
         let copies_min = if self.voters.len() >= 3 { 2 } else { 1 };
         majority.max(copies_min)
@@ -346,7 +350,11 @@ mod tests {
     /// A character per voter. `a`, `b`, `c`: one row; `n`: none; capitals: stale; `!`: unreadable;
     /// `?`: no answer.
     fn verdict(votes: &str) -> Option<char> {
-        let (mut quorum, mut sums) = (Quorum::default(), Sums::new());
+        verdict_of(Quorum::default(), votes)
+    }
+
+    fn verdict_of(mut quorum: Quorum, votes: &str) -> Option<char> {
+        let mut sums = Sums::new();
         for (node, vote) in (1..).map(NodeId).zip(votes.bytes()) {
             quorum.voters.insert(node);
             if vote.is_ascii_uppercase() {
@@ -364,6 +372,13 @@ mod tests {
             }
         }
         quorum.verdict(&sums).map(|sum| sum.hash[0].into())
+    }
+
+    #[test]
+    fn after_a_fork_a_verdict_needs_a_majority_of_all_voters() {
+        let verdict = |votes| verdict_of(Quorum { is_forked: true, ..Quorum::default() }, votes);
+        assert_eq!(["AAabb", "AAbaa", "Abaa"].map(verdict), [None; 3]);
+        assert_eq!(["baa", "Baa", "BBaaa", "Abaaa", "AA!aa"].map(verdict), [Some('a'); 5]);
     }
 
     #[test]
