@@ -256,6 +256,7 @@ impl Cluster {
             known_pins,
             addresses: book.others().into_iter().collect(),
             connections: BTreeMap::new(),
+            channels: BTreeMap::new(),
             seed_keeper: SeedKeeper::new(node, !machine.disk.seeds.is_empty()),
             book: book.clone(),
             pending: BTreeMap::new(),

@@ -7,7 +7,7 @@ mod tests;
 
 use ratoon_core::host::Host;
 use ratoon_core::proto::v1::{self, NodeRole};
-use ratoon_core::replica::data_age_ms;
+use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age_ms};
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{ConditionCode, NodeId, Role, TransferStatus};
@@ -39,7 +39,30 @@ fn transfer(pull: &TransferStatus) -> v1::Transfer {
 }
 
 impl Cluster {
-    /// Without what only the server has: channels, certificates, memory and the meters of requests.
+    /// Notes which other members a node can reach. Both channels to a peer are up or down together.
+    pub(super) fn sample_channels(&mut self, node: NodeId) {
+        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        let process = self.machine_mut(node).alive();
+        let (mut known, mut peers) = (std::mem::take(&mut process.channels), process.book.others());
+        peers.retain(|(peer, _)| process.core.status().conf_state.contains(*peer));
+        for (peer, address) in peers {
+            let is_up = self.is_responsive(peer) && self.network.is_connected(node, peer);
+            let dialled = if is_up { Dialled::Up } else { Dialled::Down(None) };
+            let sample = ChannelSample { address, dialled, connections: Vec::new() };
+            let mut channels =
+                known.remove(&peer).unwrap_or_else(|| PeerChannels::new(peer, now_ms));
+            channels.handle_samples(now_ms, sample.clone(), sample);
+            self.machine_mut(node).alive().channels.insert(peer, channels);
+        }
+    }
+
+    fn is_responsive(&self, node: NodeId) -> bool {
+        self.machines.get(&node).is_some_and(|machine| {
+            machine.process.is_some() && machine.paused_until(self.now_us).is_none()
+        })
+    }
+
+    /// Without what only the server has: certificates, memory and the meters of requests.
     pub(super) fn node_status(&self, node: NodeId) -> v1::NodeStatus {
         let machine = self.machine(node);
         let process = machine.process.as_ref().expect("only a running node has a status");
@@ -59,6 +82,7 @@ impl Cluster {
             leader: core.status().leader.map_or(0, |leader| leader.0),
             voters: core.status().conf_state.voters.clone(),
             silent_members: core.silent_members().iter().map(|member| member.0).collect(),
+            channels: process.channels.values().flat_map(PeerChannels::status).collect(),
             last_index: core.log_range().1,
             commit_index: core.commit_index(),
             spare_disk_bytes: core.spare_disk_bytes(),

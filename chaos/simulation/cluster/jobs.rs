@@ -149,6 +149,7 @@ impl Cluster {
                 let _unheard = reply.send(is_reached);
             }
             Effect::Status(reply) => {
+                self.sample_channels(node);
                 // The task may have ended.
                 let _unheard = reply.send(self.node_status(node));
             }

@@ -9,8 +9,8 @@ use ratoon_core::manifest::Manifest;
 use ratoon_core::raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_core::replica::calls::{Forwarding, Known};
 use ratoon_core::replica::{
-    AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, SeedKeeper, Snapshots,
-    Task,
+    AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, PeerChannels, SeedKeeper,
+    Snapshots, Task,
 };
 use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore};
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
@@ -102,6 +102,7 @@ pub struct Process {
     /// Where the transport connects to each node.
     pub addresses: BTreeMap<NodeId, String>,
     pub connections: BTreeMap<NodeId, Connection>,
+    pub channels: BTreeMap<NodeId, PeerChannels>,
     pub seed_keeper: SeedKeeper,
     pub pending: BTreeMap<RequestId, Waiting>,
     pub next_request_id: RequestId,

@@ -74,9 +74,7 @@ impl Cluster {
 
     /// The nodes that an operator can ask.
     fn responsive_nodes(&self) -> Vec<NodeId> {
-        let is_paused = |node| self.machine(node).paused_until(self.now_us).is_some();
-        let members = self.members().into_iter();
-        members.filter(|node| self.is_running(*node) && !is_paused(*node)).collect()
+        self.members().into_iter().filter(|node| self.is_responsive(*node)).collect()
     }
 
     fn responsive_leader(&self) -> Option<NodeId> {
@@ -214,11 +212,10 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
         run.pass(SETTLE_SECONDS);
         let mut unchanged = [0, 1].map(|site| run.progress(site));
         (0..STALL_SECONDS - WATCH_SECONDS).for_each(|_| run.watch_a_second(&mut unchanged));
-        // Simulated nodes have no channels, so only a leader misses a node, and it must lead for some seconds.
+        // Only a leader reports a silent node whose channels are up, and it must lead for some seconds.
         run.world.clusters.iter_mut().for_each(|cluster| cluster.settings.faults.operator_ms = 0);
         let mut reported = [Vec::new(), Vec::new()];
         let mut led_seconds = [BTreeMap::new(), BTreeMap::new()];
-        let acknowledged_before = run.acknowledged.each_ref().map(|count| count.load(Relaxed));
         for _ in 0..WATCH_SECONDS {
             run.watch_a_second(&mut unchanged);
             for (site, cluster) in run.world.clusters.iter().enumerate() {
@@ -243,15 +240,9 @@ fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
                 continue;
             }
             let conditions = &reported[site];
-            let is_named =
-                |activity: &Activity| conditions.iter().any(|it| activity.is_named_by(it));
-            // Writes may have stopped only after the first seconds. Then no node may lead long enough to miss another.
-            let is_outage_named = run.acknowledged[site].load(Relaxed) == acknowledged_before[site]
-                && is_named(&Activity::Writes);
             for activity in stalled(&unchanged[site]) {
                 seen.insert(activity.kind());
-                let is_excused = is_outage_named && matches!(activity, Activity::Replica(_));
-                if !is_named(&activity) && !is_excused {
+                if !conditions.iter().any(|condition| activity.is_named_by(condition)) {
                     let messages: BTreeSet<_> =
                         conditions.iter().map(|found| &found.message).collect();
                     unnamed.push(format!("seed {seed}, site {site}: {activity:?}; {messages:?}"));

@@ -98,7 +98,7 @@ impl Run {
             }
             Outage::MajorityDown => {
                 [leader, follower].into_iter().for_each(|node| cluster.crash(node).unwrap());
-                &[NoLeader, DataOld]
+                &[NodeUnreachable, NoLeader, DataOld]
             }
             Outage::LeaderCutOff => {
                 for node in [follower, other] {
