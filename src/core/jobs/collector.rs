@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 
-use super::pacer::{Pacer, StepReport};
+use super::pacer::{PAUSE_MS_MAX, Pacer, StepReport};
 use crate::backoff::Backoff;
 use crate::host::{Host, Job, JobStep, Route};
 use crate::kv::View;
@@ -65,6 +65,9 @@ impl Collector {
 impl Job for Collector {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let now_ms = self.host.now().monotonic_ms;
+        if self.host.live().take_lack_of_space() {
+            self.pacer.hurry();
+        }
         let Some(step) = self.plan(now_ms)? else {
             self.pacer.note_idle();
             return Ok(JobStep::Idle { pause_ms: CHECK_MS });
@@ -97,7 +100,7 @@ impl Job for Collector {
             }
             _ => took_ms,
         };
-        Ok(JobStep::Worked { pause_ms: pause_ms.clamp(STEP_PAUSE_MS_MIN, CHECK_MS) })
+        Ok(JobStep::Worked { pause_ms: pause_ms.clamp(STEP_PAUSE_MS_MIN, PAUSE_MS_MAX) })
     }
 
     fn backoff(&self) -> Backoff {
@@ -115,5 +118,40 @@ fn proposal(step: Step) -> ClientRequest {
     match &step {
         Step::Collect(command) if stores_data(command) => ClientRequest::ProposeData(step.encode()),
         Step::Collect(_) | Step::Time => ClientRequest::Propose(step.encode()),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::memory::testing::Cluster;
+    use crate::proto::v1::SetQuotaRequest;
+    use crate::state::testing::put_to;
+
+    /// Whether the collector would yield to busy readers, after a step that follows this refusal.
+    fn yields_after(refused: Command) -> bool {
+        let cluster = Cluster::of(1);
+        let quota = SetQuotaRequest { namespace: "default".into(), bytes_max: 10, session: None };
+        cluster.run(quota).unwrap();
+        cluster.edit("a=1 a=2 a=3");
+        cluster.machine.pass(10_000);
+        cluster.run(refused).unwrap_err();
+        let mut collector = Collector::new(cluster.host());
+        assert!(matches!(cluster.machine.run(collector.step()), Ok(JobStep::Worked { .. })));
+        let busy = StepReport {
+            now_ms: cluster.host().elapsed_ms(),
+            took_ms: 10,
+            deleted_rows: 1,
+            written_versions: cluster.host().jobs().written_versions.load(Ordering::Relaxed),
+            is_busy: true,
+        };
+        collector.pacer.pause_ms(busy) > busy.took_ms
+    }
+
+    #[test]
+    fn the_collector_stops_yielding_only_for_a_write_that_lacks_space() {
+        assert!(yields_after(put_to("missing", "a", "1")));
+        assert!(!yields_after(put_to("c", "a", "beyond the quota")));
     }
 }

@@ -6,13 +6,12 @@
 
 /// A pause is at most this many times as long as its step.
 const PAUSE_FACTOR_MAX: u64 = 7;
-/// Yielding does not extend a pause beyond this time, ms.
-const PAUSE_MS_MAX: u64 = 1_000;
+/// The longest pause between two steps, ms.
+pub const PAUSE_MS_MAX: u64 = 1_000;
 /// While it yields, the collector deletes at least this many rows for each version that is written. A write leaves at
 /// most two: the version that it replaces, and its change.
 const ROWS_PER_VERSION: u64 = 4;
-/// Yielding adds at most this time until the collector is next idle, ms. If a disk or a quota is full, writers are
-/// waiting for the space.
+/// Yielding adds at most this time until the collector is next idle, ms.
 const YIELDED_MS_MAX: u64 = 60_000;
 
 /// What the node has measured at the end of a step that deletes garbage.

@@ -332,7 +332,7 @@ impl Host for MemoryHost {
     async fn request(&self, request: ClientRequest, _: Route) -> Result<Answer, Failure> {
         match request {
             ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
-                self.commit(&request)
+                self.commit(&request).inspect_err(|failure| self.live.note_refusal(failure))
             }
             ClientRequest::BuildSnapshot => self.build_snapshot(),
             other => Err(Failure::new(Code::InvalidArgument, format!("{other:?} needs raft"))),

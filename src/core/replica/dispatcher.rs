@@ -110,7 +110,12 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             Output::Forward { to, requests } => {
                 runtime.forward(Forwarding { leader: to, requests })
             }
-            Output::Answer { request_id, result } => runtime.answer(request_id, result),
+            Output::Answer { request_id, result } => {
+                if let Err(failure) = &result {
+                    self.snapshots.live.note_refusal(failure);
+                }
+                runtime.answer(request_id, result)
+            }
             Output::ReadReady { request_id, index } => runtime.serve_read(request_id, index),
             Output::BuildSnapshot => runtime.build_snapshot(),
             Output::FetchSnapshot { from, offer } => runtime.pull(from, offer),

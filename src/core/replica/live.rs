@@ -1,6 +1,7 @@
 //! The live state, which serves reads, and the prepared state, which an install makes live.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
@@ -22,6 +23,7 @@ pub struct Live<S> {
     prepared: Mutex<Option<Prepared<S>>>,
     /// The durable index at the end of the last `Task::FlushDeletions`.
     pub(super) durable_at_last_check: Mutex<Option<Index>>,
+    lacks_space: AtomicBool,
 }
 
 /// A generation that is opened and checked, and waits for raft-rs to accept its snapshot.
@@ -35,10 +37,22 @@ pub struct Prepared<S> {
 impl<S: StateStorage> Live<S> {
     /// `register`: that of the state; without a state, the one that the node received when it joined.
     pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
-        let (current, register) = (RwLock::new(current), RwLock::new(register));
-        let (health, prepared) = (Health::default(), Mutex::new(None));
-        let durable_at_last_check = Mutex::new(None);
-        Live { health, release: Release::THIS, current, register, prepared, durable_at_last_check }
+        Live {
+            health: Health::default(),
+            release: Release::THIS,
+            current: RwLock::new(current),
+            register: RwLock::new(register),
+            prepared: Mutex::new(None),
+            durable_at_last_check: Mutex::new(None),
+            lacks_space: AtomicBool::new(false),
+        }
+    }
+
+    /// Call it for each request that the raft core refuses.
+    pub(crate) fn note_refusal(&self, failure: &Failure) {
+        if matches!(failure.code, Code::DiskFull | Code::QuotaExceeded) {
+            self.lacks_space.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The keys that this node accepts. They are never older than the rows of the live state.
@@ -126,6 +140,8 @@ pub trait LiveState: Send + Sync {
     fn view_for_sweep(&self) -> Result<Arc<dyn View>, Failure>;
     fn doubt(&self) -> Option<String>;
     fn note_failed_reads(&self);
+    /// Whether a request was refused since the last call because a disk or a quota is full.
+    fn take_lack_of_space(&self) -> bool;
 }
 
 impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
@@ -160,6 +176,10 @@ impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
 
     fn note_failed_reads(&self) {
         Live::note_failed_reads(self);
+    }
+
+    fn take_lack_of_space(&self) -> bool {
+        self.lacks_space.swap(false, Ordering::Relaxed)
     }
 }
 
