@@ -299,7 +299,16 @@ impl Quorum {
         }
         let needed = self.votes_needed(sums);
         let winner = current.iter().copied().find(|sum| votes_for(sum, &current) >= needed);
-        winner.or_else(|| self.confirmed_by_stale(&current, &stale, needed))
+        if winner.is_some() || self.may_miss_intact_voter(sums) {
+            return winner;
+        }
+        self.confirmed_by_stale(&current, &stale, needed)
+    }
+
+    /// After a fork, a current voter that does not answer may be the only one with a write. All others would then
+    /// agree with the stale voters, and be wrong.
+    fn may_miss_intact_voter(&self, sums: &Sums) -> bool {
+        self.is_forked && self.voters.difference(&self.stale).any(|node| !sums.contains_key(node))
     }
 
     /// A majority of the current voters that can read the range. A voter that does not answer counts as
@@ -377,7 +386,7 @@ mod tests {
     #[test]
     fn after_a_fork_a_verdict_needs_a_majority_of_all_voters() {
         let verdict = |votes| verdict_of(Quorum { is_forked: true, ..Quorum::default() }, votes);
-        assert_eq!(["AAabb", "AAbaa", "Abaa"].map(verdict), [None; 3]);
+        assert_eq!(["AAabb", "AAbaa", "Abaa", "B?b", "BB?bb"].map(verdict), [None; 5]);
         assert_eq!(["baa", "Baa", "BBaaa", "Abaaa", "AA!aa"].map(verdict), [Some('a'); 5]);
     }
 
