@@ -84,6 +84,16 @@ impl<'a> Transaction<'a> {
         self.write(family, key, Batch::single_delete);
     }
 
+    /// Like `single_delete` for each key, but faster for many ascending ones. Empties `keys`.
+    pub fn single_delete_all(&mut self, family: Family, keys: &mut Vec<Vec<u8>>) {
+        self.chain = keys.iter().fold(self.chain, |chain, key| chained(chain, family, key, &[]));
+        self.undo.reserve(keys.len());
+        // A `BTreeMap` searches each of its nodes from the left, so a new lowest key needs the fewest comparisons.
+        for key in keys.drain(..).rev() {
+            self.write(family, key, Batch::single_delete);
+        }
+    }
+
     /// Calls a method of the batch, and notes how to take its write back.
     fn write(
         &mut self,
@@ -261,6 +271,18 @@ mod tests {
     use crate::state::rows::KeyRange;
     use crate::storage::StateStorage;
     use crate::storage::memory::MemoryState;
+
+    #[test]
+    fn keys_that_are_deleted_together_give_the_same_batch_and_chain() {
+        let view = MemoryState::new().latest();
+        let mut keys = vec![b"a".to_vec(), b"b".to_vec(), b"c".to_vec()];
+        let [mut first, mut second] = [Batch::default(), Batch::default()];
+        let mut singly = Transaction::new(&view, &mut first);
+        keys.iter().for_each(|key| singly.single_delete(Family::Records, key.clone()));
+        let mut together = Transaction::new(&view, &mut second);
+        together.single_delete_all(Family::Records, &mut keys);
+        assert_eq!((singly.chain, singly.batch), (together.chain, together.batch));
+    }
 
     #[test]
     fn a_rollback_restores_the_batch_of_its_savepoint() {

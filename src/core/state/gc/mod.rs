@@ -78,6 +78,7 @@ impl Execution<'_> {
         for (key, decisions) in keys.iter().zip(&decisions) {
             self.collect_key(oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
         }
+        self.delete_pending(&mut removed);
         let has_ended = purge.to.is_empty()
             && !(pass.everything
                 && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());
@@ -196,8 +197,10 @@ impl Execution<'_> {
                 GcDecision::Defer => pass.deferred += 1,
                 GcDecision::Pinned => pass.retained += 1,
                 GcDecision::Delete => {
-                    let row = version_row(&versions_prefix, version.index);
-                    self.transaction.single_delete(Family::Records, row);
+                    removed.pending.push(version_row(&versions_prefix, version.index));
+                    if !version.chunks.is_empty() || !key.is_complete() {
+                        self.delete_pending(removed);
+                    }
                     self.count_references(&version.chunks, -1)?;
                     removed.add(version.bytes);
                     let stored = &mut layer.stored;
@@ -243,6 +246,11 @@ impl Execution<'_> {
             pass.next_expiry = Some(RunningTime::default());
         }
         Ok(())
+    }
+
+    /// Call it before versions are read again, and before any other write: the chain depends on their order.
+    fn delete_pending(&mut self, removed: &mut Removed) {
+        self.transaction.single_delete_all(Family::Records, &mut removed.pending);
     }
 
     /// Whether the newest version of a key is a tombstone, or has expired by a time.
@@ -431,10 +439,12 @@ impl Execution<'_> {
     }
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Removed {
     rows: u64,
     bytes: u64,
+    /// The rows of versions that are counted, and wait to be deleted together.
+    pending: Vec<Vec<u8>>,
 }
 
 impl Removed {
