@@ -1,13 +1,14 @@
 //! Measures PUT, GET and LIST of the S3 endpoint beside MinIO and Garage. docs/benches.md explains the results.
 
 mod get_floor;
-mod put_floor;
 mod servers;
 #[allow(dead_code, reason = "each benchmark uses a part")]
 #[path = "../support/mod.rs"]
 mod support;
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -92,33 +93,36 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                 }
             }
             if size + 1 == SIZES.len() {
-                floors.push(measure_floors(directories[0].path(), &objects, flags.clients).await?);
+                floors
+                    .push(measure_get_floor(directories[0].path(), &objects, flags.clients).await?);
             }
         }
     }
     let names: Vec<_> = servers.iter().map(|server| server.name).collect();
-    let notes = ["PUT", "GET"].into_iter().enumerate().filter_map(|(operation, name)| {
-        let floor = shown(Some(Spread::of(floors.iter().map(|run| run[operation]))?));
-        Some(format!(
-            "the floor of the largest {name}, without ratoon's code, is {floor} objects a second"
-        ))
+    let notes = Spread::of(floors).map(|floor| {
+        let floor = shown(Some(floor));
+        format!("the floor of the largest GET, without ratoon's code, is {floor} objects a second")
     });
     show(&rates, &names, &Vec::from_iter(notes), &machine, &flags.common)
 }
 
-/// Objects a second for PUT and GET. The files stay in `parent`, as those of a server do.
-async fn measure_floors(
+/// Objects a second. The files stay in `parent`, as those of a server do.
+async fn measure_get_floor(
     parent: &std::path::Path,
     objects: &[Bytes],
     clients: usize,
-) -> Result<[f64; 2], Failed> {
+) -> Result<f64, Failed> {
     let directory = tempfile::tempdir_in(parent)?.keep();
-    let puts = put_floor::run(&directory, objects, clients).await?;
+    for (number, object) in objects.iter().enumerate() {
+        let mut file = File::create_new(directory.join(number.to_string()))?;
+        file.write_all(object)?;
+        file.sync_all()?;
+    }
     let s3 = servers::connect_to_floor(get_floor::serve(directory)?)?;
     // The servers have their connections from the PUTs, so this opens them before it measures.
     get_all(&s3, "floor", &objects[..clients.min(objects.len())], clients).await?;
     let get_ms = timed(get_all(&s3, "floor", objects, clients)).await?;
-    Ok([puts, 1000.0 * objects.len() as f64 / get_ms])
+    Ok(1000.0 * objects.len() as f64 / get_ms)
 }
 
 /// All differ, because ratoon and Garage store equal content once.

@@ -3,7 +3,9 @@
 //! The functions here are asynchronous, but need no runtime: all IO goes through traits, which clients,
 //! nodes and the simulation implement.
 
+mod chunker;
 pub mod compression;
+mod md5_group;
 mod meter;
 mod partial;
 mod pieces;
@@ -30,6 +32,7 @@ use crate::types::{Action, Code, Digest, Failure, Record};
 use crate::v1::{ChunkList, S3Checksum};
 
 pub use crate::v1::{ChunkRef, File};
+pub use md5_group::Md5Group;
 pub use meter::{Meter, Progress};
 pub use partial::{PartialError, Partials, Piece};
 pub use pieces::{Assembly, chunk_pieces, damaged_content, digest_from, pieces};

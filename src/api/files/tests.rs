@@ -41,6 +41,13 @@ fn now<T>(work: impl Future<Output = Result<T, Failure>>) -> T {
     work.now_or_never().unwrap().unwrap()
 }
 
+/// Random bytes that depend only on the seed.
+pub(super) fn noise(seed: usize, size: usize) -> Bytes {
+    let mut bytes = vec![0; size];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
 fn random(length: usize) -> Vec<u8> {
     let mut content = vec![0; length];
     blake3::Hasher::new().finalize_xof().fill(&mut content);
@@ -63,6 +70,7 @@ proptest! {
     ) {
         let (content, original, copy) = (random(length).repeat(repeats), Arc::default(), Arc::<Memory>::default());
         let file = write(&original, &content, piece, 256);
+        prop_assert_eq!(&file.md5[..], &Md5::digest(&content)[..]);
         prop_assert_eq!(&file, &write(&original, &content, usize::MAX, 256));
         now(Upload::new(copy.clone(), 2).copy(&*original, &file.chunks));
         let mut reader = FileReader::new(&file, start as u64..(start + count) as u64);

@@ -1,11 +1,12 @@
 //! Cuts a file into chunks, and these into lists. Both are cut where the content says so, so that an
 //! insertion changes only the chunks and lists around it.
 
-use bytes::{Buf, BytesMut};
-use fastcdc::v2020::FastCDC;
+use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use prost::Message;
 
+use super::chunker::Chunker;
+use super::md5_group::{Md5Group, Md5Hasher};
 use super::{Chunk, ChunkRef, File, Upload};
 use crate::limits::{KIB, LIST_CHUNKS_MAX, ROOT_CHUNKS_MAX};
 use crate::types::Failure;
@@ -50,48 +51,53 @@ async fn add_list(upload: &mut Upload, chunks: Vec<ChunkRef>) -> Result<ChunkRef
 /// Writes one file. Its memory does not grow with the file.
 #[derive(Default)]
 pub struct FileWriter {
-    uncut: BytesMut,
+    chunker: Chunker,
     size: u64,
     blake3: Box<blake3::Hasher>,
-    md5: Md5,
+    md5: Md5Hasher,
     tree: Tree,
 }
 
 impl FileWriter {
+    /// A writer that computes its MD5 together with the other writers of the group. Up to 5 MiB of its content
+    /// may wait for that.
+    pub fn in_group(group: &Md5Group) -> FileWriter {
+        FileWriter { md5: group.hasher(), ..FileWriter::default() }
+    }
+
     /// While no content arrives, call it with empty data: the upload must renew its chunks.
-    pub async fn write(&mut self, upload: &mut Upload, data: &[u8]) -> Result<(), Failure> {
-        self.uncut.extend_from_slice(data);
+    pub async fn write(&mut self, upload: &mut Upload, mut data: &[u8]) -> Result<(), Failure> {
         self.size += data.len() as u64;
         self.blake3.update(data);
-        self.md5.update(data);
-        while self.uncut.len() >= 4 * upload.chunk_bytes {
-            self.cut(upload).await?;
+        while let Some(content) = self.chunker.next_chunk(&mut data, upload.chunk_bytes) {
+            self.add_chunk(upload, content).await?;
         }
         upload.renew(|| self.tree.0.concat()).await;
         Ok(())
     }
 
-    async fn cut(&mut self, upload: &mut Upload) -> Result<(), Failure> {
-        let average = upload.chunk_bytes;
-        let (_, end) =
-            FastCDC::new(&self.uncut, average / 4, average, 4 * average).cut(0, self.uncut.len());
-        // A copy lets the buffer be used again, and is freed as soon as it is sent.
-        let chunk = upload.add(Chunk::new(self.uncut[..end].to_vec().into(), false)?).await?;
-        self.uncut.advance(end);
-        self.tree.push(upload, chunk).await
+    async fn add_chunk(&mut self, upload: &mut Upload, content: Bytes) -> Result<(), Failure> {
+        let chunk = Chunk::new(content.clone(), false)?;
+        self.md5.update(content).await;
+        let reference = upload.add(chunk).await?;
+        self.tree.push(upload, reference).await
     }
 
     /// Returns `attributes` with the content. Flush the upload before the record is written.
     pub async fn finish(mut self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
-        while !self.uncut.is_empty() && self.size > upload.chunk_bytes as u64 / 4 {
-            self.cut(upload).await?;
+        let (rest, mut inline) = (self.chunker.rest(), Bytes::new());
+        if self.size <= upload.chunk_bytes as u64 / 4 {
+            self.md5.update(rest.clone()).await;
+            inline = rest;
+        } else if !rest.is_empty() {
+            self.add_chunk(upload, rest).await?;
         }
         Ok(File {
             size: self.size,
             blake3: self.blake3.finalize().as_bytes().to_vec().into(),
-            md5: self.md5.finalize().to_vec().into(),
+            md5: self.md5.finalize().await,
             etag: String::new(),
-            inline: self.uncut.to_vec().into(),
+            inline,
             chunks: self.tree.finish(upload).await?,
             chunk_bytes: upload.chunk_bytes as u32,
             ..attributes

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt, stream};
 use parking_lot::Mutex;
+use ratoon_api::files::Md5Group;
 use ratoon_core::files::{
     ChunkRef, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
 };
-use ratoon_core::limits::CUT_UPLOAD_BYTES;
+use ratoon_core::limits::{CUT_UPLOAD_BYTES, FILE_CHUNK_BYTES, FILE_CHUNK_BYTES_MAX};
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Failure, Name};
 use tokio::sync::Semaphore;
@@ -26,6 +27,7 @@ pub(super) struct Files {
     uploads: Semaphore,
     /// Each client gets at most half of them.
     shares: Mutex<BTreeMap<Option<Name>, Arc<Semaphore>>>,
+    md5: Md5Group,
 }
 
 impl Files {
@@ -37,7 +39,14 @@ impl Files {
             stores: Mutex::default(),
             uploads: Semaphore::new(options.memory.upload_bytes),
             shares: Mutex::default(),
+            md5: Md5Group::new(std::thread::available_parallelism().map_or(1, usize::from)),
         })
+    }
+
+    /// The upload of a small file ends too soon to meet others in the group.
+    fn writer(&self, bytes_max: u64) -> FileWriter {
+        let is_small = bytes_max <= FILE_CHUNK_BYTES_MAX as u64;
+        if is_small { FileWriter::default() } else { FileWriter::in_group(&self.md5) }
     }
 }
 
@@ -82,9 +91,16 @@ impl Chunks {
             .clone();
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
         let (mut upload, mut writer, mut content) =
-            (self.upload(), FileWriter::default(), std::pin::pin!(content));
+            (self.upload(), files.writer(bytes_max), std::pin::pin!(content));
+        let mut turn_bytes = 0;
         while let Some(data) = content.try_next().await? {
             writer.write(&mut upload, &data).await?;
+            turn_bytes += data.len();
+            if turn_bytes >= FILE_CHUNK_BYTES {
+                // If uploads advance in step, each of them has content when their MD5 is computed together.
+                turn_bytes = 0;
+                tokio::task::yield_now().await;
+            }
         }
         let file = writer.finish(&mut upload, attributes).await?;
         upload.flush().await?;
