@@ -538,6 +538,8 @@ pub const API_HANDSHAKES_MAX: usize = 512;
 pub const API_STREAMS_PER_CONNECTION_MAX: u32 = 2048;
 /// The client library sends a larger request as a call of its own, so that it delays no others.
 pub const MULTIPLEXED_BYTES_MAX: usize = 64 * KIB;
+/// Largest put that may share a batch with concurrent ones. A larger one costs more for its bytes than for its entry.
+pub const GROUPED_PUT_BYTES_MAX: usize = 4 * KIB;
 /// Concurrent requests to the API.
 pub const API_REQUESTS_MAX: usize = 8192;
 /// Total size of the requests that are being received or executed.

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use ratoon_api::limits::MULTIPLEXED_BYTES_MAX;
-use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Retry, Write};
+use ratoon_api::limits::{GROUPED_PUT_BYTES_MAX, MULTIPLEXED_BYTES_MAX};
+use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Write};
 use ratoon_api::v1;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
@@ -29,8 +29,6 @@ use super::endpoints::Choice;
 use super::status::{failure_in_status, failure_to_status};
 use super::{Client, ClientOptions, Written};
 
-/// A larger put costs more for its bytes than for its entry.
-const PUT_BYTES_MAX: usize = 4 * 1024;
 /// With the framing of its puts, a group still fits on a stream.
 const GROUP_BYTES_MAX: usize = MULTIPLEXED_BYTES_MAX / 2;
 /// The task of a group keeps the time limit. Its callers wait this much longer, in case its runtime has stopped.
@@ -97,7 +95,7 @@ impl Client {
             && self.on_wait.is_none()
             && write.condition == Condition::Always
             && matches!(write.action, Action::Put { .. })
-            && message.encoded_len() <= PUT_BYTES_MAX
+            && message.encoded_len() <= GROUPED_PUT_BYTES_MAX
     }
 
     /// Adds a put to the open group of its collection, or opens the next group with it.
@@ -212,10 +210,7 @@ fn outcome_of(answer: &Result<Written, Failed>, position: usize, count: usize) -
         }),
         // Only a probe has a condition.
         Err(Failed { failure, .. }) if failure.code == Code::ConditionFailed => Outcome::Refused,
-        // An internal error may have occurred after the batch was executed.
-        Err(Failed { failure, .. })
-            if count == 1 || failure.retry != Retry::Never || failure.code == Code::Internal =>
-        {
+        Err(Failed { failure, .. }) if count == 1 || !failure.is_final_refusal() => {
             Outcome::Answered(Err(failure.clone()))
         }
         // This may come from a proxy. The other refusals come from the session, which knows all attempts.
@@ -269,7 +264,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_that_could_change_the_result_of_others_do_not_join_them() {
-        let large = Write { action: Action::put(vec![0; PUT_BYTES_MAX], ""), ..put("c") };
+        let large = Write { action: Action::put(vec![0; GROUPED_PUT_BYTES_MAX], ""), ..put("c") };
         let elsewhere = Write { collection: "default/other".parse().unwrap(), ..put("d") };
         let increment = Write { action: Action::Increment { by: 1 }, ..put("e") };
         let writes = vec![put("a"), put("a"), put("b").if_absent(), large, elsewhere, increment];

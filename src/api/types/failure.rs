@@ -301,6 +301,12 @@ impl Failure {
         self.hint = hint.into();
         self
     }
+
+    /// Whether the attempt was not executed, and another one would fail, too.
+    pub fn is_final_refusal(&self) -> bool {
+        // An internal error may occur after the execution.
+        self.retry == Retry::Never && self.code != Code::Internal
+    }
 }
 
 impl fmt::Display for Failure {

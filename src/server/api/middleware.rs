@@ -62,7 +62,7 @@ pub(super) struct NodeHeaders {
 /// The authorized client of a request, for its service.
 #[derive(Clone)]
 pub(super) struct Caller {
-    client: Arc<RegisteredClient>,
+    pub client: Arc<RegisteredClient>,
     pub budget: Arc<Budget>,
 }
 
