@@ -99,7 +99,7 @@ impl Chunks {
             if turn_bytes >= FILE_CHUNK_BYTES {
                 // If uploads advance in step, each of them has content when their MD5 is computed together.
                 turn_bytes = 0;
-                tokio::task::yield_now().await;
+                let_other_tasks_run().await;
             }
         }
         let file = writer.finish(&mut upload, attributes).await?;
@@ -115,6 +115,13 @@ impl Chunks {
             Ok(reader.next(&chunks).await?.map(|data| (data, (chunks, reader))))
         })
     }
+}
+
+/// `yield_now` alone is not enough: a task that also drives its HTTP connection wakes itself. It would then run again
+/// before the runtime has looked for other sockets with data.
+async fn let_other_tasks_run() {
+    // This fails only if the runtime is shutting down.
+    let _ended = tokio::spawn(tokio::task::yield_now()).await;
 }
 
 impl Handle {
