@@ -7,7 +7,7 @@ use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, moment_from};
 use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
-    self, Code, Command, Consistency, DeleteRange, Failure, GROUPED_CHANGES, HistoryOptions, Index,
+    self, Code, Command, Consistency, DeleteRange, Failure, GROUPED_PUTS, HistoryOptions, Index,
     RegisteredClient, Reply, Right, ScanOptions,
 };
 use tonic::{Request, Response, Status};
@@ -57,7 +57,7 @@ impl RecordsService {
         }
         // If the state cannot be read, the put is executed alone.
         let level = self.handle.state().and_then(|view| Ok(read::feature_level(&*view)?));
-        let may_group = level.is_ok_and(|level| level >= GROUPED_CHANGES);
+        let may_group = level.is_ok_and(|level| level >= GROUPED_PUTS);
         self.may_group_puts.fetch_or(may_group, Ordering::Relaxed);
         may_group
     }
