@@ -4,47 +4,52 @@
 //! can only search a buffer with the largest possible chunk, which does not fit into the processor's cache.
 
 use std::sync::LazyLock;
+use std::{array, mem};
 
 use bytes::Bytes;
 use fastcdc::v2020::{Normalization, get_gear_with_seed, select_masks};
 
-/// What each byte adds to the rolling hash: as the first of a pair, and as the second.
-static GEARS: LazyLock<[[u64; 256]; 2]> = LazyLock::new(|| {
-    let (gear, shifted) = get_gear_with_seed(0);
-    [shifted, gear].map(|table| table[..].try_into().expect("it has an entry for each byte"))
-});
+/// The search passes over so many bytes with one shift of the hash.
+const STRIDE: usize = 4;
 
-/// A loop over a fixed number of pairs is unrolled.
-const UNROLLED_PAIRS: usize = 8;
+/// What each byte adds to the rolling hash. Each table is shifted to the left by its position.
+type Gears = [[u64; 256]; STRIDE];
+
+static GEARS: LazyLock<Gears> = LazyLock::new(|| {
+    let (gear, _) = get_gear_with_seed(0);
+    array::from_fn(|shift| array::from_fn(|byte| gear[byte] << shift))
+});
 
 /// Chunks have a quarter to four times their average size, which must be a multiple of 8.
 #[derive(Default)]
 pub(super) struct Chunker {
     /// The beginning of the next chunk.
     uncut: Vec<u8>,
-    /// No chunk ends before this offset in `uncut`. It is even.
-    searched: usize,
+    search: Search,
+}
+
+/// The search for the end of one chunk. Offsets count from the beginning of that chunk.
+#[derive(Default)]
+struct Search {
+    /// The chunk does not end before it.
+    offset: usize,
     hash: u64,
 }
 
 impl Chunker {
     /// Takes bytes from the beginning of `data` until a chunk ends. None: it has taken all.
     pub fn next_chunk(&mut self, data: &mut &[u8], average: usize) -> Option<Bytes> {
-        while !data.is_empty() {
-            // With so few bytes, at most one chunk can end.
-            let (taken, rest) = data.split_at(data.len().min(average / 4));
-            self.uncut.extend_from_slice(taken);
-            *data = rest;
-            if let Some(end) = self.find_end(average) {
-                // A copy lets the buffer be used again.
-                let chunk = Bytes::copy_from_slice(&self.uncut[..end]);
-                self.uncut.drain(..end);
-                self.searched = 0;
-                self.hash = 0;
-                return Some(chunk);
-            }
-        }
-        None
+        let Some(end) = self.find_end(data, average) else {
+            self.uncut.extend_from_slice(mem::take(data));
+            return None;
+        };
+        let buffered = end.min(self.uncut.len());
+        let (taken, rest) = data.split_at(end - buffered);
+        let chunk = [&self.uncut[..buffered], taken].concat();
+        self.uncut.drain(..buffered);
+        self.search = Search::default();
+        *data = rest;
+        Some(chunk.into())
     }
 
     /// The bytes after the last chunk.
@@ -52,41 +57,65 @@ impl Chunker {
         Bytes::copy_from_slice(&self.uncut)
     }
 
-    fn find_end(&mut self, average: usize) -> Option<usize> {
+    /// The size of the chunk that begins with `uncut`, and goes on with `data`.
+    fn find_end(&mut self, data: &[u8], average: usize) -> Option<usize> {
+        let Chunker { uncut, search } = self;
         let (strict_mask, relaxed_mask) = select_masks(average, Normalization::Level1);
         let bytes_max = 4 * average;
-        self.searched = self.searched.max(average / 4);
-        self.search(average, strict_mask).or_else(|| self.search(bytes_max, relaxed_mask)).or((self
-            .uncut
-            .len()
-            >= bytes_max)
-            .then_some(bytes_max))
-    }
-
-    /// The next offset before `limit` at which the hash has none of the bits of `mask`.
-    fn search(&mut self, limit: usize, mask: u64) -> Option<usize> {
-        let (pairs, _) = self.uncut.get(self.searched..limit.min(self.uncut.len()))?.as_chunks();
-        let (runs, last_run) = pairs.as_chunks::<UNROLLED_PAIRS>();
-        let [first_gear, second_gear] = &*GEARS;
-        let (mut hash, mut searched) = (self.hash, self.searched);
-        let mut search_run = |run: &[[u8; 2]]| {
-            for (number, [first, second]) in run.iter().enumerate() {
-                hash = (hash << 2).wrapping_add(first_gear[usize::from(*first)]);
-                if hash & (mask << 1) == 0 {
-                    return Some(searched + 2 * number);
-                }
-                hash = hash.wrapping_add(second_gear[usize::from(*second)]);
-                if hash & mask == 0 {
-                    return Some(searched + 2 * number + 1);
+        // The crate reads pairs of bytes, and ignores a single one at the end of a file.
+        let available = (uncut.len() + data.len()) / 2 * 2;
+        search.offset = search.offset.max(average / 4);
+        for (limit, mask) in [(average, strict_mask), (bytes_max, relaxed_mask)] {
+            for (start, piece) in [(0, &uncut[..]), (uncut.len(), data)] {
+                let end = limit.min(available).min(start + piece.len());
+                if search.offset < end
+                    && search.advance(&piece[search.offset - start..end - start], mask)
+                {
+                    return Some(search.offset);
                 }
             }
-            searched += 2 * run.len();
-            None
-        };
-        let end = runs.iter().find_map(|run| search_run(run)).or_else(|| search_run(last_run));
-        (self.hash, self.searched) = (hash, searched);
-        end
+        }
+        (available >= bytes_max).then_some(bytes_max)
     }
+}
+
+impl Search {
+    /// Moves to the first of these bytes after which the hash has no bit of `mask`. False: it has passed them all.
+    fn advance(&mut self, bytes: &[u8], mask: u64) -> bool {
+        let gears = &*GEARS;
+        for byte in self.pass_strides(gears, bytes, mask) {
+            self.hash = (self.hash << 1).wrapping_add(gears[0][usize::from(*byte)]);
+            if self.hash & mask == 0 {
+                return true;
+            }
+            self.offset += 1;
+        }
+        false
+    }
+
+    /// The fast part of `advance`. Returns the bytes from the first stride on that has an end, or is incomplete.
+    // If it is inlined, the loop has too few registers for the masks.
+    #[inline(never)]
+    fn pass_strides<'a>(&mut self, gears: &Gears, bytes: &'a [u8], mask: u64) -> &'a [u8] {
+        let (mut hash, mut rest) = (self.hash, bytes);
+        while let Some((stride, after)) = rest.split_first_chunk()
+            && let Some(next_hash) = roll(gears, hash, stride, mask)
+        {
+            (hash, rest) = (next_hash, after);
+        }
+        self.hash = hash;
+        self.offset += bytes.len() - rest.len();
+        rest
+    }
+}
+
+/// The hash after a stride. None: the chunk ends in it. The shifts lose nothing, because masks have only 48 bits.
+#[inline(always)]
+fn roll(gears: &Gears, hash: u64, stride: &[u8; STRIDE], mask: u64) -> Option<u64> {
+    stride.iter().zip((0..STRIDE).rev()).try_fold(hash << STRIDE, |hash, (byte, shift)| {
+        let hash = hash.wrapping_add(gears[shift][usize::from(*byte)]);
+        (hash & (mask << shift) != 0).then_some(hash)
+    })
 }
 
 #[cfg(test)]

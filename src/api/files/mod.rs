@@ -38,7 +38,7 @@ pub use partial::{PartialError, Partials, Piece};
 pub use pieces::{Assembly, chunk_pieces, damaged_content, digest_from, pieces};
 pub use reader::FileReader;
 pub use upload::Upload;
-pub use writer::{FileWriter, concatenate};
+pub use writer::{ChunkedFile, FileWriter, concatenate};
 
 /// The content type of a record that is a file.
 pub const FILE_TYPE: &str = "application/vnd.ratoon.file";

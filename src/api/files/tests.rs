@@ -48,12 +48,6 @@ pub(super) fn noise(seed: usize, size: usize) -> Bytes {
     bytes.into()
 }
 
-fn random(length: usize) -> Vec<u8> {
-    let mut content = vec![0; length];
-    blake3::Hasher::new().finalize_xof().fill(&mut content);
-    content
-}
-
 fn write(memory: &Arc<Memory>, content: &[u8], piece: usize, chunk_bytes: usize) -> File {
     let (mut upload, mut writer) = (Upload::new(memory.clone(), 2), FileWriter::default());
     upload.chunk_bytes = chunk_bytes;
@@ -68,7 +62,7 @@ proptest! {
     fn any_range_of_a_copy_has_the_written_bytes(
         length in 0..60_000_usize, repeats in 1..4_usize, piece in 1..5_000_usize, start in 0..70_000_usize, count in 0..200_000_usize
     ) {
-        let (content, original, copy) = (random(length).repeat(repeats), Arc::default(), Arc::<Memory>::default());
+        let (content, original, copy) = (noise(0, length).repeat(repeats), Arc::default(), Arc::<Memory>::default());
         let file = write(&original, &content, piece, 256);
         prop_assert_eq!(&file.md5[..], &Md5::digest(&content)[..]);
         prop_assert_eq!(&file, &write(&original, &content, usize::MAX, 256));
@@ -81,7 +75,7 @@ proptest! {
 
 #[test]
 fn an_inserted_byte_changes_at_most_two_chunks() {
-    let (memory, mut content) = (Arc::<Memory>::default(), random(8 << 20));
+    let (memory, mut content) = (Arc::<Memory>::default(), noise(0, 8 << 20).to_vec());
     let stored = |content: &[u8]| {
         write(&memory, content, 1 << 20, crate::limits::FILE_CHUNK_BYTES);
         memory.0.lock().unwrap().values().filter(|it| !it.reference.is_list()).count()
@@ -118,7 +112,8 @@ fn a_copy_opens_each_list_once() {
 
 #[test]
 fn a_copy_counts_what_the_sink_has_as_arrived() {
-    let (original, copy, content) = (Arc::default(), Arc::<Memory>::default(), random(60_000));
+    let (original, copy, content) =
+        (Arc::default(), Arc::<Memory>::default(), noise(0, 60_000).to_vec());
     let (known, unknown) = content.split_at(20_000);
     write(&copy, known, usize::MAX, 256);
     let files = [known, unknown].map(|content| write(&original, content, usize::MAX, 256).chunks);

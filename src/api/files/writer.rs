@@ -84,7 +84,17 @@ impl FileWriter {
     }
 
     /// Returns `attributes` with the content. Flush the upload before the record is written.
-    pub async fn finish(mut self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
+    pub async fn finish(self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
+        Ok(self.finish_chunks(upload, attributes).await?.finish().await)
+    }
+
+    /// The first half of [`finish`](Self::finish). The upload can be flushed during the second half, which takes
+    /// some milliseconds for a writer [in a group](Self::in_group).
+    pub async fn finish_chunks(
+        mut self,
+        upload: &mut Upload,
+        attributes: File,
+    ) -> Result<ChunkedFile, Failure> {
         let (rest, mut inline) = (self.chunker.rest(), Bytes::new());
         if self.size <= upload.chunk_bytes as u64 / 4 {
             self.md5.update(rest.clone()).await;
@@ -92,16 +102,29 @@ impl FileWriter {
         } else if !rest.is_empty() {
             self.add_chunk(upload, rest).await?;
         }
-        Ok(File {
+        let file = File {
             size: self.size,
             blake3: self.blake3.finalize().as_bytes().to_vec().into(),
-            md5: self.md5.finalize().await,
             etag: String::new(),
             inline,
             chunks: self.tree.finish(upload).await?,
             chunk_bytes: upload.chunk_bytes as u32,
             ..attributes
-        })
+        };
+        Ok(ChunkedFile { file, md5: self.md5 })
+    }
+}
+
+/// A file whose chunks are all in an upload, but whose MD5 is not complete yet.
+pub struct ChunkedFile {
+    file: File,
+    md5: Md5Hasher,
+}
+
+impl ChunkedFile {
+    /// Hashes the remaining content.
+    pub async fn finish(self) -> File {
+        File { md5: self.md5.finalize().await, ..self.file }
     }
 }
 

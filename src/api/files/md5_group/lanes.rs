@@ -48,7 +48,27 @@ const SINES: [[u32; 16]; 4] = [
 
 /// Adds the blocks of each lane to its state. All lanes must have the same number of blocks.
 pub(super) fn compress(states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
-    dispatch!(Level::new(), simd => compress_with(simd, states, blocks));
+    let level = Level::new();
+    #[cfg(target_arch = "x86_64")]
+    if let Some(simd) = level.as_avx2().filter(|_| is_x86_feature_detected!("avx512vl")) {
+        // SAFETY: AVX-512VL was just detected, and `simd` proves the other features.
+        #[allow(unsafe_code)]
+        return unsafe { compress_with_avx512(simd, states, blocks) };
+    }
+    dispatch!(level, simd => compress_with(simd, states, blocks));
+}
+
+/// AVX-512 rotates, and combines three words, in one instruction each. `dispatch!` uses it only from Ice Lake on.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512vl")]
+// The features of `Avx2`, without which its methods are not inlined.
+#[target_feature(enable = "avx2,bmi1,bmi2,cmpxchg16b,f16c,fma,fxsr,lzcnt,movbe,popcnt,xsave")]
+fn compress_with_avx512(
+    simd: fearless_simd::Avx2,
+    states: &mut [State; LANES],
+    blocks: [&[Block]; LANES],
+) {
+    compress_with(simd, states, blocks);
 }
 
 #[inline(always)]
@@ -145,8 +165,10 @@ mod tests {
             for (state, blocks) in expected.iter_mut().zip(&blocks) {
                 md5::block_api::compress(state, blocks);
             }
-            compress(&mut states, blocks.each_ref().map(|blocks| &blocks[..]));
-            prop_assert_eq!(states, expected);
+            let (blocks, mut dispatched) = (blocks.each_ref().map(|blocks| &blocks[..]), states);
+            compress(&mut states, blocks);
+            dispatch!(Level::new(), simd => compress_with(simd, &mut dispatched, blocks));
+            prop_assert_eq!([states, dispatched], [expected; 2]);
         }
     }
 }
