@@ -171,11 +171,13 @@ async fn get_all(
     clients: usize,
 ) -> Result<(), Failed> {
     let get = async |number: usize| {
-        let content = s3.get(&path(directory, number)).await?.bytes().await?;
-        match content == objects[number] {
-            true => Ok(()),
-            false => Err(Failed::from("an object has other content")),
+        // Collecting a large object in one buffer would take a quarter of the machine from the server.
+        let mut pieces = s3.get(&path(directory, number)).await?.into_stream();
+        let mut expected = &objects[number][..];
+        while let Some(piece) = pieces.try_next().await? {
+            expected = expected.strip_prefix(&piece[..]).ok_or("an object has other content")?;
         }
+        expected.is_empty().then_some(()).ok_or_else(|| Failed::from("an object is incomplete"))
     };
     stream::iter(0..objects.len()).map(get).buffer_unordered(clients).try_collect().await
 }

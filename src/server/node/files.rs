@@ -4,19 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::try_join;
 use futures::{Stream, TryStreamExt, stream};
 use parking_lot::Mutex;
 use ratoon_api::files::Md5Group;
 use ratoon_core::files::{
-    ChunkRef, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
+    ChunkRef, ChunkSource, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
 };
 use ratoon_core::limits::{CUT_UPLOAD_BYTES, FILE_CHUNK_BYTES, FILE_CHUNK_BYTES_MAX};
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Failure, Name};
 use tokio::sync::Semaphore;
 
+use super::download::Download;
+use super::runtimes::let_other_tasks_run;
 use super::{Handle, Options};
 use crate::objects::{Cache, PackDirectory, Store};
+
+/// With one, the last batch of a file would wait until the one before it is durable. `CUT_UPLOAD_BYTES` has room for two.
+const BATCHES_IN_FLIGHT_MAX: usize = 2;
 
 pub(super) struct Files {
     pub directory: PackDirectory,
@@ -43,11 +49,14 @@ impl Files {
         })
     }
 
-    /// The upload of a small file ends too soon to meet others in the group.
     fn writer(&self, bytes_max: u64) -> FileWriter {
-        let is_small = bytes_max <= FILE_CHUNK_BYTES_MAX as u64;
-        if is_small { FileWriter::default() } else { FileWriter::in_group(&self.md5) }
+        if shares_md5(bytes_max) { FileWriter::in_group(&self.md5) } else { FileWriter::default() }
     }
+}
+
+/// The upload of a small file ends too soon to meet others in the group.
+fn shares_md5(bytes_max: u64) -> bool {
+    bytes_max > FILE_CHUNK_BYTES_MAX as u64
 }
 
 /// The content of files, for one user. Reads do not check whether the user may see it.
@@ -90,8 +99,9 @@ impl Chunks {
             })
             .clone();
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
-        let (mut upload, mut writer, mut content) =
-            (self.upload(), files.writer(bytes_max), std::pin::pin!(content));
+        let mut upload = Upload::new(Arc::new(self.local()), BATCHES_IN_FLIGHT_MAX);
+        let mut writer = files.writer(bytes_max);
+        let mut content = std::pin::pin!(content);
         let mut turn_bytes = 0;
         while let Some(data) = content.try_next().await? {
             writer.write(&mut upload, &data).await?;
@@ -102,26 +112,42 @@ impl Chunks {
                 let_other_tasks_run().await;
             }
         }
-        let file = writer.finish(&mut upload, attributes).await?;
-        upload.flush().await?;
+        let chunked = writer.finish_chunks(&mut upload, attributes).await?;
+        let hashing = async {
+            if shares_md5(bytes_max) {
+                // The task that stores the last batch must get to the disk first.
+                let_other_tasks_run().await;
+            }
+            Ok(chunked.finish().await)
+        };
+        let ((), file) = try_join(upload.flush(), hashing).await?;
         Ok(File { modified_unix_ms: self.handle.now().unix_ms, ..file })
     }
 
+    /// The content that `reader` selects. Any thread may poll it.
     pub fn stream(
         self,
         reader: FileReader,
     ) -> impl Stream<Item = Result<Bytes, Failure>> + Send + 'static {
-        stream::try_unfold((self.local(), reader), |(chunks, mut reader)| async move {
-            Ok(reader.next(&chunks).await?.map(|data| (data, (chunks, reader))))
-        })
+        read_all(reader, self.local())
+    }
+
+    /// Like `stream`, but faster, because the polling task reads and verifies most chunks itself. It must come from `spawn`.
+    pub fn stream_in_task(
+        self,
+        reader: FileReader,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send + 'static {
+        read_all(reader, Download::new(self))
     }
 }
 
-/// `yield_now` alone is not enough: a task that also drives its HTTP connection wakes itself. It would then run again
-/// before the runtime has looked for other sockets with data.
-async fn let_other_tasks_run() {
-    // This fails only if the runtime is shutting down.
-    let _ended = tokio::spawn(tokio::task::yield_now()).await;
+fn read_all(
+    reader: FileReader,
+    source: impl ChunkSource,
+) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
+    stream::try_unfold((reader, source), |(mut reader, source)| async move {
+        Ok(reader.next(&source).await?.map(|data| (data, (reader, source))))
+    })
 }
 
 impl Handle {

@@ -12,6 +12,7 @@ mod channels;
 mod digests;
 mod disk;
 mod dispatch;
+mod download;
 mod enroll;
 mod files;
 mod handle;

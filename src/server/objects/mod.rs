@@ -3,6 +3,7 @@
 mod cache;
 mod directory;
 mod encrypted;
+mod page_cache;
 
 use ratoon_core::types::{Code, Failure};
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod downloads;
 mod listings;
 mod moments;
 mod multipart;

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::{TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::{digest, hmac};
@@ -34,7 +34,7 @@ pub struct Server {
     address: String,
     shutdown: CancellationToken,
     node: JoinHandle<Result<Ended, Failure>>,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 pub struct S3Client {
@@ -68,7 +68,7 @@ impl Server {
         }
         let profile = Profile::load_from(&options.config_directory, "default").unwrap();
         let native = Client::connect(&profile).unwrap();
-        let server = Server { native, address, shutdown, node, _directory: directory };
+        let server = Server { native, address, shutdown, node, directory };
         let s3 = server.s3_client("admin").await;
         s3.ok("PUT /media", "").await;
         (server, s3)
@@ -131,6 +131,14 @@ impl Server {
         records.try_collect::<Vec<_>>().await.unwrap().len()
     }
 
+    pub fn pack_files(&self) -> Vec<PathBuf> {
+        let entries = |path: PathBuf| path.read_dir().unwrap().map(|entry| entry.unwrap().path());
+        entries(self.directory.path().join("data/packs"))
+            .filter(|path| path.is_dir())
+            .flat_map(entries)
+            .collect()
+    }
+
     async fn s3_client(&self, name: &str) -> S3Client {
         let key = self.native.create_s3_key(&client_name(name)).await.unwrap();
         S3Client {
@@ -174,10 +182,18 @@ impl S3Client {
         self.transmit(parse_head(head.as_bytes()).unwrap(), "".into()).await
     }
 
-    async fn transmit(&self, head: Parts, body: reqwest::Body) -> Response {
+    /// Returns before the body is read.
+    pub async fn begin_get(&self, uri: &str) -> reqwest::Response {
+        self.begin(self.signed(&format!("GET {uri}")), "".into()).await
+    }
+
+    async fn begin(&self, head: Parts, body: reqwest::Body) -> reqwest::Response {
         let url = format!("http://{}{}", self.address, head.uri);
-        let request = self.http.request(head.method, url).headers(head.headers).body(body);
-        let response = request.send().await.unwrap();
+        self.http.request(head.method, url).headers(head.headers).body(body).send().await.unwrap()
+    }
+
+    async fn transmit(&self, head: Parts, body: reqwest::Body) -> Response {
+        let response = self.begin(head, body).await;
         Response {
             status: response.status().as_u16(),
             headers: response.headers().clone(),
