@@ -34,7 +34,7 @@ use ratoon_core::files::File;
 use ratoon_core::kv::View;
 use ratoon_core::limits::MIB;
 use ratoon_core::state::read;
-use ratoon_core::types::{CollectionName, Index, Moment, Name, Record, ScanOptions};
+use ratoon_core::types::{CollectionName, Index, Moment, Name, Record, ScanOptions, ScanPage};
 
 const PAGE_ENTRIES_MAX: i32 = 1_000;
 /// The records of a page have at most this size, and one more. The ETag of a plain record is a hash of its value.
@@ -391,17 +391,17 @@ pub(super) fn first_record(
     prefix: &[u8],
     start: &[u8],
 ) -> Outcome<Option<Record>> {
-    Ok(first_records(view, collection, moment, (prefix, start), 1)?.pop())
+    Ok(first_records(view, collection, moment, (prefix, start), 1)?.records.pop())
 }
 
-/// Like `first_record`, and up to `limit` records. Empty only if there is none.
+/// Like `first_record`, and up to `limit` records. The page is empty only if it is the last one.
 fn first_records(
     view: &dyn View,
     collection: &CollectionName,
     moment: &Moment,
     (prefix, start): (&[u8], &[u8]),
     limit: u32,
-) -> Outcome<Vec<Record>> {
+) -> Outcome<ScanPage> {
     let mut options = ScanOptions {
         prefix: Bytes::copy_from_slice(prefix),
         start: Bytes::copy_from_slice(start),
@@ -413,7 +413,7 @@ fn first_records(
     loop {
         let page = or_empty(read::scan(view, collection, &options))?;
         if page.cursor.is_empty() || !page.records.is_empty() {
-            return Ok(page.records);
+            return Ok(page);
         }
         options.cursor = page.cursor;
     }
@@ -453,33 +453,26 @@ impl Directory {
     }
 
     /// Like `first_records`, with S3 keys as `prefix` and `start`.
-    fn first(
-        &self,
-        view: &dyn View,
-        prefix: &str,
-        start: &[u8],
-        limit: u32,
-    ) -> Outcome<VecDeque<Found>> {
+    fn first(&self, view: &dyn View, prefix: &str, start: &[u8], limit: u32) -> Outcome<ScanPage> {
         let path = self.path.as_bytes();
         // Translate both to keys within the collection. Nothing is returned if all its keys are ruled
         // out.
         let prefix: &[u8] = match prefix.as_bytes().strip_prefix(path) {
             Some(inside) => inside,
             None if self.path.starts_with(prefix) => b"",
-            None => return Ok(VecDeque::new()),
+            None => return Ok(ScanPage::default()),
         };
         let start: &[u8] = match start.strip_prefix(path) {
             Some(inside) => inside,
             None if start < path => b"",
-            None => return Ok(VecDeque::new()),
+            None => return Ok(ScanPage::default()),
         };
-        let records = first_records(view, &self.collection, &self.moment, (prefix, start), limit)?;
-        let found = |record: Record| Found {
-            key: [path, &record.key].concat(),
-            collection: self.collection.clone(),
-            record,
-        };
-        Ok(records.into_iter().map(found).collect())
+        first_records(view, &self.collection, &self.moment, (prefix, start), limit)
+    }
+
+    fn found(&self, record: Record) -> Found {
+        let key = [self.path.as_bytes(), &record.key].concat();
+        Found { key, collection: self.collection.clone(), record }
     }
 }
 
@@ -532,8 +525,9 @@ impl Cursor {
         while self.ahead.is_empty()
             && let Some(directory) = self.directories.front()
         {
-            self.ahead = directory.first(view, prefix, start, self.limit)?;
-            if self.ahead.is_empty() {
+            let page = directory.first(view, prefix, start, self.limit)?;
+            self.ahead.extend(page.records.into_iter().map(|record| directory.found(record)));
+            if page.cursor.is_empty() {
                 self.directories.pop_front();
             } else {
                 self.limit = (2 * self.limit).min(READ_AHEAD_MAX);
