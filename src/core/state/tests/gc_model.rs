@@ -277,12 +277,18 @@ fn check_leftovers(pair: &Pair, is_complete: bool) {
         for (key, version) in &needed_with(collected) {
             assert_eq!(left.get(key), Some(version), "layer {id} lacks {key:?}");
         }
+        // An expired value at a retained index is kept by a step that cannot see whether it hides older versions.
+        let pinned = needed(&ever, &deletions, &readers[..retained.len()], |_| true);
         // A tombstone may remain after the value that it hid in a layer below was deleted. A
         // tombstone that was superseded while the version that it hides was retained is not counted
         // as superseded, so no pass may be due for it.
         let needed = needed_with(reference);
         let spare = left.iter().filter(|(key, _)| !needed.contains_key(key));
-        let spare: Vec<_> = spare.filter(|(_, it)| is_complete || !it.is_tombstone).collect();
+        let may_wait_for_pass = |key, version: &Version| {
+            version.is_tombstone || (version.expires.is_some() && pinned.contains_key(key))
+        };
+        let spare: Vec<_> =
+            spare.filter(|(key, it)| is_complete || !may_wait_for_pass(*key, it)).collect();
         let spare_max = if is_complete { 0 } else { left.len() / 8 };
         assert!(spare.len() <= spare_max, "layer {id} keeps {spare:?} of {}", left.len());
         assert_eq!(layer.stored.versions, left.len() as u64);
@@ -348,5 +354,19 @@ fn an_expired_value_of_a_clone_is_deleted_although_two_steps_share_its_key() {
         Event::Put(3, 1, Some(1)),
         Event::Wait(1),
         Event::Put(0, 0, None),
+    ]);
+}
+
+#[test]
+fn an_expired_value_under_a_tag_is_deleted_by_the_next_pass_if_two_steps_share_its_key() {
+    check_after(&[
+        Event::Put(2, 0, None),
+        Event::Clone(2, 3),
+        Event::Put(3, 3, None),
+        Event::Put(3, 3, None),
+        Event::Put(3, 3, Some(1)),
+        Event::Wait(1),
+        Event::Tag(3, 0),
+        Event::Put(3, 3, None),
     ]);
 }
