@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ratoon_client::Code;
-use ratoon_client::status::http_status;
+use ratoon_client::status::{grpc_code, http_status};
 
 struct File {
     /// Relative to the root of the repository.
@@ -80,14 +80,16 @@ fn every_metric_is_documented() {
 /// With `GUIDE_WRITE=1`, this writes the table instead.
 #[test]
 fn the_table_of_errors_is_generated_from_the_codes() {
-    const HEADER: &str = "| code | HTTP | retry | meaning | what to do |\n|---|---|---|---|---|\n";
+    const HEADER: &str =
+        "| code | gRPC | HTTP | retry | meaning | what to do |\n|---|---|---|---|---|---|\n";
     let page = load_file("docs/errors.md");
     let (introduction, _) = page.text.split_once(HEADER).unwrap();
     let rows = Code::ALL.iter().map(|&code| {
         let (name, status, retry) =
             (code.as_str(), http_status(code), format!("{:?}", code.retry()));
         let (retry, meaning, hint) = (retry.to_lowercase(), code.meaning(), code.usual_hint());
-        format!("| `{name}` | {status} | {retry} | {meaning} | {hint} |\n")
+        let grpc = grpc_code(code);
+        format!("| `{name}` | {grpc:?} | {status} | {retry} | {meaning} | {hint} |\n")
     });
     let generated = format!("{introduction}{HEADER}{}", rows.collect::<String>());
     match std::env::var_os("GUIDE_WRITE") {
