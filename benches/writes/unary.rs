@@ -5,7 +5,7 @@ use bytes::Bytes;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::{Profile, v1};
 use tonic::Status;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 
 use super::support::Failed;
 use super::support::cluster::collection;
@@ -20,13 +20,8 @@ pub struct Client {
 impl Client {
     /// The first call opens the connection.
     pub fn connect(profile: &Profile, endpoint: &str) -> Result<Client, Failed> {
-        let tls = ClientTlsConfig::new()
-            .domain_name(&profile.server_name)
-            .ca_certificate(Certificate::from_pem(&profile.ca_pem))
-            .identity(Identity::from_pem(&profile.certificate_pem, &profile.key_pem));
-        let endpoint = Endpoint::from_shared(format!("https://{endpoint}"))?.tls_config(tls)?;
         let collection = Some((&collection("records")).into());
-        Ok(Client { channel: endpoint.connect_lazy(), collection })
+        Ok(Client { channel: ratoon_harness::grpc::channel(profile, endpoint)?, collection })
     }
 
     fn records(&self) -> RecordsClient<Channel> {

@@ -2,10 +2,11 @@
 //! measurements.
 //!
 //! Integration tests, fault injection and benchmarks use this crate. It controls nodes only through the command
-//! line, the client library and the operating system.
+//! line, the API and the operating system.
 
 mod cluster;
 pub mod files;
+pub mod grpc;
 mod launcher;
 pub mod measure;
 mod node;

@@ -24,8 +24,8 @@ type Value = u64;
 enum Step {
     /// Read this value.
     Read(Value),
-    /// Stored the value `after` (0: deleted the key). `existed`: the key had a value before.
-    Wrote { after: Value, expects: Expects, existed: bool },
+    /// Stored the value `after` (0: deleted the key). `existed`: the key had a value before, if the answer says.
+    Wrote { after: Value, expects: Expects, existed: Option<bool> },
     /// Had no effect, because its condition was not met.
     Refused { expects: Expects },
     /// May have stored a value.
@@ -50,7 +50,8 @@ impl Step {
         match self {
             Step::Read(seen) => (seen == value).then_some(value),
             Step::Wrote { after, expects, existed } => {
-                (expects.holds(value) && existed == (value != 0)).then_some(after)
+                let fits_answer = existed.is_none_or(|existed| existed == (value != 0));
+                (expects.holds(value) && fits_answer).then_some(after)
             }
             Step::Refused { expects } => (!expects.holds(value)).then_some(value),
             Step::Perhaps { after, expects } => {
@@ -268,8 +269,9 @@ impl Numbers {
                     let expects = self.expects(&write.key, write.condition);
                     let step = match outcome {
                         Some(Outcome::Applied(_, Reply::Written { existed, .. })) => {
-                            Step::Wrote { after, expects, existed: existed[position] }
+                            Step::Wrote { after, expects, existed: Some(existed[position]) }
                         }
+                        Some(Outcome::Applied(..)) => Step::Wrote { after, expects, existed: None },
                         Some(Outcome::ConditionFailed) => Step::Refused { expects },
                         _ => Step::Perhaps { after, expects },
                     };

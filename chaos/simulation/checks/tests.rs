@@ -447,6 +447,17 @@ fn a_stale_read_is_detected() {
 }
 
 #[test]
+fn an_acknowledged_write_must_take_effect_even_if_its_answer_has_only_a_version() {
+    for (seen, is_linearizable) in [(Some((5, "a")), true), (None, false)] {
+        let mut history = History::default();
+        let id = history.begin(1, put("a", Condition::Always));
+        history.end(id, 2, Outcome::Applied(5, Reply::Done));
+        read(&mut history, 3, 4, seen);
+        assert_eq!(linearizable::check(&history).is_ok(), is_linearizable);
+    }
+}
+
+#[test]
 fn a_read_concurrent_with_a_write_may_see_it_or_not() {
     for seen in [Some((5, "a")), Some((6, "b"))] {
         let mut history = History::default();

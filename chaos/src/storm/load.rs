@@ -1,5 +1,5 @@
 //! The load: clients that put, get and delete records, with conditions and in batches over several
-//! keys. They use the product's client library and record every request and its result.
+//! keys. They use the product's client library, except for some puts, and record every request and its result.
 //!
 //! Clients change to new keys every few seconds, so that the history of a key stays short enough to
 //! check. They continue to read the old keys, because old writes must not be lost either. If the
@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::timeline::{Timeline, lock};
+use super::unary::{self, UnaryClient};
 use ratoon_simulation::checks::history::{Effect, History, Outcome};
 use ratoon_simulation::random::Random;
 
@@ -42,6 +43,10 @@ const SHORT_TIMEOUT_MS: (u64, u64) = (500, 2_000);
 /// The last clients share a connection, so that their requests travel on a multiplexed stream, and their
 /// puts in groups.
 const MULTIPLEXED_CLIENTS: usize = 3;
+/// In one of so many rounds, these clients all send a put without the library, so that the node groups them.
+const ROUNDS_PER_UNARY_TURN: u64 = 5;
+/// A client sends no such put for so long after one with an unknown outcome. Too many would make the history undecidable.
+const UNARY_BACKOFF_US: u64 = 3_000_000;
 /// After this many failed final reads, the load skips the remaining keys, because each read would
 /// wait for its timeout.
 const UNREAD_MAX: usize = 3;
@@ -79,6 +84,7 @@ impl Load {
         let options =
             ratoon_client::ClientOptions { writes_max: MULTIPLEXED_CLIENTS, ..long_timeout() };
         let multiplexed = Client::connect_with(profile, options)?;
+        let unary = UnaryClient::connect(profile)?;
         for number in 0..CLIENTS {
             let mut profile = profile.clone();
             let endpoints = profile.endpoints.len().max(1);
@@ -91,6 +97,8 @@ impl Load {
             let client = LoadClient {
                 number,
                 client,
+                unary: unary.clone(),
+                unary_from_us: 0,
                 collection: COLLECTION.parse()?,
                 recorder: recorder.clone(),
                 random: random.fork(),
@@ -139,7 +147,10 @@ impl Load {
             }
         }
         let history = std::mem::take(&mut *lock(&self.recorder.history));
-        let unexpected = std::mem::take(&mut *lock(&self.recorder.unexpected));
+        let mut unexpected = std::mem::take(&mut *lock(&self.recorder.unexpected));
+        if !unary::has_succeeded(&history) {
+            unexpected.push("no put without the client library has succeeded".to_owned());
+        }
         LoadResult { history, final_values, unexpected, unread }
     }
 }
@@ -202,6 +213,9 @@ fn keys_of(history: &History) -> Vec<Vec<u8>> {
 struct LoadClient {
     number: usize,
     client: Client,
+    unary: UnaryClient,
+    /// The end of its backoff.
+    unary_from_us: u64,
     collection: CollectionName,
     recorder: Arc<Recorder>,
     random: Random,
@@ -239,6 +253,9 @@ impl LoadClient {
 
     async fn run_operation(&mut self, epoch: u64) {
         let number = self.random.below(KEYS);
+        if let Some(turn) = self.unary_turn() {
+            return self.put_unary(turn, key(epoch, number).into()).await;
+        }
         match self.random.below(100) {
             0..35 => self.get(key(epoch, number)).await,
             35..45 => {
@@ -251,6 +268,32 @@ impl LoadClient {
                 self.write(epoch, count).await;
             }
         }
+    }
+
+    /// None: the next operation uses the library.
+    fn unary_turn(&self) -> Option<u64> {
+        let now_us = self.recorder.timeline.now_us();
+        let round = now_us / PAUSE.as_micros() as u64;
+        let takes_part = is_multiplexed(self.number) && now_us >= self.unary_from_us;
+        (takes_part && round.is_multiple_of(ROUNDS_PER_UNARY_TURN))
+            .then_some(round / ROUNDS_PER_UNARY_TURN)
+    }
+
+    async fn put_unary(&mut self, turn: u64, key: Bytes) {
+        let value = self.new_value();
+        let write = Write::new(&self.collection, key.clone(), Action::put(value.clone(), ""));
+        let id = self.begin(Effect::Write(WriteBatch { writes: vec![write] }));
+        let outcome = self.unary.put(turn, &self.collection, key, value).await;
+        match outcome {
+            Outcome::Applied(..) => {
+                self.recorder.acknowledged.fetch_add(1, Ordering::Relaxed);
+            }
+            Outcome::Unknown => {
+                self.unary_from_us = self.recorder.timeline.now_us() + UNARY_BACKOFF_US
+            }
+            _ => {}
+        }
+        self.end(id, outcome);
     }
 
     async fn get(&mut self, key: Vec<u8>) {
@@ -344,7 +387,7 @@ fn read_outcome(answer: &Result<Option<Record>, Failure>) -> (Outcome, Option<In
     }
 }
 
-fn write_outcome(answer: Result<Written, Failure>) -> Outcome {
+pub(super) fn write_outcome(answer: Result<Written, Failure>) -> Outcome {
     match answer {
         Ok(written) => Outcome::Applied(written.version, Reply::written(written.existed)),
         Err(failure) if failure.code == Code::ConditionFailed => Outcome::ConditionFailed,

@@ -21,6 +21,7 @@ mod pull;
 mod report;
 mod scenario;
 mod timeline;
+mod unary;
 
 #[cfg(test)]
 mod checks_tests;
