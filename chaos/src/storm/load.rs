@@ -43,9 +43,9 @@ const SHORT_TIMEOUT_MS: (u64, u64) = (500, 2_000);
 /// The last clients share a connection, so that their requests travel on a multiplexed stream, and their
 /// puts in groups.
 const MULTIPLEXED_CLIENTS: usize = 3;
-/// In one of so many rounds, these clients all send a put without the library, so that the node groups them.
+/// In every fifth round, the multiplexed clients each send a put without the library. The node groups these puts.
 const ROUNDS_PER_UNARY_TURN: u64 = 5;
-/// A client sends no such put for so long after one with an unknown outcome. Too many would make the history undecidable.
+/// Pause in such puts after an unknown outcome. Too many unknown outcomes would make the history undecidable.
 const UNARY_BACKOFF_US: u64 = 3_000_000;
 /// After this many failed final reads, the load skips the remaining keys, because each read would
 /// wait for its timeout.

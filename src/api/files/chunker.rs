@@ -9,7 +9,7 @@ use std::{array, mem};
 use bytes::Bytes;
 use fastcdc::v2020::{Normalization, get_gear_with_seed, select_masks};
 
-/// The search passes over so many bytes with one shift of the hash.
+/// The number of bytes that the search handles with one shift of the hash.
 const STRIDE: usize = 4;
 
 /// What each byte adds to the rolling hash. Each table is shifted to the left by its position.
