@@ -253,6 +253,7 @@ pub use self::profile::Profile;
 pub use self::remote_pages::{PackedPages, PageReader, PageWriter};
 pub use self::tcp::tune_tcp;
 pub use ratoon_api::files::{File, FileWriter, Upload};
+pub use ratoon_api::proto::Run;
 pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
     Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion, LinkAction,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ratoon_api::proto::{loaded_to, v1};
+use ratoon_api::proto::{Run, loaded_to, v1};
 use ratoon_api::types::{Action, CollectionName, Failure, Index, Name, Note, Retry};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -85,8 +85,22 @@ impl Load {
     /// Those of [`Client::write`]. The load goes on without the run.
     /// [`Code::LeaseExpired`](crate::Code::LeaseExpired) if the cluster has cancelled the load.
     pub async fn write(&self, writes: Vec<(Bytes, Action)>) -> Result<(), Failure> {
-        let count = writes.len() as u64;
-        self.target.send(loaded_to(writes)?).await?;
+        self.send(loaded_to(writes)?).await
+    }
+
+    /// Like [`Load::write`], for records that are already sorted. It needs less processor time for small ones.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Load::write`]. [`Code::InvalidArgument`](crate::Code::InvalidArgument) if a key is below the one
+    /// before.
+    pub async fn write_run(&self, run: Run) -> Result<(), Failure> {
+        self.send(run.into()).await
+    }
+
+    async fn send(&self, run: v1::LoadRequest) -> Result<(), Failure> {
+        let count = run.records.len() as u64;
+        self.target.send(run).await?;
         self.records.fetch_add(count, Ordering::Relaxed);
         Ok(())
     }

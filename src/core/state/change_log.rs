@@ -88,8 +88,8 @@ fn decode_row<'a>(
     Ok((version, change, earlier_keys.into_iter().chain([last])))
 }
 
-fn row_of(layer: LayerId, index: Index, key: &Bytes) -> Vec<u8> {
-    Key::Change { layer, index, key: key.clone() }.encode()
+fn row_of(layer: LayerId, index: Index, key: &[u8]) -> Vec<u8> {
+    Key::Change { layer, index, key: Bytes::copy_from_slice(key) }.encode()
 }
 
 /// The size of a change as slots count it, whether or not it is in a group.
@@ -97,7 +97,7 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     (size_of::<(LayerId, Index)>() + key.len()) as u64
 }
 
-fn total_bytes(changes: &[(&Bytes, Change)]) -> u64 {
+fn total_bytes(changes: &[(&[u8], Change)]) -> u64 {
     changes.iter().map(|(key, _)| change_bytes(key)).sum()
 }
 
@@ -105,7 +105,7 @@ fn total_bytes(changes: &[(&Bytes, Change)]) -> u64 {
 pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
     let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
     if let Some(after) = to.checked_add(1) {
-        range.end = row_of(id, after, &Bytes::new());
+        range.end = row_of(id, after, &[]);
     }
     range
 }
@@ -131,7 +131,7 @@ pub fn oldest_groups(
     if versions.is_empty() {
         return Ok(Vec::new());
     }
-    let start = row_of(id, *versions.start(), &Bytes::new());
+    let start = row_of(id, *versions.start(), &[]);
     let range = KeyRange { start, ..rows_to(id, *versions.end()) };
     let mut rows = range.map(view, GroupSummary::decode);
     let (mut groups, mut changes) = (Vec::new(), 0);
@@ -175,7 +175,7 @@ pub fn first_version(
 }
 
 /// How many of the first changes share a row.
-fn group_length(changes: &[(&Bytes, Change)]) -> usize {
+fn group_length(changes: &[(&[u8], Change)]) -> usize {
     let mut bytes = 0;
     let fitting = changes.iter().take(GROUP_KEYS_MAX).take_while(|(key, change)| {
         bytes += key.len();
@@ -188,7 +188,7 @@ fn group_length(changes: &[(&Bytes, Change)]) -> usize {
 impl Execution<'_> {
     /// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
     /// use both for one layer.
-    pub fn log_change(&mut self, id: LayerId, layer: &mut Layer, key: &Bytes, change: Change) {
+    pub fn log_change(&mut self, id: LayerId, layer: &mut Layer, key: &[u8], change: Change) {
         layer.changes.bytes += change_bytes(key);
         self.put_group(id, self.index(), [key].into_iter(), change);
     }
@@ -198,7 +198,7 @@ impl Execution<'_> {
         &mut self,
         id: LayerId,
         layer: &mut Layer,
-        mut changes: Vec<(&Bytes, Change)>,
+        mut changes: Vec<(&[u8], Change)>,
     ) {
         changes.sort_unstable_by_key(|(key, _)| *key);
         layer.changes.bytes += total_bytes(&changes);
@@ -211,7 +211,7 @@ impl Execution<'_> {
         id: LayerId,
         layer: &mut Layer,
         version: Index,
-        changes: &[(&Bytes, Change)],
+        changes: &[(&[u8], Change)],
     ) -> Result<(), StateError> {
         let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
             return Ok(());
@@ -241,7 +241,7 @@ impl Execution<'_> {
         id: LayerId,
         layer: &mut Layer,
         version: Index,
-        key: &Bytes,
+        key: &[u8],
     ) -> Result<(), StateError> {
         layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(key));
         self.split_group(id, version, key)
@@ -257,7 +257,7 @@ impl Execution<'_> {
         &self,
         id: LayerId,
         version: Index,
-        key: &Bytes,
+        key: &[u8],
     ) -> Result<Option<Group>, StateError> {
         let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
         range.map(&self.transaction, Group::decode).next().transpose()
@@ -268,8 +268,8 @@ impl Execution<'_> {
         &self,
         id: LayerId,
         version: Index,
-        changes: &[(&'k Bytes, Change)],
-    ) -> Result<Vec<&'k Bytes>, StateError> {
+        changes: &[(&'k [u8], Change)],
+    ) -> Result<Vec<&'k [u8]>, StateError> {
         let end = rows_to(id, version).end;
         let mut cursor = self.transaction.cursor_before(Family::Changes, &end);
         let (mut keys, mut within) = (changes.iter().map(|(key, _)| *key).peekable(), Vec::new());
@@ -277,7 +277,9 @@ impl Execution<'_> {
             cursor.seek(&row_of(id, version, key));
             let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
             let group = Group::decode(row, value)?;
-            while let Some(key) = keys.next_if(|key| Some(*key) <= group.keys.last()) {
+            while let Some(key) =
+                keys.next_if(|key| group.keys.last().is_some_and(|last| last >= key))
+            {
                 within.extend((*key >= group.keys[0]).then_some(key));
             }
         }
@@ -285,20 +287,21 @@ impl Execution<'_> {
     }
 
     /// Replaces the group that has or surrounds a key by those of the keys before and after it.
-    fn split_group(&mut self, id: LayerId, version: Index, key: &Bytes) -> Result<(), StateError> {
+    fn split_group(&mut self, id: LayerId, version: Index, key: &[u8]) -> Result<(), StateError> {
         let Some(group) = self.next_group(id, version, key)?.filter(|next| next.keys[0] <= *key)
         else {
             return Ok(());
         };
         self.transaction.single_delete(Family::Changes, group.row(id));
         let Group { keys, change, .. } = group;
-        self.put_group(id, version, keys.iter().filter(|other| *other < key), change.clone());
-        self.put_group(id, version, keys.iter().filter(|other| *other > key), change);
+        let keys = keys.iter().map(|other| &other[..]);
+        self.put_group(id, version, keys.clone().filter(|other| *other < key), change.clone());
+        self.put_group(id, version, keys.filter(|other| *other > key), change);
         Ok(())
     }
 
     /// The keys ascend, and the version has no other change between the first and the last.
-    fn put_groups(&mut self, id: LayerId, version: Index, mut changes: &[(&Bytes, Change)]) {
+    fn put_groups(&mut self, id: LayerId, version: Index, mut changes: &[(&[u8], Change)]) {
         while !changes.is_empty() {
             let (group, rest) = changes.split_at(group_length(changes));
             self.put_group(id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
@@ -311,12 +314,13 @@ impl Execution<'_> {
         &mut self,
         id: LayerId,
         version: Index,
-        mut keys: impl DoubleEndedIterator<Item = &'k Bytes>,
+        mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
         change: Change,
     ) {
         let Some(last) = keys.next_back() else { return };
-        let group = ChangeGroup { change, earlier_keys: keys.map(|key| &key[..]).collect() };
-        self.transaction.put(&Key::Change { layer: id, index: version, key: last.clone() }, &group);
+        let group = ChangeGroup { change, earlier_keys: keys.collect() };
+        let key = Bytes::copy_from_slice(last);
+        self.transaction.put(&Key::Change { layer: id, index: version, key }, &group);
     }
 }
 
@@ -358,7 +362,7 @@ mod tests {
         }
 
         fn add(&mut self, version: Index, keys: &[Bytes]) {
-            let changes: Vec<_> = keys.iter().map(|key| (key, change_of(key))).collect();
+            let changes: Vec<_> = keys.iter().map(|key| (&key[..], change_of(key))).collect();
             self.edit(|log, layer| {
                 log.log_sorted_changes(LAYER, layer, version, &changes).unwrap()
             });

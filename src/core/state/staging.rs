@@ -26,11 +26,11 @@ use crate::types::{Index, LayerId};
 use super::apply::Execution;
 use super::change_log::{Changed, changes_from, first_version, version_floor};
 use super::error::{RequestError, StateError};
-use super::key::{Key, RetainedBy};
+use super::key::{Key, RetainedBy, record_row};
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
-use super::write::Values;
+use super::write::SortedRecords;
 use super::{cuts, rows};
 
 /// From the staged version to the index that has published it. That of a running merge has no end.
@@ -117,13 +117,13 @@ impl Execution<'_> {
             Some(Staging { version: self.index(), blocks_writers, ..Staging::default() });
     }
 
-    /// Writes values where readers do not see them yet, and counts them. Leaves out the keys that a client
-    /// has written in the window. Each key may be passed once. Fails as `write_values` does.
+    /// Writes records where readers do not see them yet, and counts them. Leaves out the keys that a client
+    /// has written in the window. Each key may be passed once. Fails as `write_records` does.
     pub fn stage(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
-        mut values: Values,
+        mut records: SortedRecords<'_>,
         read_bytes_max: u64,
     ) -> Result<u64, RequestError> {
         let version = staging_of(layer)?.version;
@@ -131,14 +131,14 @@ impl Execution<'_> {
         let has_writers = first_version(&self.transaction, id, version + 1)?.is_some();
         if has_writers {
             let mut lookup = Lookup::new(&self.transaction);
-            for (key, value) in std::mem::take(&mut values) {
-                if lookup.own_version(&newest, &key)?.is_none_or(|(own, _)| own <= version) {
-                    values.insert(key, value);
+            for (key, record) in std::mem::take(&mut records) {
+                if lookup.own_version(&newest, key)?.is_none_or(|(own, _)| own <= version) {
+                    records.push((key, record));
                 }
             }
         }
         let published = layer.counts;
-        let written = self.write_values(id, layer, &values, read_bytes_max)?;
+        let written = self.write_records(id, layer, records, read_bytes_max)?;
         let merged = std::mem::replace(&mut layer.counts, published);
         let staging = staging_of(layer)?;
         staging.records += merged.records.cast_signed() - published.records.cast_signed();
@@ -151,20 +151,19 @@ impl Execution<'_> {
         &self,
         id: LayerId,
         layer: &Layer,
-        values: &'v Values,
-    ) -> Result<Option<&'v Bytes>, StateError> {
+        records: &SortedRecords<'v>,
+    ) -> Result<Option<&'v [u8]>, StateError> {
         let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
-        let Some((first, last)) = values.keys().next().zip(values.keys().next_back()) else {
+        let Some(((first, _), (last, _))) = records.first().zip(records.last()) else {
             return Ok(None);
         };
-        let next =
-            changes_from(&self.transaction, id, version, first.clone()).next().transpose()?;
+        let first = Bytes::copy_from_slice(first);
+        let next = changes_from(&self.transaction, id, version, first).next().transpose()?;
         if next.is_none_or(|next| next.version > version || next.key > *last) {
             return Ok(None);
         }
-        for key in values.keys() {
-            let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
-            if self.transaction.get(Family::Records, &row)?.is_some() {
+        for (key, _) in records {
+            if self.transaction.get(Family::Records, &record_row(id, key, version))?.is_some() {
                 return Ok(Some(key));
             }
         }

@@ -41,6 +41,14 @@ struct Undo {
     previous: KeyWrites,
 }
 
+/// A put that is in the chain, but not in the batch yet. Insert it before its row is read or written again.
+#[must_use]
+pub struct ChainedPut {
+    family: Family,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
 impl<'a> Transaction<'a> {
     pub fn new(view: &'a dyn View, batch: &'a mut Batch) -> Self {
         let undo_keys = Vec::with_capacity(UNDO_KEYS_BYTES);
@@ -63,12 +71,28 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, mut value: Vec<u8>) {
+    pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+        let put = self.chain_put(family, key, value);
+        self.insert(put);
+    }
+
+    /// The first half of `put_bytes`. The order of the chain is a format, but that of the insertions is free.
+    pub fn chain_put(&mut self, family: Family, key: Vec<u8>, mut value: Vec<u8>) -> ChainedPut {
         if family == Family::Records && fault::fail(Point::RecordApplied).is_err() {
             value.iter_mut().rev().take(1).for_each(|last| *last ^= 1);
         }
         self.chain = chained(self.chain, family, &key, &value);
+        ChainedPut { family, key, value }
+    }
+
+    pub fn insert(&mut self, ChainedPut { family, key, value }: ChainedPut) {
         self.write(family, key, |batch, family, key| batch.put(family, key, value));
+    }
+
+    /// Like `insert` for each put, but faster. Their keys must ascend; `single_delete_all` says why it reverses them.
+    pub fn insert_all(&mut self, puts: Vec<ChainedPut>) {
+        self.undo.reserve(puts.len());
+        puts.into_iter().rev().for_each(|put| self.insert(put));
     }
 
     /// Deletes a row that may have been written more than once.

@@ -183,11 +183,9 @@ impl Model {
             }
             Command::Load(run) => {
                 let Some(load) = self.loads.get_mut(&run.began_index) else { return };
-                load.values.extend(run.records.iter().map(|record| match &record.action {
-                    Some(v1::loaded_record::Action::Put(put)) => {
-                        (record.key.clone(), Some(put.value.clone()))
-                    }
-                    _ => (record.key.clone(), None),
+                load.values.extend(run.records.messages().map(|record| match record.action {
+                    Some(v1::loaded_record::Action::Put(put)) => (record.key, Some(put.value)),
+                    _ => (record.key, None),
                 }));
             }
             Command::Write(batch) => batch.writes.iter().for_each(|write| self.write(write)),

@@ -51,12 +51,12 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
 
 pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
     let v1::LoadRequest { namespace, began_index, records, content_type, session: _ } = request;
-    let (namespace, writes) = (namespace_from(&namespace)?, loaded_from(records)?);
+    let (namespace, run) = (namespace_from(&namespace)?, loaded_from(records)?);
     validate_content_type(&content_type)?;
     Ok(Rules::needs(Right::Write, &namespace)
-        .stores_data_if(!writes.is_empty())
+        .stores_data_if(!run.is_empty())
         .metered()
-        .call(move |execution| execution.load(&namespace, began_index, writes, &content_type)))
+        .call(move |execution| execution.load(&namespace, began_index, &run, &content_type)))
 }
 
 pub fn end_load(request: v1::EndLoadRequest) -> Result<Plan, DecodeError> {

@@ -7,24 +7,18 @@
 //! A load gives its client no power beyond `write`, except that the collection is busy meanwhile. Each run
 //! counts for the quota, and a load without runs ends at a deadline.
 
-use bytes::Bytes;
-
-use crate::codec::stored::Layer;
+use crate::codec::stored::Record;
 use crate::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
 use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
 use crate::proto::v1::log_entry::Kind;
-use crate::proto::{collection_from, failure_from_proto};
-use crate::types::{
-    Action, Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration,
-};
+use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
+use crate::types::{Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration};
 
 use super::{ROW_COST_BYTES, describe_merge};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
-use crate::state::read::lookup::Value;
 use crate::state::rows;
-use crate::state::write::Values;
 
 impl Merge {
     fn receives_from(&self, client: &str) -> bool {
@@ -67,14 +61,14 @@ impl Execution<'_> {
         &mut self,
         namespace: &Name,
         began_index: Index,
-        writes: Vec<(Bytes, Action)>,
+        run: &ValidRun,
         content_type: &str,
     ) -> Result<Reply, RequestError> {
         let mut load = self.receiving_load(namespace, began_index)?;
-        load.received += writes.len() as u64;
+        load.received += run.len() as u64;
         // An empty run must keep the load alive even while writers have to wait for a mirror.
-        if let Some(part) = load.parts.first_mut().filter(|_| !writes.is_empty()) {
-            self.stage_run(part, writes, content_type)?;
+        if let Some(part) = load.parts.first_mut().filter(|_| !run.is_empty()) {
+            self.stage_run(part, run, content_type)?;
         }
         self.await_run(&load)?;
         Ok(Reply::Done)
@@ -179,42 +173,38 @@ impl Execution<'_> {
     fn stage_run(
         &mut self,
         part: &mut MergePart,
-        writes: Vec<(Bytes, Action)>,
+        run: &ValidRun,
         content_type: &str,
     ) -> Result<(), RequestError> {
         let (id, mut layer) = (part.target_layer, self.layer(part.target_layer)?);
         self.require_writable(&collection_from(part.target.clone())?, &layer)?;
-        let values = writes.into_iter().map(|(key, action)| {
-            let value = self.loaded_value(&layer, action, content_type)?;
-            part.require_size(&layer, &key, value.as_ref())?;
-            Ok((key, value))
-        });
-        let values: Values = values.collect::<Result<_, RequestError>>()?;
-        if let Some(key) = self.first_staged(id, &layer, &values)? {
+        let type_of_collection = layer.settings.content_type.clone();
+        let default_type = if content_type.is_empty() { &type_of_collection } else { content_type };
+        let mut records = Vec::with_capacity(run.len());
+        for (key, action) in run.writes() {
+            let record = self.loaded_record(action, default_type)?;
+            part.require_size(&layer, key, record.value_bytes())?;
+            records.push((key, record));
+        }
+        if let Some(key) = self.first_staged(id, &layer, &records)? {
             let message = format!("an earlier run has the {}", part.shown(key));
             return Err(Failure::new(Code::DuplicateKey, message).into());
         }
         let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
-        part.changed += self.stage(id, &mut layer, values, work_bytes_max)?;
+        part.changed += self.stage(id, &mut layer, records, work_bytes_max)?;
         Ok(self.put_layer(id, &layer)?)
     }
 
-    /// None: a deletion.
-    fn loaded_value(
+    fn loaded_record<'a>(
         &self,
-        layer: &Layer,
-        action: Action,
-        type_of_run: &str,
-    ) -> Result<Option<Value>, RequestError> {
-        let Action::Put { value: bytes, mut content_type, expiry } = action else {
-            return Ok(None);
+        action: LoadedAction<'a>,
+        default_type: &'a str,
+    ) -> Result<Record<'a>, RequestError> {
+        let LoadedAction::Put { value, content_type, expiry } = action else {
+            return Ok(Record::Tombstone);
         };
-        for default in [type_of_run, &layer.settings.content_type] {
-            if content_type.is_empty() {
-                content_type.push_str(default);
-            }
-        }
-        self.require_content(&content_type, &bytes)?;
-        Ok(Some(Value { version: 0, expires: self.deadline(expiry)?, content_type, bytes }))
+        let content_type = if content_type.is_empty() { default_type } else { content_type };
+        self.require_content(content_type, value)?;
+        Ok(Record::Value { expires: self.deadline(expiry)?, content_type, value })
     }
 }

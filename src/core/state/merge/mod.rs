@@ -139,18 +139,13 @@ impl MergePart {
                 format!("{} was changed in the clone and in its source", self.shown(&key));
             return Err(Failure::new(Code::MergeConflict, message).hint(""));
         }
-        self.require_size(target, &key, theirs.as_ref())?;
+        self.require_size(target, &key, theirs.as_ref().map_or(0, |value| value.bytes.len()))?;
         Ok((key, theirs))
     }
 
-    fn require_size(
-        &self,
-        target: &Layer,
-        key: &[u8],
-        value: Option<&Value>,
-    ) -> Result<(), Failure> {
+    fn require_size(&self, target: &Layer, key: &[u8], value_bytes: usize) -> Result<(), Failure> {
         let limit = target.settings.value_bytes_max;
-        if value.is_some_and(|value| value.bytes.len() as u64 > limit) {
+        if value_bytes as u64 > limit {
             let message = format!(
                 "{} has a value over the collection's limit of {limit} bytes",
                 self.shown(key)

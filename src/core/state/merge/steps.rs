@@ -35,7 +35,7 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
-use crate::state::write::Values;
+use crate::state::write::{Values, records_of};
 
 /// Without a limit, a client that writes faster than the merge reads would delay it for ever.
 const CATCH_UP_STEPS_MAX: u32 = 500;
@@ -176,7 +176,8 @@ impl Execution<'_> {
             let (values, next_key) = self.compare_page(merge, part, from, budget)?;
             let part = &mut merge.parts[number];
             let mut layer = self.layer(part.target_layer)?;
-            part.changed += self.stage(part.target_layer, &mut layer, values, u64::MAX)?;
+            part.changed +=
+                self.stage(part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
             self.put_layer(part.target_layer, &layer)?;
             part.next_key = next_key;
             if part.next_key.is_some() {

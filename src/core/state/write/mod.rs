@@ -30,6 +30,7 @@ use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
 use super::rows::KeyRange;
+use super::transaction::ChainedPut;
 use crate::types::{at_write, batch_too_large, validate_writes};
 use increment::add_to;
 use patch::merge_patch;
@@ -43,6 +44,19 @@ const KEYS_SOUGHT_TOGETHER_MIN: usize = 4;
 /// What keys are to have; None: no value.
 pub type Values = BTreeMap<Bytes, Option<Value>>;
 
+/// Like `Values`, but borrowed. The keys ascend.
+pub type SortedRecords<'a> = Vec<(&'a [u8], Record<'a>)>;
+
+pub fn records_of(values: &Values) -> SortedRecords<'_> {
+    let records = values.iter().map(|(key, value)| match value {
+        None => (&key[..], Record::Tombstone),
+        Some(Value { expires, content_type, bytes, .. }) => {
+            (&key[..], Record::Value { expires: *expires, content_type, value: bytes })
+        }
+    });
+    records.collect()
+}
+
 /// A collection that a batch writes to.
 struct Target<'b> {
     layer: LayerId,
@@ -50,7 +64,7 @@ struct Target<'b> {
     row: Layer,
     read_view: ReadView,
     /// The changes that are logged together, after the last write.
-    changes: Vec<(&'b Bytes, Change)>,
+    changes: Vec<(&'b [u8], Change)>,
 }
 
 /// Boxed, because a node of the map has room for eleven values, and most batches have one target.
@@ -82,7 +96,7 @@ impl Effect {
 
 /// A version to store.
 struct NewVersion<'a> {
-    key: &'a Bytes,
+    key: &'a [u8],
     record: Record<'a>,
     /// The value that it replaces, with its size.
     old: Option<Found<usize>>,
@@ -148,8 +162,13 @@ impl Execution<'_> {
             let Target { layer, row, changes, .. } =
                 &mut **targets.get_mut(&write.collection).expect("every target was looked up");
             let old = checked.old.map(|old| old.map(|value| value.bytes));
-            let change =
-                self.store(*layer, row, self.index(), NewVersion { key: &write.key, record, old })?;
+            let (change, put) = self.prepare(
+                *layer,
+                row,
+                self.index(),
+                NewVersion { key: &write.key, record, old },
+            )?;
+            self.transaction.insert(put);
             if groups_changes {
                 changes.push((&write.key, change));
             } else {
@@ -254,8 +273,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Writes the values that differ from the newest ones of a layer, and counts them. If the layer is
-    /// frozen or staging, they are staged. Fails if the entry has then read more than `read_bytes_max`.
+    /// See `write_records`.
     pub fn write_values(
         &mut self,
         id: LayerId,
@@ -263,32 +281,46 @@ impl Execution<'_> {
         values: &Values,
         read_bytes_max: u64,
     ) -> Result<ScanBudget, RequestError> {
+        self.write_records(id, layer, records_of(values), read_bytes_max)
+    }
+
+    /// Writes the records that differ from the newest ones of a layer, and counts them. If the layer is
+    /// frozen or staging, they are staged. Fails if the entry has then read more than `read_bytes_max`.
+    pub fn write_records(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        records: SortedRecords<'_>,
+        read_bytes_max: u64,
+    ) -> Result<ScanBudget, RequestError> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
-        let are_all_new = self.has_no_rows_among(&newest, values)?;
+        let are_all_new = self.has_no_rows_among(&newest, &records)?;
         let mut lookup = Lookup::new(&self.transaction);
-        let (mut checked, mut written) = (Vec::with_capacity(values.len()), ScanBudget::default());
-        for (key, new) in values {
+        let (mut checked, mut written) = (Vec::with_capacity(records.len()), ScanBudget::default());
+        for (key, record) in records {
             let is_equal = Cell::new(false);
-            let take = |content_type: &str, value: &[u8]| {
-                let is_new = |new: &Value| new.bytes == value && new.content_type == content_type;
-                is_equal.set(new.as_ref().is_some_and(is_new));
-                self.work_bytes.update(|bytes| bytes + value.len());
-                value.len()
+            let take = |old_type: &str, old_value: &[u8]| {
+                if let Record::Value { content_type, value, .. } = record {
+                    is_equal.set((old_value, old_type) == (value, content_type));
+                }
+                self.work_bytes.update(|bytes| bytes + old_value.len());
+                old_value.len()
             };
             let old = if are_all_new { None } else { lookup.find(&newest, key, take)? };
             if self.work_bytes.get() as u64 > read_bytes_max {
                 let message = format!("the replaced records exceed {read_bytes_max} bytes");
                 return Err(batch_too_large(message).into());
             }
-            let record = match (&old, new) {
-                (None, None) => continue,
-                (Some(old), Some(new)) if is_equal.get() && old.expires == new.expires => continue,
-                (Some(_), None) => Record::Tombstone,
-                (_, Some(Value { expires, content_type, bytes, .. })) => {
-                    Record::Value { expires: *expires, content_type, value: bytes }
+            match (&old, &record) {
+                (None, Record::Tombstone) => continue,
+                (Some(old), Record::Value { expires, .. })
+                    if is_equal.get() && old.expires == *expires =>
+                {
+                    continue;
                 }
-            };
-            written.add(key, new.as_ref().map_or(&[], |new| &new.bytes));
+                (Some(_), Record::Tombstone) => written.add(key, &[]),
+                (_, Record::Value { value, .. }) => written.add(key, value),
+            }
             checked.push(NewVersion { key, record, old });
         }
         drop(lookup);
@@ -302,9 +334,14 @@ impl Execution<'_> {
 
     /// Whether one seek in each layer shows that none has a row from the first to the last of these keys. A
     /// first copy or a load then needs no lookup for each key.
-    fn has_no_rows_among(&self, read_view: &ReadView, values: &Values) -> Result<bool, StateError> {
-        let bounds = values.keys().next().zip(values.keys().next_back());
-        let Some((first, last)) = bounds.filter(|_| values.len() >= KEYS_SOUGHT_TOGETHER_MIN)
+    fn has_no_rows_among(
+        &self,
+        read_view: &ReadView,
+        records: &SortedRecords<'_>,
+    ) -> Result<bool, StateError> {
+        let bounds = records.first().zip(records.last());
+        let Some(((first, _), (last, _))) =
+            bounds.filter(|_| records.len() >= KEYS_SOUGHT_TOGETHER_MIN)
         else {
             return Ok(false);
         };
@@ -347,20 +384,25 @@ impl Execution<'_> {
         versions: Vec<NewVersion<'_>>,
     ) -> Result<(), StateError> {
         let mut changes = Vec::with_capacity(versions.len());
+        let mut puts = Vec::with_capacity(versions.len());
         for new in versions {
-            changes.push((new.key, self.store(id, layer, index, new)?));
+            let key = new.key;
+            let (change, put) = self.prepare(id, layer, index, new)?;
+            changes.push((key, change));
+            puts.push(put);
         }
+        self.transaction.insert_all(puts);
         self.log_sorted_changes(id, layer, index, &changes)
     }
 
-    /// Stores and counts a version. The caller logs the returned change.
-    fn store(
+    /// Counts and encodes a version. The caller logs its change, and inserts its row.
+    fn prepare(
         &mut self,
         layer: LayerId,
         row: &mut Layer,
         index: Index,
         NewVersion { key, record, old }: NewVersion<'_>,
-    ) -> Result<Change, StateError> {
+    ) -> Result<(Change, ChainedPut), StateError> {
         let key_bytes = key.len() as u64;
         let removed = old.as_ref().map(|old| key_bytes + old.taken as u64);
         let (change, added) = match record {
@@ -389,8 +431,7 @@ impl Execution<'_> {
             Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
         self.note_growth(row.collection_id, growth);
         let version = record_row(layer, key, index);
-        self.transaction.put_bytes(Family::Records, version, stored::encode(&record));
-        Ok(change)
+        Ok((change, self.transaction.chain_put(Family::Records, version, stored::encode(&record))))
     }
 }
 
