@@ -14,7 +14,7 @@ use ratoon_api::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_LINE_BYTE
 use ratoon_api::types::Record;
 
 /// MIME type of a value that is a JSON document.
-const JSON: &str = "application/json";
+pub const JSON: &str = "application/json";
 
 /// How documents become records.
 #[derive(Clone, Copy, Debug)]

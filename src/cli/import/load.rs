@@ -7,7 +7,7 @@ use ratoon_api::types::{Code, Failure, Note};
 
 use super::input::{Input, Plan};
 use super::write::{Checked, Counts, Importer};
-use super::{is_empty, write_in_steps};
+use super::{is_empty, runs, write_in_steps};
 use crate::context::Context;
 use crate::failure::CliError;
 use crate::text::Listing;
@@ -89,6 +89,19 @@ async fn send(
         Others::Remove(prefix) => Some(prefix),
         Others::Keep | Others::Forbid => None,
     };
+    if let Some((load, sorted)) = importer.load.as_ref().zip(checked.sorted.as_ref())
+        && sorted.has_only_documents()
+        && !importer.compare
+    {
+        let counts = runs::send(importer, load, sorted.clone()).await?;
+        let (sent, planned) = (counts.new_records, checked.plan.records);
+        if sent != planned {
+            return Err(CliError::defect(format!(
+                "the sorter has returned {sent} of {planned} records"
+            )));
+        }
+        return Ok((counts, Listing::default()));
+    }
     let has_documents = matches!(*checked.input, Input::Documents { .. });
     let (counts, unread) = write_in_steps(importer, checked, removed).await?;
     // The files of a tree are independent of each other, but documents are imported as a whole.

@@ -14,6 +14,7 @@ mod input;
 pub(super) mod lines;
 mod load;
 mod rows;
+mod runs;
 mod sorter;
 mod source;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! A cluster stores sorted records several times faster, because it need not search for each key.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
@@ -11,16 +12,37 @@ use std::thread::JoinHandle;
 use bytes::{Buf, BufMut, Bytes};
 use ratoon_api::types::Record;
 
+use super::documents::JSON;
+
 /// One run is collected while the one before is sorted and written.
 const RUN_BYTES: usize = 32 << 20;
 const READ_BYTES: usize = 256 << 10;
-/// The lengths of key, content type and value, and the expiry time, of which 0 means none.
-const HEADER_BYTES: usize = 2 + 2 + 4 + 8;
+/// A record begins with the lengths of its key, its value and its attributes, which then follow. The attributes
+/// are an expiry time, of which 0 means none, and a content type. A JSON document that never expires omits them.
+const HEADER_BYTES: usize = 2 + 4 + 2;
+
+/// A record in a buffer of the sorter.
+#[derive(Clone, Copy)]
+pub struct RecordRef<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    pub content_type: &'a str,
+    pub expires_unix_ms: Option<u64>,
+}
+
+impl From<RecordRef<'_>> for Record {
+    fn from(RecordRef { key, value, content_type, expires_unix_ms }: RecordRef<'_>) -> Record {
+        let mut both = Bytes::from([key, value].concat());
+        let key = both.split_to(key.len());
+        Record { key, value: both, version: 0, content_type: content_type.into(), expires_unix_ms }
+    }
+}
 
 /// Collects records. Of several with the same key, only the first is returned.
 pub struct Sorter {
     run: Unsorted,
     run_bytes: usize,
+    has_only_documents: bool,
     /// The thread that writes the run before. It returns all runs so far, and its emptied memory.
     spilling: Option<JoinHandle<io::Result<(Spilled, Unsorted)>>>,
 }
@@ -28,7 +50,8 @@ pub struct Sorter {
 /// The records of a `Sorter`.
 pub struct Sorted {
     spilled: Option<Spilled>,
-    last_run: Bytes,
+    last_run: Vec<u8>,
+    has_only_documents: bool,
 }
 
 struct Spilled {
@@ -39,17 +62,22 @@ struct Spilled {
 #[derive(Default)]
 struct Unsorted {
     bytes: Vec<u8>,
-    /// The first 16 bytes of each key, which decide most comparisons, and where its record begins.
+    /// The `head` of each key, and where its record begins.
     records: Vec<((u64, u64), usize)>,
 }
 
 impl Sorter {
     pub fn new() -> Sorter {
-        Sorter { run: Unsorted::default(), run_bytes: RUN_BYTES, spilling: None }
+        Sorter::with_runs_of(RUN_BYTES)
+    }
+
+    fn with_runs_of(run_bytes: usize) -> Sorter {
+        Sorter { run: Unsorted::default(), run_bytes, has_only_documents: true, spilling: None }
     }
 
     /// The record must be within the limits of a write.
     pub fn add(&mut self, record: &Record) -> io::Result<()> {
+        self.has_only_documents &= is_document(record);
         self.run.add(record);
         if self.run.bytes.len() + size_of_val(&self.run.records[..]) >= self.run_bytes {
             let (spilled, emptied) = self.spilled()?.unzip();
@@ -62,7 +90,8 @@ impl Sorter {
     pub fn finish(mut self) -> io::Result<Sorted> {
         let mut last_run = Vec::with_capacity(self.run.bytes.len());
         self.run.drain_sorted(&mut last_run)?;
-        Ok(Sorted { spilled: self.spilled()?.unzip().0, last_run: last_run.into() })
+        let spilled = self.spilled()?.unzip().0;
+        Ok(Sorted { spilled, last_run, has_only_documents: self.has_only_documents })
     }
 
     fn spilled(&mut self) -> io::Result<Option<(Spilled, Unsorted)>> {
@@ -80,20 +109,36 @@ impl Drop for Sorter {
     }
 }
 
+fn is_document(record: &Record) -> bool {
+    record.content_type == JSON && record.expires_unix_ms.is_none()
+}
+
+/// The first 16 bytes of a key, padded with zeros. They decide most comparisons.
+fn head(key: &[u8]) -> (u64, u64) {
+    let head = key.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 16];
+        padded[..key.len()].copy_from_slice(key);
+        padded
+    });
+    let head = u128::from_be_bytes(head);
+    ((head >> 64) as u64, head as u64)
+}
+
 impl Unsorted {
-    fn add(&mut self, Record { key, value, content_type, expires_unix_ms, .. }: &Record) {
-        let mut head = [0; 16];
-        let head_bytes = key.len().min(head.len());
-        head[..head_bytes].copy_from_slice(&key[..head_bytes]);
-        let mut head = &head[..];
-        self.records.push(((head.get_u64(), head.get_u64()), self.bytes.len()));
+    fn add(&mut self, record: &Record) {
+        let Record { key, value, content_type, expires_unix_ms, .. } = record;
+        let attribute_bytes =
+            if is_document(record) { 0 } else { size_of::<u64>() + content_type.len() };
+        self.records.push((head(key), self.bytes.len()));
         self.bytes.put_u16(key.len() as u16);
-        self.bytes.put_u16(content_type.len() as u16);
         self.bytes.put_u32(value.len() as u32);
-        // The time 0 has passed just as 1 has.
-        self.bytes.put_u64(expires_unix_ms.map_or(0, |time| time.max(1)));
-        for part in [&key[..], content_type.as_bytes(), &value[..]] {
-            self.bytes.extend_from_slice(part);
+        self.bytes.put_u16(attribute_bytes as u16);
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(value);
+        if attribute_bytes > 0 {
+            // The time 0 has passed just as 1 has.
+            self.bytes.put_u64(expires_unix_ms.map_or(0, |time| time.max(1)));
+            self.bytes.extend_from_slice(content_type.as_bytes());
         }
     }
 
@@ -124,101 +169,108 @@ impl Unsorted {
     }
 }
 
+#[derive(Default)]
 struct Header {
     key_bytes: usize,
-    type_bytes: usize,
     value_bytes: usize,
-    expires_unix_ms: Option<u64>,
+    attribute_bytes: usize,
 }
 
 impl Header {
     fn of(mut record: &[u8]) -> Header {
         Header {
             key_bytes: record.get_u16().into(),
-            type_bytes: record.get_u16().into(),
             value_bytes: record.get_u32() as usize,
-            expires_unix_ms: Some(record.get_u64()).filter(|time| *time > 0),
+            attribute_bytes: record.get_u16().into(),
         }
     }
 
     fn record_bytes(&self) -> usize {
-        HEADER_BYTES + self.key_bytes + self.type_bytes + self.value_bytes
+        HEADER_BYTES + self.key_bytes + self.value_bytes + self.attribute_bytes
     }
 }
 
-/// Reads the records of one run.
+/// A cursor over the records of one run.
+#[derive(Default)]
 struct Run<'a> {
-    buffered: Bytes,
+    buffer: Cow<'a, [u8]>,
+    /// Where the current record is in the buffer.
+    current: Range<usize>,
+    header: Header,
+    head: (u64, u64),
     unread: Option<(&'a File, Range<u64>)>,
 }
 
 impl Run<'_> {
-    fn next(&mut self) -> io::Result<Option<Record>> {
-        self.buffer(HEADER_BYTES)?;
-        if self.buffered.is_empty() {
-            return Ok(None);
+    /// Moves to the next record. False: there is none.
+    fn advance(&mut self) -> io::Result<bool> {
+        self.current.start = self.current.end;
+        self.fill(HEADER_BYTES)?;
+        if self.current.start == self.buffer.len() {
+            return Ok(false);
         }
-        let header = Header::of(&self.buffered);
-        self.buffer(header.record_bytes())?;
-        self.buffered.advance(HEADER_BYTES);
-        let key = self.buffered.split_to(header.key_bytes);
-        let content_type = str::from_utf8(&self.buffered[..header.type_bytes])
-            .map_err(io::Error::other)?
-            .to_owned();
-        self.buffered.advance(header.type_bytes);
-        let value = self.buffered.split_to(header.value_bytes);
-        Ok(Some(Record {
-            key,
-            value,
-            version: 0,
-            content_type,
-            expires_unix_ms: header.expires_unix_ms,
-        }))
+        self.header = Header::of(&self.buffer[self.current.start..]);
+        self.fill(self.header.record_bytes())?;
+        self.current.end = self.current.start + self.header.record_bytes();
+        self.head = head(self.key());
+        Ok(true)
     }
 
-    /// Reads until this many bytes are buffered, or the run ends.
-    fn buffer(&mut self, bytes: usize) -> io::Result<()> {
-        let kept = self.buffered.len();
+    fn key(&self) -> &[u8] {
+        &self.buffer[self.current.start + HEADER_BYTES..][..self.header.key_bytes]
+    }
+
+    fn record(&self) -> io::Result<RecordRef<'_>> {
+        let body = &self.buffer[self.current.clone()][HEADER_BYTES..];
+        let (key, rest) = body.split_at(self.header.key_bytes);
+        let (value, attributes) = rest.split_at(self.header.value_bytes);
+        let Some((expiry, content_type)) = attributes.split_first_chunk() else {
+            return Ok(RecordRef { key, value, content_type: JSON, expires_unix_ms: None });
+        };
+        let content_type = str::from_utf8(content_type).map_err(io::Error::other)?;
+        let expires_unix_ms = Some(u64::from_be_bytes(*expiry)).filter(|time| *time > 0);
+        Ok(RecordRef { key, value, content_type, expires_unix_ms })
+    }
+
+    /// Reads until the buffer has this number of bytes of the current record, or the run ends.
+    fn fill(&mut self, bytes: usize) -> io::Result<()> {
+        let kept = self.buffer.len() - self.current.start;
         let Some((file, unread)) = self.unread.as_mut().filter(|_| kept < bytes) else {
             return Ok(());
         };
-        let more = (unread.end - unread.start).min(bytes.max(READ_BYTES) as u64);
-        let mut buffer = vec![0; kept + more as usize];
-        buffer[..kept].copy_from_slice(&self.buffered);
+        let more = (unread.end - unread.start).min((bytes.max(READ_BYTES) - kept) as u64);
+        let buffer = self.buffer.to_mut();
+        buffer.copy_within(std::mem::take(&mut self.current).start.., 0);
+        buffer.resize(kept + more as usize, 0);
+        // Otherwise each run would keep the memory of its largest record.
+        buffer.shrink_to_fit();
         file.read_exact_at(&mut buffer[kept..], unread.start)?;
         unread.start += more;
-        self.buffered = buffer.into();
         Ok(())
     }
 }
 
 impl Sorted {
+    /// Whether all records are JSON documents that never expire.
+    pub fn has_only_documents(&self) -> bool {
+        self.has_only_documents
+    }
+
     /// Passes the records to `each` in the order of their keys, until it returns false.
-    pub fn read(&self, each: &mut dyn FnMut(Record) -> bool) -> io::Result<()> {
-        let mut runs = self.runs();
-        // The next record of each unfinished run, the one to return next at the end.
-        let mut heads: Vec<(Box<Record>, usize)> = Vec::new();
-        let insert = |heads: &mut Vec<(Box<Record>, usize)>, head: Box<Record>, run| {
-            let at = heads.partition_point(|(other, its)| (&other.key, *its) > (&head.key, run));
-            heads.insert(at, (head, run));
-        };
-        for (number, run) in runs.iter_mut().enumerate() {
-            if let Some(first) = run.next()? {
-                insert(&mut heads, first.into(), number);
-            }
-        }
+    pub fn read(&self, mut each: impl FnMut(RecordRef<'_>) -> bool) -> io::Result<()> {
+        let mut merger = Merger { runs: self.runs(), order: Vec::new() };
+        (0..merger.runs.len()).try_for_each(|number| merger.advance(number))?;
         // No key is empty.
         let mut last_key = Vec::new();
-        while let Some((record, number)) = heads.pop() {
-            if let Some(next) = runs[number].next()? {
-                insert(&mut heads, next.into(), number);
-            }
+        while let Some(number) = merger.order.pop() {
+            let record = merger.runs[number].record()?;
             if record.key != last_key {
-                record.key[..].clone_into(&mut last_key);
-                if !each(*record) {
+                record.key.clone_into(&mut last_key);
+                if !each(record) {
                     break;
                 }
             }
+            merger.advance(number)?;
         }
         Ok(())
     }
@@ -227,10 +279,35 @@ impl Sorted {
         let mut runs = Vec::new();
         if let Some(Spilled { file, runs: ranges }) = &self.spilled {
             let unread = ranges.iter().map(|range| Some((file, range.clone())));
-            runs.extend(unread.map(|unread| Run { buffered: Bytes::new(), unread }));
+            runs.extend(unread.map(|unread| Run { unread, ..Run::default() }));
         }
-        runs.push(Run { buffered: self.last_run.clone(), unread: None });
+        runs.push(Run { buffer: Cow::Borrowed(&self.last_run), ..Run::default() });
         runs
+    }
+}
+
+struct Merger<'a> {
+    runs: Vec<Run<'a>>,
+    /// The numbers of the unfinished runs. The one with the next record is last.
+    order: Vec<usize>,
+}
+
+impl Merger<'_> {
+    /// Moves a run to its next record, and adds it to the order. Among equal keys, an earlier run comes first.
+    fn advance(&mut self, number: usize) -> io::Result<()> {
+        if self.runs[number].advance()? {
+            let run = &self.runs[number];
+            let position = self.order.partition_point(|&other_number| {
+                let other = &self.runs[other_number];
+                if other.head == run.head {
+                    (other.key(), other_number) > (run.key(), number)
+                } else {
+                    other.head > run.head
+                }
+            });
+            self.order.insert(position, number);
+        }
+        Ok(())
     }
 }
 
@@ -244,14 +321,14 @@ mod tests {
     use super::*;
 
     fn sorted(records: &[Record], run_bytes: usize) -> Vec<Record> {
-        let mut sorter = Sorter { run: Unsorted::default(), run_bytes, spilling: None };
+        let mut sorter = Sorter::with_runs_of(run_bytes);
         records.iter().for_each(|record| sorter.add(record).unwrap());
         let mut read = Vec::new();
-        let mut collect = |record| {
-            read.push(record);
+        let collect = |record: RecordRef<'_>| {
+            read.push(record.into());
             true
         };
-        sorter.finish().unwrap().read(&mut collect).unwrap();
+        sorter.finish().unwrap().read(collect).unwrap();
         read
     }
 
@@ -264,7 +341,7 @@ mod tests {
             let records = keys.into_iter().zip(0_u64..).map(|(key, number)| Record {
                 key: key.into(),
                 value: number.to_string().into(),
-                content_type: "t".repeat(number as usize % 3),
+                content_type: ["", "t", JSON][number as usize % 3].to_owned(),
                 expires_unix_ms: (number % 2 == 1).then_some(number),
                 version: 0,
             });
@@ -276,11 +353,25 @@ mod tests {
     }
 
     #[test]
+    fn one_record_with_another_type_or_an_expiry_is_noticed() {
+        let document = Record { key: "k".into(), content_type: JSON.into(), ..Record::default() };
+        let has_only_documents = |first: Record| {
+            let mut sorter = Sorter::new();
+            sorter.add(&first).and_then(|()| sorter.add(&document)).unwrap();
+            sorter.finish().unwrap().has_only_documents()
+        };
+        assert!(has_only_documents(document.clone()));
+        assert!(!has_only_documents(Record { expires_unix_ms: Some(1), ..document.clone() }));
+        assert!(!has_only_documents(Record { content_type: String::new(), ..document.clone() }));
+    }
+
+    #[test]
     fn records_may_cross_or_exceed_what_one_read_returns() {
         let sizes = [READ_BYTES - HEADER_BYTES - 5, 3 * READ_BYTES, 10, READ_BYTES];
         let records = sizes.into_iter().zip(1..).map(|(bytes, number)| Record {
             key: vec![number].into(),
             value: vec![number; bytes].into(),
+            content_type: JSON.to_owned(),
             ..Record::default()
         });
         let records: Vec<_> = records.collect();

@@ -29,7 +29,7 @@ use ratoon_api::types::{
 use ratoon_client::{Client, Load, Upload};
 
 /// Batches read ahead of those being written.
-const BATCHES_AHEAD: usize = 2;
+pub const BATCHES_AHEAD: usize = 2;
 /// Records that expire within this time are skipped: the cluster rejects a whole batch if a record
 /// in it has expired.
 const LIFE_MS_MIN: u64 = 10_000;
@@ -91,7 +91,7 @@ impl Checked {
             return self.input.read(&self.plan, self.skip, each);
         };
         let mut unread = Listing::default();
-        if let Err(error) = sorted.read(&mut |record| each(Item::Record(record))) {
+        if let Err(error) = sorted.read(|record| each(Item::Record(record.into()))) {
             unread.push(|| CliError::temporary(error).to_string());
         }
         unread
