@@ -1,6 +1,7 @@
 //! Measures `ratoon import`: the first import of a file, the same again, and replacements with few and with many
 //! changes; on loopback and over a connection with a delay. docs/benches.md explains the results.
 
+mod baseline;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -18,6 +19,7 @@ use serde::Serialize;
 use support::Failed;
 use support::arguments::Common;
 use support::cluster::{self, Cluster};
+use support::idle::wait_until_idle;
 use support::machine::Machine;
 use support::report::{self, Spread, shown};
 use tokio_util::sync::CancellationToken;
@@ -33,7 +35,7 @@ struct Flags {
     delay_ms: u64,
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Measure only the first import, and only on loopback.
+    /// Measure only the first import, and only on loopback, in turns with a baseline for one node.
     #[arg(long)]
     first_only: bool,
 }
@@ -43,6 +45,7 @@ const COLUMNS: &[&str] = &[
     "where",
     "seconds",
     "input records/s",
+    "processor seconds",
     "client memory, MiB",
     "written records",
     "removed records",
@@ -69,6 +72,10 @@ enum Edition {
     AllChanged,
 }
 
+/// The baseline uses the same allocator as a node.
+#[global_allocator]
+static ALLOCATOR: ratoon::allocator::BySize = ratoon::allocator::BySize;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     report::finish(run(Flags::parse())).await
@@ -80,6 +87,7 @@ struct Row {
     place: String,
     seconds: Option<Spread>,
     records_per_second: Option<Spread>,
+    cpu_seconds: Option<Spread>,
     client_mib: Option<Spread>,
     written: u64,
     removed: u64,
@@ -89,11 +97,52 @@ struct Row {
 
 /// One import.
 struct Import {
+    what: &'static str,
     seconds: f64,
-    peak_bytes: u64,
+    /// Of the client and all nodes, until the client has ended.
+    cpu_seconds: f64,
+    /// None for the baseline, which has no clients.
+    peak_bytes: Option<u64>,
+    longest_put: Option<Duration>,
     written: u64,
     removed: u64,
-    longest_put: Duration,
+}
+
+impl Row {
+    /// Summarizes the import at this position of each run. There must be a run.
+    fn of(runs: &[Vec<Import>], position: usize, place: &str, records: u64) -> Row {
+        let spread = |figure: &dyn Fn(&Import) -> Option<f64>| {
+            Spread::of(runs.iter().filter_map(|run| figure(&run[position])))
+        };
+        let Import { what, written, removed, .. } = runs[runs.len() - 1][position];
+        Row {
+            what,
+            place: place.to_owned(),
+            seconds: spread(&|done| Some(done.seconds)),
+            records_per_second: spread(&|done| Some(records as f64 / done.seconds)),
+            cpu_seconds: spread(&|done| Some(done.cpu_seconds)),
+            client_mib: spread(&|done| Some(done.peak_bytes? as f64 / MIB as f64)),
+            written,
+            removed,
+            ratio: Spread::of(runs.iter().map(|run| run[position].seconds / run[0].seconds)),
+            longest_put_ms: spread(&|done| Some(1000.0 * done.longest_put?.as_secs_f64())),
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.what.to_owned(),
+            self.place.clone(),
+            shown(self.seconds),
+            shown(self.records_per_second),
+            shown(self.cpu_seconds),
+            shown(self.client_mib),
+            self.written.to_string(),
+            self.removed.to_string(),
+            shown(self.ratio),
+            shown(self.longest_put_ms),
+        ]
+    }
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
@@ -125,42 +174,23 @@ async fn run(flags: Flags) -> Result<(), Failed> {
                 format!("bench/{}-{run}", if rows.is_empty() { "near" } else { "far" });
             let mut run = Vec::new();
             for &(what, edition, flags) in imports {
-                let done =
-                    import(&cluster, &endpoint, &file_of(edition), &collection, flags).await?;
-                report::progress(format!("{place}: {what} in {:.2} s", done.seconds));
-                run.push(done);
+                let file = file_of(edition);
+                run.push(import(what, &cluster, &endpoint, &file, &collection, flags).await?);
+            }
+            if first_only {
+                run.push(measure_baseline(&cluster, &file_of(Edition::First), records).await?);
+            }
+            for Import { what, seconds, .. } in &run {
+                report::progress(format!("{place}: {what} in {seconds:.2} s"));
             }
             runs.push(run);
         }
-        for (index, &(what, ..)) in imports.iter().enumerate() {
-            let spread = |figure: &dyn Fn(&Import) -> f64| {
-                Spread::of(runs.iter().map(|run| figure(&run[index])))
-            };
-            let last = &runs.last().ok_or("at least one run is needed")?[index];
-            rows.push(Row {
-                what,
-                place: place.clone(),
-                seconds: spread(&|done| done.seconds),
-                records_per_second: spread(&|done| records as f64 / done.seconds),
-                client_mib: spread(&|done| done.peak_bytes as f64 / MIB as f64),
-                written: last.written,
-                removed: last.removed,
-                ratio: Spread::of(runs.iter().map(|run| run[index].seconds / run[0].seconds)),
-                longest_put_ms: spread(&|done| 1000.0 * done.longest_put.as_secs_f64()),
-            });
-        }
+        let positions = 0..runs.first().ok_or("at least one run is needed")?.len();
+        rows.extend(positions.map(|position| Row::of(&runs, position, &place, records)));
     }
-    let table = rows.iter().map(|row| {
-        let (written, removed) = (row.written.to_string(), row.removed.to_string());
-        let (seconds, ratio) = (shown(row.seconds), shown(row.ratio));
-        let (rate, memory) = (shown(row.records_per_second), shown(row.client_mib));
-        let (what, place, put) =
-            (row.what.to_owned(), row.place.clone(), shown(row.longest_put_ms));
-        vec![what, place, seconds, rate, memory, written, removed, ratio, put]
-    });
     let notes =
         [format!("the replacement of few has {CHANGED} changed and {REMOVED} missing records")];
-    report::result(&machine.lines(), COLUMNS, table.collect(), &notes);
+    report::result(&machine.lines(), COLUMNS, rows.iter().map(Row::cells).collect(), &notes);
     if let Some(path) = &common.json {
         let document = serde_json::json!({"machine": machine, "records": records, "rows": rows});
         report::write_json(path, "imports", &document)?;
@@ -185,10 +215,34 @@ fn write_lines(path: &Path, records: u64, edition: Edition) -> io::Result<()> {
             r#"{{"id":"article-{id:08x}","name":"An article","price":{price},"stock":{number}}}"#
         )?;
     }
-    file.flush()
+    // Otherwise the kernel would write it during the first import.
+    file.into_inner()?.sync_all()
+}
+
+fn pids(cluster: &Cluster) -> Vec<u32> {
+    cluster.nodes.iter().filter_map(|node| node.pid()).collect()
+}
+
+async fn measure_baseline(cluster: &Cluster, file: &Path, records: u64) -> Result<Import, Failed> {
+    // The compactions that follow an import must not slow its baseline.
+    wait_until_idle(&pids(cluster), Duration::from_secs(1)).await?;
+    let directory = tempfile::tempdir_in(file.parent().ok_or("the input has no directory")?)?;
+    let databases = baseline::Databases::create(directory.path())?;
+    let (started, cpu_before) = (Instant::now(), measure::cpu_seconds(std::process::id())?);
+    baseline::import(file, &databases)?;
+    Ok(Import {
+        what: "baseline",
+        seconds: started.elapsed().as_secs_f64(),
+        cpu_seconds: measure::cpu_seconds(std::process::id())? - cpu_before,
+        peak_bytes: None,
+        longest_put: None,
+        written: records,
+        removed: 0,
+    })
 }
 
 async fn import(
+    what: &'static str,
     cluster: &Cluster,
     endpoint: &str,
     file: &Path,
@@ -200,29 +254,37 @@ async fn import(
         ["import", file, collection, "--key", "id", "--create", "--json", "--endpoint", endpoint];
     let has_ended = CancellationToken::new();
     let bystander = tokio::spawn(longest_put(cluster.client.clone(), has_ended.clone()));
-    let started = Instant::now();
-    let mut command = cluster.launcher.command();
+    let cpu_of_nodes =
+        || pids(cluster).into_iter().map(measure::cpu_seconds).sum::<io::Result<f64>>();
+    let (started, cpu_before) = (Instant::now(), cpu_of_nodes()?);
+    let mut command = tokio::process::Command::from(cluster.launcher.command());
+    // A signal that ends this benchmark does not reach the client, which would wait minutes for the nodes.
+    command.kill_on_drop(true);
     let mut client = command.args(arguments).args(flags).stdout(Stdio::piped()).spawn()?;
-    let mut peak_bytes = 0;
+    let pid = client.id().ok_or("the client has no process id")?;
+    let (mut peak_bytes, mut cpu_of_client) = (None, 0.0);
     while client.try_wait()?.is_none() {
         // A process that has just ended has no memory.
-        peak_bytes = measure::memory(client.id()).map_or(peak_bytes, |memory| memory.peak_bytes);
+        peak_bytes = measure::memory(pid).map_or(peak_bytes, |memory| Some(memory.peak_bytes));
+        cpu_of_client = measure::cpu_seconds(pid)?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let seconds = started.elapsed().as_secs_f64();
     has_ended.cancel();
-    let output = client.wait_with_output()?;
+    let output = client.wait_with_output().await?;
     if !output.status.success() {
         return Err(format!("`import` failed: {}", String::from_utf8_lossy(&output.stdout)).into());
     }
     let document: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let count = |name: &str| document[name].as_u64().unwrap_or(0);
     Ok(Import {
+        what,
         seconds,
+        cpu_seconds: cpu_of_client + cpu_of_nodes()? - cpu_before,
         peak_bytes,
         written: count("written_records"),
         removed: count("removed_records"),
-        longest_put: bystander.await??,
+        longest_put: Some(bystander.await??),
     })
 }
 
