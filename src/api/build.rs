@@ -96,7 +96,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = descriptors("ratoon/v1")?;
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
     config.extern_path(".ratoon.v1.LoadRequest", "crate::v1::LoadRequest");
-    if !messages.clone().any(|it| it.name() == "LoadRequest" && it.field.len() == LOAD_FIELDS) {
+    let load_request = messages.clone().find(|message| message.name() == "LoadRequest");
+    let load_request = load_request.ok_or("the schema has no LoadRequest")?;
+    if load_request.field.len() != LOAD_FIELDS {
         return Err("LoadRequest is written by hand: update src/api/proto/loads/request.rs".into());
     }
     let write_requests: String = messages
