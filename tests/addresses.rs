@@ -85,7 +85,8 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
 fn a_copy_of_a_running_node_is_refused_and_takes_over_once_the_original_is_gone() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
-    let (original, copy) = (leader % 3 + 1, cluster.add());
+    let original = leader % 3 + 1;
+    let copy = cluster.add();
     cluster.stop(original);
     let directories = [original, copy].map(|number| cluster.node(number).data.clone());
     assert!(Command::new("cp").arg("-a").args(&directories).status().unwrap().success());
@@ -131,7 +132,8 @@ fn join_as_leader(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn a_mirror_follows_its_source_to_new_nodes_and_remembers_them() {
-    let (mut far, mut near) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let mut far = Cluster::of_one(&[]);
+    let mut near = Cluster::of_one(&[]);
     far.ok(&["collection", "create", "default/t"]);
     let file = far.directory().join("near.toml").display().to_string();
     far.ok(&["client", "create", "near", "--grant", "default=read", "--output", &file]);
@@ -155,7 +157,8 @@ fn a_mirror_follows_its_source_to_new_nodes_and_remembers_them() {
 fn a_profile_follows_the_cluster_unless_its_client_must_stay_at_its_endpoint() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);
-    let (first, second) = (api(&cluster, 1), api(&cluster, second));
+    let first = api(&cluster, 1);
+    let second = api(&cluster, second);
     let tunnel = format!("localhost:{}", cluster.node(1).addresses.api.port());
     for (name, endpoint, flags, expected) in [
         ("direct", &first, vec![], vec![&first, &second]),
@@ -180,7 +183,8 @@ fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
     join_as_leader(&mut cluster);
     // The profile leads to node 1 first. With --endpoint, the command knows no other node.
     for (number, is_only_endpoint) in [(1, false), (2, true), (3, true)] {
-        let (id, address) = (cluster.node(number).id.to_string(), api(&cluster, number));
+        let id = cluster.node(number).id.to_string();
+        let address = api(&cluster, number);
         let flags = if is_only_endpoint { vec!["--endpoint", &address] } else { vec![] };
         cluster.ok(&[vec!["node", "remove", &id], flags].concat());
         let endpoints = profile(&cluster).endpoints;

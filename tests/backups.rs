@@ -27,7 +27,8 @@ fn back_up(cluster: &Cluster, verb: &str) -> u64 {
 #[test]
 fn a_backup_is_incremental_and_encrypted_and_any_point_restores_into_a_running_cluster() {
     let mut cluster = Cluster::of_three(&[]);
-    let (first, leader) = (back_up(&cluster, "create"), cluster.leader());
+    let first = back_up(&cluster, "create");
+    let leader = cluster.leader();
     cluster.kill(leader);
     run(&cluster, "ratoon file delete default/c big; ratoon put default/c k later");
     assert!(
@@ -41,7 +42,8 @@ fn a_backup_is_incremental_and_encrypted_and_any_point_restores_into_a_running_c
          ratoon backup restore {STORE} default/c new/c; ratoon diff default/c new/c; same new/c@first big big
          fails already_exists backup restore {STORE} default/c default/c --at {first}
          fails backup_not_found backup restore {STORE} default none --at 2"));
-    let (other, there) = (Cluster::of_one(&[]), cluster.directory().display());
+    let other = Cluster::of_one(&[]);
+    let there = cluster.directory().display();
     run(
         &other,
         &format!(

@@ -97,7 +97,8 @@ fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() 
     proxy.set_link(client, Direction::ToClient, lasting.clone());
     cluster.join_node(second);
 
-    let (mut cuts, mut states) = (0, Vec::new());
+    let mut cuts = 0;
+    let mut states = Vec::new();
     let done = cluster.wait_for("the join", |cluster| {
         if proxy.link(client, Direction::ToClient).cut {
             // Longer than the idle timeout.

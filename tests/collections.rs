@@ -28,7 +28,8 @@ fn tag(text: &str) -> Name {
 }
 
 fn clone_of(source: &str, moment: Moment, target: &str) -> CloneCollection {
-    let (source, target) = (name(source), name(target));
+    let source = name(source);
+    let target = name(target);
     CloneCollection { source, moment, target, settings: SettingsChange::default() }
 }
 
@@ -138,7 +139,8 @@ fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
         for key in ["b", "c", "d"] {
             follower.put(&c, key, "1").await.expect("it is written");
         }
-        let (start, end) = ("b".into(), "d".into());
+        let start = "b".into();
+        let end = "d".into();
         let range = DeleteRange { collection: c.clone(), start, end };
         let before = leader.describe_collection(&c).await.expect("it exists").index;
         let nothing = DeleteRange { start: "x".into(), end: "y".into(), ..range.clone() };
@@ -181,7 +183,8 @@ fn leases_can_be_opened_renewed_listed_and_closed() {
         let c = name("default/c");
         follower.create_collection(&c).await.expect("it is created");
         follower.put(&c, "a", "1").await.expect("it is written");
-        let (collection, moment) = (c.clone(), Moment::Now);
+        let collection = c.clone();
+        let moment = Moment::Now;
         let request = OpenLease { collection, moment, ttl_ms: 60_000, bytes_max: 1 << 20 };
         let lease = follower.open_lease(&request).await.expect("it is opened");
         follower.put(&c, "a", "2").await.expect("it is written");
@@ -210,7 +213,8 @@ fn a_scan_keeps_its_moment_while_the_records_are_overwritten_and_collected() {
     cluster.ok(&["collection", "create", "default/c", "--history", "0s"]);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(async {
-        let (client, c) = (cluster.client(1), name("default/c"));
+        let client = cluster.client(1);
+        let c = name("default/c");
         let write_all = async |byte: u8| {
             for key in 10..18 {
                 let value = vec![byte; 1 << 20];
@@ -223,7 +227,8 @@ fn a_scan_keeps_its_moment_while_the_records_are_overwritten_and_collected() {
         let first = got.try_next().await.expect("it is read").expect("it exists");
         let mut pages = client.scan_pages(&c, ScanOptions::default());
         let page = pages.next(u64::MAX).await.expect("it is read").expect("there is a page");
-        let (index, mut records) = (page.index, page.records);
+        let index = page.index;
+        let mut records = page.records;
         assert!(records.len() < 8, "the scan has several pages");
         assert_eq!(client.list_leases().await.expect("they are listed").len(), 2);
 

@@ -55,7 +55,8 @@ async fn put_file(client: &Client, name: &CollectionName, content: &Bytes) {
 }
 
 async fn get(client: &Client, name: &CollectionName, key: &'static str) -> Vec<u8> {
-    let (mut download, mut content) = (client.get_file(name, key).await.unwrap().unwrap(), vec![]);
+    let mut download = client.get_file(name, key).await.unwrap().unwrap();
+    let mut content = vec![];
     while let Some(data) = download.next().await.unwrap() {
         content.extend(data);
     }
@@ -81,7 +82,8 @@ impl Route {
     }
 
     fn link(&self, mirror: bool) -> v1::StartLinkRequest {
-        let (scope, remote) = (self.name.to_string(), self.remote.to_string());
+        let scope = self.name.to_string();
+        let remote = self.remote.to_string();
         v1::StartLinkRequest { source: scope.clone(), scope, remote, mirror, ..Default::default() }
     }
 
@@ -98,7 +100,8 @@ impl Route {
     async fn transfer(&self, kind: Kind) -> usize {
         let Route { name, near, far, proxied, .. } = self;
         let seed = kind as u64;
-        let (file, record) = (random(FILE_BYTES, seed), random(RECORD_BYTES, 100 + seed));
+        let file = random(FILE_BYTES, seed);
+        let record = random(RECORD_BYTES, 100 + seed);
         let (from, to) = match kind {
             Kind::Upload => (proxied, far),
             Kind::Download => (far, proxied),
@@ -112,7 +115,8 @@ impl Route {
             from.put(name, "record", record.clone()).await.unwrap();
             let link = match kind {
                 Kind::Push => {
-                    let (remote, link) = (self.remote.to_string(), Some(self.link(false)));
+                    let remote = self.remote.to_string();
+                    let link = Some(self.link(false));
                     near.push(v1::PushRequest { remote, link }, |_| {}).await.unwrap()
                 }
                 _ => {
@@ -133,13 +137,15 @@ impl Route {
 /// The far cluster has several nodes, because each keeps its own incomplete content.
 #[test]
 fn every_kind_of_transfer_continues_within_a_chunk_and_within_a_record() {
-    let (near, far) = (Cluster::of_one(&[]), Cluster::of_three(&[]));
+    let near = Cluster::of_one(&[]);
+    let far = Cluster::of_three(&[]);
     let run = async |kind: Kind| {
         let route = Route::open(&near, &far, 3, &format!("{kind:?}").to_lowercase()).await;
         route.proxy.cut_each_after(CONNECTION_BYTES);
         let payload = timeout(DEADLINE, route.transfer(kind)).await;
         let payload = payload.unwrap_or_else(|_| panic!("{kind:?} does not finish")) as u64;
-        let (cuts, extra) = (route.proxy.cuts(), route.proxy.bytes() - payload);
+        let cuts = route.proxy.cuts();
+        let extra = route.proxy.bytes() - payload;
         println!("{kind:?}: {cuts} cuts, {extra} bytes beyond the payload");
         assert!(cuts >= payload / CONNECTION_BYTES && extra <= cuts * CUT_BYTES_MAX, "{kind:?}");
     };
@@ -149,7 +155,8 @@ fn every_kind_of_transfer_continues_within_a_chunk_and_within_a_record() {
 
 #[test]
 fn a_cut_among_answers_that_were_sent_ahead_repeats_none_of_them() {
-    let (near, far) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let near = Cluster::of_one(&[]);
+    let far = Cluster::of_one(&[]);
     runtime().block_on(async {
         let route = Route::open(&near, &far, 1, "c").await;
         route.far.create_collection(&route.name).await.unwrap();
@@ -171,7 +178,8 @@ fn a_wrong_beginning_of_a_chunk_is_detected_and_replaced() {
     let cluster = Cluster::of_one(&[]);
     let chunk = Chunk::new(random(100 * KIB, 1), false).unwrap();
     runtime().block_on(async {
-        let (mut files, namespace) = (Api::new(&cluster, 1).files(), "default".to_owned());
+        let mut files = Api::new(&cluster, 1).files();
+        let namespace = "default".to_owned();
         let wrong = pieces(chunk.reference.digest.clone(), random(100 * KIB, 2), 0).next();
         let wrong =
             v1::PutChunksRequest { namespace: namespace.clone(), piece: wrong, is_list: false };
@@ -191,7 +199,8 @@ fn a_wrong_beginning_of_a_chunk_is_detected_and_replaced() {
 
 #[test]
 fn a_mirror_counts_the_content_of_files_and_says_what_it_waits_for() {
-    let (near, far) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let near = Cluster::of_one(&[]);
+    let far = Cluster::of_one(&[]);
     runtime().block_on(async {
         let route = Route::open(&near, &far, 1, "c").await;
         route.far.create_collection(&route.name).await.unwrap();
@@ -219,7 +228,8 @@ fn a_mirror_counts_the_content_of_files_and_says_what_it_waits_for() {
 
 #[test]
 fn both_ends_of_a_slow_push_see_its_progress() {
-    let (near, far) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let near = Cluster::of_one(&[]);
+    let far = Cluster::of_one(&[]);
     runtime().block_on(async {
         let route = Route::open(&near, &far, 1, "c").await;
         route.near.create_collection(&route.name).await.unwrap();

@@ -85,9 +85,12 @@ fn the_table_of_errors_is_generated_from_the_codes() {
     let page = load_file("docs/errors.md");
     let (introduction, _) = page.text.split_once(HEADER).unwrap();
     let rows = Code::ALL.iter().map(|&code| {
-        let (name, status, retry) =
-            (code.as_str(), http_status(code), format!("{:?}", code.retry()));
-        let (retry, meaning, hint) = (retry.to_lowercase(), code.meaning(), code.usual_hint());
+        let name = code.as_str();
+        let status = http_status(code);
+        let retry = format!("{:?}", code.retry());
+        let retry = retry.to_lowercase();
+        let meaning = code.meaning();
+        let hint = code.usual_hint();
         let grpc = grpc_code(code);
         format!("| `{name}` | {grpc:?} | {status} | {retry} | {meaning} | {hint} |\n")
     });

@@ -110,7 +110,8 @@ fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
 
 #[test]
 fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
-    let (far, near) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let far = Cluster::of_one(&[]);
+    let near = Cluster::of_one(&[]);
     run(
         &far,
         &format!("{PUT_BIG}; ratoon client create near --grant default=own --output near.toml"),
@@ -137,8 +138,8 @@ fn knowing_the_digests_of_a_file_gives_no_access_to_it() {
          ratoon client create b --grant b=own --output b.toml; cp b.toml $RATOON_CONFIG_DIR/profiles/"));
     runtime().block_on(async {
         let profile = std::fs::read_to_string(cluster.directory().join("b.toml")).unwrap();
-        let (thief, own) =
-            (Client::connect(&toml::from_str(&profile).unwrap()).unwrap(), "b/c".parse().unwrap());
+        let thief = Client::connect(&toml::from_str(&profile).unwrap()).unwrap();
+        let own = "b/c".parse().unwrap();
         let record =
             cluster.client(1).get(&"default/c".parse().unwrap(), "big").await.unwrap().unwrap();
         let forged = thief.write([Write::new(&own, "big", record.file().unwrap().put())]).await;
@@ -169,7 +170,8 @@ async fn with_cut(proxy: &TcpProxy, work: impl Future<Output = ()>) -> usize {
 fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);
-    let (name, mut content) = ("default/c".parse().unwrap(), vec![0; 30 * MIB]);
+    let name = "default/c".parse().unwrap();
+    let mut content = vec![0; 30 * MIB];
     StdRng::seed_from_u64(1).fill(&mut content[..]);
     runtime().block_on(async {
         let profile = cluster.launcher.profile().unwrap();
@@ -188,8 +190,8 @@ fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
         put(&content).await;
         let inserted = (proxy.bytes() - before) as usize;
         let get = async {
-            let (mut download, mut read) =
-                (client.get_file(&name, "k").await.unwrap().unwrap(), Vec::new());
+            let mut download = client.get_file(&name, "k").await.unwrap().unwrap();
+            let mut read = Vec::new();
             while let Some(data) = download.next().await.unwrap() {
                 read.extend(data);
             }

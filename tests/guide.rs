@@ -39,8 +39,8 @@ fn parts(page: &str) -> Vec<Part> {
             (true, last) => match (line.strip_prefix("$ "), last) {
                 (Some(command), _) => {
                     is_continued = command.ends_with("\\\n");
-                    let (command, output) = (command.to_owned(), String::new());
-                    parts.push(Part::Command { command, output });
+                    let command = command.to_owned();
+                    parts.push(Part::Command { command, output: String::new() });
                 }
                 (None, Some(Part::Command { output, .. })) => output.push_str(&line),
                 (None, _) => panic!("a session of {PAGE} begins with output: {line}"),
@@ -137,7 +137,8 @@ fn every_command_of_the_guide_prints_the_documented_output() {
     for part in &parts {
         if let Part::Command { command, output } = part {
             let actual = outputs.next().expect("each command has an output");
-            let (found, expected) = (normalize(actual.trim_end()), normalize(output.trim_end()));
+            let found = normalize(actual.trim_end());
+            let expected = normalize(output.trim_end());
             assert_eq!(found, expected, "`{}` printed:\n{actual}", command.trim_end());
         }
     }

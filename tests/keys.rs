@@ -49,13 +49,17 @@ async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), Code>
 fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.ok(&["collection", "create", "default/t"]);
-    let (app, sleeper) = (application(&cluster, "app"), application(&cluster, "sleeper"));
+    let app = application(&cluster, "app");
+    let sleeper = application(&cluster, "sleeper");
     let records: CollectionName = "default/t".parse().unwrap();
-    let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicU64::new(0));
     let runtime = runtime();
     let writers = (0..6).map(|writer| {
-        let (mut app, records, stop, written) =
-            (app.clone(), records.clone(), stop.clone(), written.clone());
+        let mut app = app.clone();
+        let records = records.clone();
+        let stop = stop.clone();
+        let written = written.clone();
         app.endpoints.rotate_left(writer % 3);
         runtime.spawn(async move {
             let mut client = Client::connect(&app).unwrap();
@@ -132,7 +136,8 @@ async fn attack(cluster: &Cluster, stolen: &Identity, authority: &CertificateAut
         }
     }
     for name in ["admin", "thief"] {
-        let (name, key) = (Name::parse("client", name).unwrap(), PrivateKey::generate().unwrap());
+        let name = Name::parse("client", name).unwrap();
+        let key = PrivateKey::generate().unwrap();
         let forged = authority.issue_client(&name, &key.public(), now_unix_ms()).unwrap();
         let forged = Profile { key_pem: key.pem(), ..profile(cluster) }.with_certificates(&forged);
         assert_eq!(plain_request(cluster, &forged).await, Err(Code::Unauthenticated));
@@ -197,7 +202,8 @@ fn an_outdated_certificate_can_only_be_renewed_and_only_while_its_client_is_enab
     let cluster = Cluster::of_one(&[]);
     let authority =
         CertificateAuthority::open(&keyring_on_disk(&cluster, 1), &identity(&cluster, 1)).unwrap();
-    let (name, key) = (Name::parse("client", "app").unwrap(), PrivateKey::generate().unwrap());
+    let name = Name::parse("client", "app").unwrap();
+    let key = PrivateKey::generate().unwrap();
     let file = cluster.directory().join("app.toml");
     let issued_before = |days: u64| {
         let issued = authority.issue_client(&name, &key.public(), now_unix_ms() - days * DAY_MS);

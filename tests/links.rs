@@ -11,7 +11,8 @@ use crate::merges::{FUNCTIONS, script};
 
 /// A cluster with the collection `default/c`, and one that has it as the remote `far`.
 fn far_and_near(grant: &str) -> (Cluster, Cluster) {
-    let (far, near) = (Cluster::of_one(&[]), Cluster::of_one(&[]));
+    let far = Cluster::of_one(&[]);
+    let near = Cluster::of_one(&[]);
     script(
         &far,
         &format!("{FUNCTIONS} lines a 1 1 25000 >a; write c a; ratoon tag create default/c first"),
@@ -35,7 +36,8 @@ fn fails(cluster: &Cluster, command: &str, code: &str) {
 #[test]
 fn fetch_and_push_send_only_changes_and_replace_nothing_without_permission() {
     let (far, near) = far_and_near("default=own");
-    let (fetch, push) = ("fetch far:default/c default/c", "push default/c far:default/back");
+    let fetch = "fetch far:default/c default/c";
+    let push = "push default/c far:default/back";
     assert_eq!([fetch, push].map(|it| received(&near, it)), [25_000; 2]);
     far.put("default/c", "new", "1");
     assert_eq!(near.script("ratoon diff default/c far:default/c").stdout, "add\tnew\n");

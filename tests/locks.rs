@@ -22,9 +22,11 @@ fn connect(cluster: &Cluster, runtime: &Runtime) -> Client {
 
 #[test]
 fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
-    let (mut cluster, runtime) = (Cluster::of_three(&[]), Runtime::new().unwrap());
+    let mut cluster = Cluster::of_three(&[]);
+    let runtime = Runtime::new().unwrap();
     let jobs = jobs(&cluster);
-    let (holder, rival) = (connect(&cluster, &runtime), connect(&cluster, &runtime));
+    let holder = connect(&cluster, &runtime);
+    let rival = connect(&cluster, &runtime);
     let lock = runtime.block_on(holder.lock(&jobs, "cron", TTL)).unwrap();
     let name = jobs.clone();
     let waiting = runtime.spawn(async move { rival.lock(&name, "cron", TTL).await });
@@ -49,11 +51,13 @@ fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
 
 #[test]
 fn a_paused_holder_is_replaced_and_its_guarded_writes_are_refused() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), Runtime::new().unwrap());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = Runtime::new().unwrap();
     let jobs = jobs(&cluster);
     // The tasks of this runtime run only within `block_on`.
     let pausing = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (holder, rival) = (connect(&cluster, &pausing), connect(&cluster, &runtime));
+    let holder = connect(&cluster, &pausing);
+    let rival = connect(&cluster, &runtime);
     let first = pausing.block_on(holder.lock(&jobs, "cron", TTL)).unwrap();
     let second = runtime.block_on(rival.lock(&jobs, "cron", TTL)).unwrap();
     pausing.block_on(async {
@@ -67,7 +71,8 @@ fn a_paused_holder_is_replaced_and_its_guarded_writes_are_refused() {
 
 #[test]
 fn a_lock_never_overwrites_another_record() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), Runtime::new().unwrap());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = Runtime::new().unwrap();
     let jobs = jobs(&cluster);
     cluster.put("default/jobs", "report", "text");
     let refused = runtime.block_on(connect(&cluster, &runtime).lock(&jobs, "report", TTL));

@@ -48,9 +48,13 @@ fn get(id: u64) -> v1::MultiplexRequest {
 
 #[test]
 fn each_request_gets_its_own_answer_whatever_its_neighbours_do() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
-    let (client, notes) = (prepare(&cluster, &runtime), notes());
-    let (client, notes, foreign) = (&client, &notes, &"other/notes".parse().unwrap());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
+    let client = prepare(&cluster, &runtime);
+    let notes = notes();
+    let client = &client;
+    let notes = &notes;
+    let foreign = &"other/notes".parse().unwrap();
     let tasks = (0..TASKS).map(|task| async move {
         let key = task.to_string();
         let value = key.repeat(if task == 7 { VALUE_BYTES_MAX } else { 1 });
@@ -71,8 +75,10 @@ fn each_request_gets_its_own_answer_whatever_its_neighbours_do() {
 
 #[test]
 fn an_open_stream_follows_the_rights_of_its_client() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
-    let (client, notes) = (prepare(&cluster, &runtime), notes());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
+    let client = prepare(&cluster, &runtime);
+    let notes = notes();
     let all = |is_write| {
         let one = async |_| match is_write {
             true => code(client.put(&notes, "k", "v").await),
@@ -91,11 +97,13 @@ fn an_open_stream_follows_the_rights_of_its_client() {
 
 #[test]
 fn increments_are_executed_once_while_nodes_die_freeze_and_stop() {
-    let (mut cluster, runtime) = (Cluster::of_three(&[]), runtime());
+    let mut cluster = Cluster::of_three(&[]);
+    let runtime = runtime();
     let client = prepare(&cluster, &runtime);
     let is_over = Arc::new(AtomicBool::new(false));
     let tasks = (0..TASKS).map(|task| {
-        let (client, is_over) = (client.clone(), is_over.clone());
+        let client = client.clone();
+        let is_over = is_over.clone();
         runtime.spawn(async move {
             let mut count = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -125,8 +133,10 @@ fn increments_are_executed_once_while_nodes_die_freeze_and_stop() {
 
 #[test]
 fn more_requests_than_a_node_admits_wait_in_the_client() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
-    let (client, notes) = (prepare(&cluster, &runtime), notes());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
+    let client = prepare(&cluster, &runtime);
+    let notes = notes();
     let gets = stream::iter(0..3 * API_REQUESTS_MAX).map(|_| client.get(&notes, "k"));
     let gets = gets.buffer_unordered(usize::MAX);
     runtime.block_on(gets.for_each(async |record| assert!(record.unwrap().is_some())));
@@ -134,7 +144,8 @@ fn more_requests_than_a_node_admits_wait_in_the_client() {
 
 #[test]
 fn a_stream_ends_once_the_client_has_ended_it_and_all_requests_are_answered() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
     prepare(&cluster, &runtime);
     let mut responses: Vec<_> = runtime.block_on(async {
         let requests = stream::iter([get(5), v1::MultiplexRequest { id: 6, request: None }]);
@@ -157,7 +168,8 @@ fn a_stream_ends_once_the_client_has_ended_it_and_all_requests_are_answered() {
 #[test]
 fn a_client_that_reads_no_responses_loses_its_stream_and_disturbs_no_other() {
     const SENT: usize = 100 * API_REQUESTS_MAX;
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
     let honest = prepare(&cluster, &runtime);
     runtime.block_on(async {
         let (requests, mut queue) = tokio::sync::mpsc::channel(100);
@@ -177,7 +189,8 @@ fn a_client_that_reads_no_responses_loses_its_stream_and_disturbs_no_other() {
 
 #[test]
 fn an_idle_stream_does_not_delay_a_shutdown() {
-    let (mut cluster, runtime) = (Cluster::of_one(&[]), runtime());
+    let mut cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
     let mut responses = runtime.block_on(async {
         Api::new(&cluster, 1).multiplexer().multiplex(stream::pending()).await.unwrap().into_inner()
     });
@@ -189,7 +202,8 @@ fn an_idle_stream_does_not_delay_a_shutdown() {
 
 #[test]
 fn a_stalled_stream_does_not_stop_the_reads_of_other_processes_of_its_client() {
-    let (cluster, runtime) = (Cluster::of_one(&[]), runtime());
+    let cluster = Cluster::of_one(&[]);
+    let runtime = runtime();
     let app = prepare(&cluster, &runtime);
     runtime.block_on(async {
         // All answers together are a quarter of a client's share.
@@ -205,13 +219,15 @@ fn a_stalled_stream_does_not_stop_the_reads_of_other_processes_of_its_client() {
 
 /// Without the client library.
 fn plain_put(key: &str) -> v1::PutRequest {
-    let (key, value) = (key.to_owned().into(), format!("of {key}").into());
+    let value = format!("of {key}").into();
+    let key = key.to_owned().into();
     v1::PutRequest { collection: name("default", "notes"), key, value, ..Default::default() }
 }
 
 #[test]
 fn plain_puts_share_versions_only_within_their_connection_and_fail_alone() {
-    let (cluster, runtime) = (Cluster::of_three(&[]), runtime());
+    let cluster = Cluster::of_three(&[]);
+    let runtime = runtime();
     let client = &prepare(&cluster, &runtime);
     let put_and_check = async |api: &Api, key: String| {
         if key.ends_with("/70") {
@@ -237,7 +253,8 @@ fn plain_puts_share_versions_only_within_their_connection_and_fail_alone() {
 
 #[test]
 fn plain_puts_have_their_own_versions_until_the_upgrade_is_finalized() {
-    let (cluster, runtime) = (Cluster::of_one(&["bootstrap.feature_level=2"]), runtime());
+    let cluster = Cluster::of_one(&["bootstrap.feature_level=2"]);
+    let runtime = runtime();
     prepare(&cluster, &runtime);
     let count_versions = async || {
         let api = Api::new(&cluster, 1);

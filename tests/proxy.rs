@@ -27,7 +27,8 @@ fn endpoint(identity: &Identity) -> Endpoint {
 
 async fn setup() -> Setup {
     let first = Identity::first(ClusterId([3; 16])).unwrap();
-    let (source, receiver) = (endpoint(&first), endpoint(&first.sponsored(NodeId(2)).unwrap()));
+    let source = endpoint(&first);
+    let receiver = endpoint(&first.sponsored(NodeId(2)).unwrap());
     let options = ProxyOptions {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         target: source.local_address(),

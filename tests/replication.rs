@@ -15,7 +15,8 @@ fn three_nodes_join_with_tokens_and_have_equal_content() {
     cluster.ok(&["collection", "create", "lab/notes"]);
     for number in 1..=3 {
         let endpoint = cluster.node(number).addresses.api.to_string();
-        let (key, value) = (format!("key-{number}"), format!("value {number}"));
+        let key = format!("key-{number}");
+        let value = format!("value {number}");
         cluster.ok(&["put", "lab/notes", &key, &value, "--endpoint", &endpoint]);
     }
     cluster.wait_for("all nodes to be ready", |cluster| {
@@ -218,7 +219,8 @@ fn a_node_that_was_restored_from_an_old_copy_exits_and_does_not_start_again() {
     let mut cluster = Cluster::of_three(&[]);
     let restored = cluster.leader() % 3 + 1;
     cluster.stop(restored);
-    let (data, copy) = (cluster.node(restored).data.clone(), cluster.directory().join("copy"));
+    let data = cluster.node(restored).data.clone();
+    let copy = cluster.directory().join("copy");
     let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
     assert!(copied.expect("cp starts").success());
     cluster.start(restored);

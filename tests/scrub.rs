@@ -68,7 +68,8 @@ fn forge(cluster: &mut Cluster, number: usize, last_byte: u8) {
     cluster.stop(number);
     let shared = Shared::new(&Options::small(), slog::Logger::root(slog::Discard, slog::o!()));
     let db = StateDb::open(&state_directory(cluster, number), &shared, &Options::small()).unwrap();
-    let (view, mut batch) = (db.view(), Batch::default());
+    let view = db.view();
+    let mut batch = Batch::default();
     let mut cursor = view.cursor(Family::Records);
     cursor.seek(b"");
     let (key, value) = cursor.entry().unwrap();

@@ -68,7 +68,8 @@ async fn main() -> ExitCode {
 
 async fn run(flags: Flags) -> Result<(), Failed> {
     let machine = Machine::inspect(flags.common.directory()?.path());
-    let (mut rows, mut all) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut all = Vec::new();
     for (attack, window_bytes) in
         [Attack::Health, Attack::Records].into_iter().flat_map(|it| [(it, 0), (it, 1)])
     {
@@ -97,7 +98,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
 async fn measure(flags: &Flags, attack: Attack, window_bytes: u32) -> Result<Run, Failed> {
     let directory = flags.common.directory()?;
     let cluster = cluster::start(&flags.common.program, directory.path(), 1).await?;
-    let (api, pid) = (cluster.nodes[0].addresses.api, cluster.nodes[0].pid().ok_or("no node")?);
+    let api = cluster.nodes[0].addresses.api;
+    let pid = cluster.nodes[0].pid().ok_or("no node")?;
     let profile = hostile_client(&cluster.launcher, "bench=read")?;
     cluster::fill(&cluster, &collection("records"), 1, 100, 0).await?;
     if let Attack::Records = attack {
@@ -123,7 +125,8 @@ async fn leave_health(
     window_bytes: u32,
     answers: usize,
 ) -> Result<Vec<Connection>, Failed> {
-    let (mut open, mut left) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut left = 0;
     while left < answers {
         let connection = attacker.leave_health_answers(left, window_bytes).await?;
         if connection.unread.is_empty() {
@@ -159,7 +162,9 @@ fn get(key: bytes::Bytes) -> v1::GetRequest {
 
 /// Of linearizable gets of a small record, one at a time.
 async fn p99_us(cluster: &Cluster, seconds: u64) -> Result<f64, Failed> {
-    let (begun, records, mut latencies) = (Instant::now(), collection("records"), Vec::new());
+    let begun = Instant::now();
+    let records = collection("records");
+    let mut latencies = Vec::new();
     while latencies.is_empty() || begun.elapsed().as_secs() < seconds {
         let sent = Instant::now();
         cluster.client.get(&records, cluster::key(0)).await?;

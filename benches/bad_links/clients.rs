@@ -30,7 +30,8 @@ impl Clients {
         let pause = LINK_BYTES_PER_WRITE / link.forward.bytes_per_second as f64;
         let pause = Duration::from_secs_f64(pause).max(PAUSE_MIN);
         let writes = Arc::new(Mutex::new(Vec::new()));
-        let (client, noted) = (client.clone(), writes.clone());
+        let client = client.clone();
+        let noted = writes.clone();
         let writing = tokio::spawn(async move {
             loop {
                 let began = Instant::now();

@@ -95,7 +95,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     network::isolate()?;
     let machine = Machine::inspect(flags.common.directory()?.path());
     machine.lines().iter().for_each(report::progress);
-    let (network, mut rows) = (Network::create()?, Vec::new());
+    let network = Network::create()?;
+    let mut rows = Vec::new();
     for link in &links {
         let transfers = if flags.transfers.is_empty() { link.transfers } else { &flags.transfers };
         for &transfer in transfers {

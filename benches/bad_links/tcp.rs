@@ -37,7 +37,8 @@ pub fn receive(from: SocketAddr, seconds: f64) -> Result<(), Failed> {
     let end = Instant::now() + Duration::from_secs_f64(seconds);
     let mut stream = TcpStream::connect(from)?;
     stream.set_read_timeout(Some(Duration::from_millis(20)))?;
-    let (mut buffer, mut bytes) = (vec![0; 1 << 20], 0);
+    let mut buffer = vec![0; 1 << 20];
+    let mut bytes = 0;
     while Instant::now() < end {
         // The only error that matters is the timeout.
         bytes += stream.read(&mut buffer).unwrap_or(0);

@@ -57,7 +57,8 @@ impl<'a> Setup<'a> {
         network: &'a Network,
         link: &'a BadLink,
     ) -> Result<Setup<'a>, Failed> {
-        let (program, disk) = (&flags.common.program, flags.common.directory()?);
+        let program = &flags.common.program;
+        let disk = flags.common.directory()?;
         let mut near = Cluster::start_on(NEAR, program, disk.path(), SETTINGS).await?;
         near.grow(flags.nodes).await?;
         cluster::create_collection(&near.client).await?;
@@ -73,7 +74,8 @@ impl<'a> Setup<'a> {
         self.fill_with_snapshot().await?;
         let clients = self.clients().await;
         let (_node, far) = self.join().await?;
-        let (began, pull) = (self.wait_for_pull(&far).await?, self.wait_for_install(&far).await?);
+        let began = self.wait_for_pull(&far).await?;
+        let pull = self.wait_for_install(&far).await?;
         let seconds = (pull.finished_unix_ms - pull.started_unix_ms) as f64 / 1e3;
         self.measured(began, pull.total_bytes, Some(seconds), Some(clients)).await
     }
@@ -99,7 +101,8 @@ impl<'a> Setup<'a> {
         self.near.client.put_file(&cluster::collection("records"), "file", content).await?;
         let clients = self.clients().await;
         let (node, far) = self.join().await?;
-        let (began, bytes) = (self.wait_for_pull(&far).await?, pieces * MIB as u64);
+        let began = self.wait_for_pull(&far).await?;
+        let bytes = pieces * MIB as u64;
         let packs = node.data.join("packs");
         self.wait_for("the packs", async || (directory_bytes(&packs) >= bytes).then_some(()))
             .await?;
@@ -147,12 +150,15 @@ impl<'a> Setup<'a> {
         node.start()?;
         node.wait_until_ready(PATIENCE).await?;
         let far = Client::connect(&launcher.profile()?)?;
-        let (remote, name) = (Name::parse("remote", "near")?, cluster::collection("records"));
+        let remote = Name::parse("remote", "near")?;
+        let name = cluster::collection("records");
         far.set_remote(&remote, &self.near.launcher.profile()?, false).await?;
         far.create_namespace(&name.namespace).await?;
         let clients = self.clients().await;
         let began = self.mark();
-        let (scope, source, remote) = (name.to_string(), name.to_string(), remote.to_string());
+        let scope = name.to_string();
+        let source = name.to_string();
+        let remote = remote.to_string();
         far.start_link(v1::StartLinkRequest { scope, source, remote, ..Default::default() })
             .await?;
         self.wait_for("the fetch", async || {
@@ -273,7 +279,9 @@ async fn own_status(node: &Client) -> Option<v1::NodeStatus> {
 /// Nodes talk over the link, and the benchmark beside it.
 fn far_addresses() -> Addresses {
     let on = |host: Ipv4Addr, port: u16| SocketAddr::from((host, port));
-    let (raft, bulk) = (on(FAR, 7400), on(FAR, 7401));
-    let (api, http) = (on(FAR_CONTROL, 7402), on(FAR_CONTROL, 7403));
+    let raft = on(FAR, 7400);
+    let bulk = on(FAR, 7401);
+    let api = on(FAR_CONTROL, 7402);
+    let http = on(FAR_CONTROL, 7403);
     Addresses { raft, raft_advertised: raft, bulk, bulk_advertised: bulk, api, http }
 }

@@ -54,8 +54,8 @@ async fn main() -> ExitCode {
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
-    let (machine, mut rows) =
-        (Machine::inspect(flags.common.directory()?.path()), Comparisons::default());
+    let machine = Machine::inspect(flags.common.directory()?.path());
+    let mut rows = Comparisons::default();
     for _ in 0..flags.common.runs {
         let directory = flags.common.directory()?;
         let cluster = Cluster::of(flags.nodes, &flags.common.program, directory.path()).await?;
@@ -84,15 +84,19 @@ fn content(seed: &str) -> blake3::OutputReader {
 impl Bench<'_> {
     /// Runs `ratoon file put` or `get` with a pipe. Returns its MB/s, and its peak memory in MiB.
     fn transfer(&self, verb: &str) -> Result<(f64, f64), Failed> {
-        let (began, mut command) = (Instant::now(), self.cluster.launcher.command());
+        let began = Instant::now();
+        let mut command = self.cluster.launcher.command();
         command
             .args(["file", verb, FILES, "large", "-"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let (mut child, mut content, mut peak) = (command.spawn()?, content("large"), 0);
+        let mut child = command.spawn()?;
+        let mut content = content("large");
+        let mut peak = 0;
         let (mut input, mut output) =
             child.stdin.take().zip(child.stdout.take()).ok_or("no pipes")?;
-        let (mut block, mut read) = (vec![0; MB as usize], vec![0; MB as usize]);
+        let mut block = vec![0; MB as usize];
+        let mut read = vec![0; MB as usize];
         for _ in 0..self.flags.megabytes {
             content.fill(&mut block);
             peak = memory(child.id())?.peak_bytes;
@@ -130,8 +134,8 @@ impl Bench<'_> {
                     .collect::<Result<Vec<_>, Failed>>()
             };
             pids.iter().try_for_each(|pid| reset_peak(*pid))?;
-            let (before, (rate, peak)) =
-                (peaks()?, tokio::task::block_in_place(|| self.transfer(verb))?);
+            let before = peaks()?;
+            let (rate, peak) = tokio::task::block_in_place(|| self.transfer(verb))?;
             let growth = peaks()?
                 .iter()
                 .zip(before)
@@ -172,7 +176,8 @@ impl Bench<'_> {
 
     async fn limited_link(&mut self) -> Result<(), Failed> {
         let proxy = TcpProxy::open(&self.cluster.endpoints(), Duration::from_millis(20)).await?;
-        let (rate, mebibytes) = (self.flags.link_rate as f64, 8 * self.flags.link_rate);
+        let rate = self.flags.link_rate as f64;
+        let mebibytes = 8 * self.flags.link_rate;
         proxy.limit(self.flags.link_rate * MB);
         let profile =
             Profile { endpoints: proxy.endpoints.clone(), ..self.cluster.launcher.profile()? };
@@ -184,19 +189,23 @@ impl Bench<'_> {
             while download.next().await?.is_some() {}
             Ok::<_, Failed>(())
         });
-        let (down, kilobytes) = (down.await?, mebibytes as f64 * MIB / 1000.0);
+        let down = down.await?;
+        let kilobytes = mebibytes as f64 * MIB / 1000.0;
         self.rows.add("upload over a limited link, MB/s", kilobytes / up, "the link", rate);
         self.rows.add("download over a limited link, MB/s", kilobytes / down, "the link", rate);
         Ok(())
     }
 
     async fn backup(&mut self, url: &str) -> Result<(), Failed> {
-        let (cluster, client, name) = (&self.cluster, &self.cluster.client, &self.name);
+        let cluster = &self.cluster;
+        let client = &self.cluster.client;
+        let name = &self.name;
         let create = ["backup", "create", url, "--key-file", "key"];
         let progress = async || {
             client.list_backups().await.map(|it| it[0].progress.clone().unwrap_or_default())
         };
-        let (mut idle, mut busy) = (latencies(client, name).await?, Vec::new());
+        let mut idle = latencies(client, name).await?;
+        let mut busy = Vec::new();
         let mut first = std::pin::pin!(command(cluster, &create));
         let ms = loop {
             match first.as_mut().now_or_never() {
@@ -212,8 +221,8 @@ impl Bench<'_> {
             p99(idle),
         );
         command(cluster, &create).await?;
-        let (earlier, upload) =
-            (progress().await?, self.rows.0[0].2.last().map_or(0.0, |run| run.0));
+        let earlier = progress().await?;
+        let upload = self.rows.0[0].2.last().map_or(0.0, |run| run.0);
         self.rows.add(
             "first backup, MB/s",
             earlier.written_bytes as f64 / ms / 1000.0,
@@ -231,8 +240,8 @@ impl Bench<'_> {
             "their values",
             1000.0 * document(0).len() as f64,
         );
-        let (index, restored) =
-            (earlier.index.to_string(), format!("default/at-{}", earlier.index));
+        let index = earlier.index.to_string();
+        let restored = format!("default/at-{}", earlier.index);
         command(
             cluster,
             &["backup", "restore", url, FILES, &restored, "--at", &index, "--key-file", "key"],
@@ -245,7 +254,8 @@ impl Bench<'_> {
     async fn join(&mut self, url: &str) -> Result<(), Failed> {
         command(&self.cluster, &["backup", "schedule", url]).await?;
         command(&self.cluster, &["transfer", "limit", "1MB"]).await?;
-        let (mut node, began) = (self.cluster.joiner(false).await?, Instant::now());
+        let mut node = self.cluster.joiner(false).await?;
+        let began = Instant::now();
         node.start_flags = ["--from", url, "--key-file", "key"].map(String::from).into();
         node.start()?;
         node.wait_until_ready(Duration::from_secs(3600)).await?;

@@ -34,7 +34,8 @@ impl Databases {
     pub fn create(directory: &Path) -> Result<Databases, StorageError> {
         let options = Options::default();
         let shared = Shared::new(&options, Logger::root(Discard, o!()));
-        let (start, hard_state) = (LogStart { index: 0, term: 0 }, HardState::default());
+        let start = LogStart { index: 0, term: 0 };
+        let hard_state = HardState::default();
         let log = RaftLog::create(&directory.join("log"), &shared, &options, start, hard_state)?;
         let state = StateDb::create(&directory.join("state"), &shared, &options)?;
         Ok(Databases { log, state })

@@ -228,7 +228,8 @@ async fn measure_baseline(cluster: &Cluster, file: &Path, records: u64) -> Resul
     wait_until_idle(&pids(cluster), Duration::from_secs(1)).await?;
     let directory = tempfile::tempdir_in(file.parent().ok_or("the input has no directory")?)?;
     let databases = baseline::Databases::create(directory.path())?;
-    let (started, cpu_before) = (Instant::now(), measure::cpu_seconds(std::process::id())?);
+    let started = Instant::now();
+    let cpu_before = measure::cpu_seconds(std::process::id())?;
     baseline::import(file, &databases)?;
     Ok(Import {
         what: "baseline",
@@ -256,13 +257,15 @@ async fn import(
     let bystander = tokio::spawn(longest_put(cluster.client.clone(), has_ended.clone()));
     let cpu_of_nodes =
         || pids(cluster).into_iter().map(measure::cpu_seconds).sum::<io::Result<f64>>();
-    let (started, cpu_before) = (Instant::now(), cpu_of_nodes()?);
+    let started = Instant::now();
+    let cpu_before = cpu_of_nodes()?;
     let mut command = tokio::process::Command::from(cluster.launcher.command());
     // A signal that ends this benchmark does not reach the client, which would wait minutes for the nodes.
     command.kill_on_drop(true);
     let mut client = command.args(arguments).args(flags).stdout(Stdio::piped()).spawn()?;
     let pid = client.id().ok_or("the client has no process id")?;
-    let (mut peak_bytes, mut cpu_of_client) = (None, 0.0);
+    let mut peak_bytes = None;
+    let mut cpu_of_client = 0.0;
     while client.try_wait()?.is_none() {
         // A process that has just ended has no memory.
         peak_bytes = measure::memory(pid).map_or(peak_bytes, |memory| Some(memory.peak_bytes));
@@ -289,7 +292,8 @@ async fn import(
 }
 
 async fn longest_put(client: Client, has_ended: CancellationToken) -> Result<Duration, Failure> {
-    let (collection, mut longest) = (cluster::collection("records"), Duration::ZERO);
+    let collection = cluster::collection("records");
+    let mut longest = Duration::ZERO;
     while !has_ended.is_cancelled() {
         let began = Instant::now();
         client.put(&collection, "bystander", "").await?;

@@ -121,7 +121,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         let newest = cluster.nodes.pop().expect("it has just joined");
         cluster.remove(newest).await?;
     }
-    let (rows, notes) = (rows(&runs), notes(&runs, snapshot_bytes));
+    let rows = rows(&runs);
+    let notes = notes(&runs, snapshot_bytes);
     let table = rows.iter().map(Row::cells).collect();
     report::result(&machine.lines(), COLUMNS, table, &notes);
     if let Some(path) = &common.json {
@@ -192,7 +193,8 @@ async fn newest_pull(cluster: &mut Cluster) -> Result<v1::Transfer, Failed> {
 
 /// Copies and syncs the files of a snapshot, and deletes the copy. The source files are in the page cache.
 async fn copy(parts: &Path, to: &Path) -> Result<Copied, Failed> {
-    let (parts, to) = (parts.to_owned(), to.to_owned());
+    let parts = parts.to_owned();
+    let to = to.to_owned();
     let copied = tokio::task::spawn_blocking(move || {
         let copied = measure::copy_and_sync(&parts, &to)?;
         std::fs::remove_dir_all(&to)?;
@@ -205,7 +207,8 @@ async fn copy(parts: &Path, to: &Path) -> Result<Copied, Failed> {
 fn compute_checksums(parts: &Path) -> std::io::Result<()> {
     let mut buffer = vec![0; 128 * KIB];
     for entry in std::fs::read_dir(parts)? {
-        let (mut file, mut hasher) = (std::fs::File::open(entry?.path())?, blake3::Hasher::new());
+        let mut file = std::fs::File::open(entry?.path())?;
+        let mut hasher = blake3::Hasher::new();
         while let length @ 1.. = file.read(&mut buffer)? {
             hasher.update(&buffer[..length]);
             for _end in ["sender", "receiver"] {

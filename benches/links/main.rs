@@ -53,7 +53,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let directory = flags.common.directory()?;
     let machine = Machine::inspect(directory.path());
     machine.lines().iter().for_each(report::progress);
-    let (file, mut lines) = (directory.path().join("catalog.jsonl"), String::new());
+    let file = directory.path().join("catalog.jsonl");
+    let mut lines = String::new();
     for number in 0..flags.records {
         writeln!(lines, "{}", document(number))?;
     }
@@ -89,7 +90,8 @@ impl Bench {
     }
 
     async fn fetch(&mut self, name: &CollectionName, file: &Path) -> Result<(), Failed> {
-        let (local, remote) = (name.to_string(), format!("{}:{name}", Pair::REMOTE));
+        let local = name.to_string();
+        let remote = format!("{}:{name}", Pair::REMOTE);
         let import = command(
             &self.pair.clusters[0],
             &["import", &file.to_string_lossy(), &local, "--key", "id", "--create"],
@@ -109,15 +111,16 @@ impl Bench {
         let before = self.pair.proxies[0].bytes();
         let again = command(&self.pair.clusters[1], &["fetch", &remote, &local]).await?;
         self.rows.add("fetch of 100 changes, ms", again, "first fetch", first);
-        let (wire, changed) =
-            (self.pair.proxies[0].bytes() - before, 100 * (key(0) + &document(0)).len());
+        let wire = self.pair.proxies[0].bytes() - before;
+        let changed = 100 * (key(0) + &document(0)).len();
         self.rows.add("its bytes on the wire", wire as f64, "the changed records", changed as f64);
         Ok(())
     }
 
     async fn mirror(&mut self, name: &CollectionName) -> Result<(), Failed> {
         const WRITES: u64 = 1_000;
-        let ([source, mirror], round_trip) = (self.clients(), self.flags.delay_ms as f64);
+        let [source, mirror] = self.clients();
+        let round_trip = self.flags.delay_ms as f64;
         self.pair.link(1, name, true).await?;
         self.pair
             .wait_for(1, name, |it| {
@@ -125,8 +128,8 @@ impl Bench {
                     && it.received.is_some_and(|it| it.wire_bytes > 0)
             })
             .await?;
-        let (mut watch, began) =
-            (mirror.watch(&name.into(), WatchOptions::default()), Instant::now());
+        let mut watch = mirror.watch(&name.into(), WatchOptions::default());
+        let began = Instant::now();
         watch.next().await?;
         let writing = async {
             for number in 0..WRITES {
@@ -161,9 +164,11 @@ impl Bench {
     }
 
     async fn merge(&mut self, name: &CollectionName) -> Result<(), Failed> {
-        let ([client, _], clone): (_, CollectionName) =
-            (self.clients(), format!("{name}-clone").parse()?);
-        let (source, target, moment) = (name.clone(), clone.clone(), Moment::Now);
+        let [client, _] = self.clients();
+        let clone: CollectionName = format!("{name}-clone").parse()?;
+        let source = name.clone();
+        let target = clone.clone();
+        let moment = Moment::Now;
         client
             .clone_collection(&CloneCollection {
                 source,
@@ -174,8 +179,8 @@ impl Bench {
             .await?;
         self.change(&clone, 100).await?;
         let diff = timed(async {
-            let (mut diff, mut count) =
-                (client.diff((name, &Moment::Now), (&clone, &Moment::Now), false), 0);
+            let mut diff = client.diff((name, &Moment::Now), (&clone, &Moment::Now), false);
+            let mut count = 0;
             while let Some(page) = diff.next().await? {
                 count += page.differences.len();
             }
@@ -194,9 +199,11 @@ impl Bench {
 
     /// The receiver's clients with and without a running fetch, in turns.
     async fn disturb(&mut self, own: &CollectionName) -> Result<(), Failed> {
-        let ([_, client], fetched): (_, CollectionName) =
-            (self.clients(), format!("{own}-clone").parse()?);
-        let (mut idle, mut busy, mut rate) = (Vec::new(), Vec::new(), 0.0);
+        let [_, client] = self.clients();
+        let fetched: CollectionName = format!("{own}-clone").parse()?;
+        let mut idle = Vec::new();
+        let mut busy = Vec::new();
+        let mut rate = 0.0;
         let received = async || {
             client.link(&(&fetched).into()).await.map(|it| it.received.unwrap_or_default().records)
         };

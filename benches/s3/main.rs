@@ -68,7 +68,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     if let Some(program) = &flags.garage {
         servers.push(servers::garage(program, directories[2].path()).await?);
     }
-    let (mut rates, mut floors) = (Rates::new(), Vec::new());
+    let mut rates = Rates::new();
+    let mut floors = Vec::new();
     for run in 0..flags.common.runs {
         for (size, (name, bytes, count)) in SIZES.into_iter().enumerate() {
             if flags.size.as_ref().is_some_and(|only| only != name) {

@@ -93,7 +93,9 @@ pub async fn minio(program: &Path, directory: &Path) -> Result<Server, Failed> {
 
 pub async fn garage(program: &Path, directory: &Path) -> Result<Server, Failed> {
     let mut ports = Ports::on(Ipv4Addr::LOCALHOST);
-    let (address, rpc, config) = (ports.draw(), ports.draw(), directory.join("garage.toml"));
+    let address = ports.draw();
+    let rpc = ports.draw();
+    let config = directory.join("garage.toml");
     let path = directory.display();
     std::fs::write(
         &config,

@@ -53,12 +53,13 @@ async fn main() -> ExitCode {
 
 async fn run(flags: Flags) -> Result<(), Failed> {
     let directory = flags.common.directory()?;
-    let (machine, mut rows) = (Machine::inspect(directory.path()), Comparisons::default());
+    let machine = Machine::inspect(directory.path());
+    let mut rows = Comparisons::default();
     let start = async |name: &str, collections| {
         start(&flags, &directory.path().join(name), collections).await
     };
-    let (mut empty, mut large) =
-        (start("empty", 0).await?, start("large", flags.collections).await?);
+    let mut empty = start("empty", 0).await?;
+    let mut large = start("large", flags.collections).await?;
     let empty_bytes = stop(&mut empty)?;
     let with_collections = stop(&mut large)?;
     report::progress(format!("adding {} packs", flags.packs));

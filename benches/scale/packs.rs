@@ -53,7 +53,8 @@ pub fn add(data: &Path, store: &Path, count: u64, has_objects: bool) -> Result<(
 }
 
 fn request_to_add(pack: &Pack, store: &str) -> bytes::Bytes {
-    let (deadline_ms, index) = (pack.id.deadline_ms, pack.pieces[0].clone());
+    let deadline_ms = pack.id.deadline_ms;
+    let index = pack.pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: Vec::new(), store: store.to_owned() });
     let add = AddChunks { namespace: "default".into(), pack, ..AddChunks::default() };
     encode_request(&Request::from(Command::from(FileCommand::Add(add))))

@@ -47,8 +47,8 @@ async fn main() -> ExitCode {
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
-    let (machine, mut rows) =
-        (Machine::inspect(flags.common.directory()?.path()), Comparisons::default());
+    let machine = Machine::inspect(flags.common.directory()?.path());
+    let mut rows = Comparisons::default();
     for _ in 0..flags.common.runs {
         for (what, records, bytes) in [
             ("chain, 1 record of 100 B, µs", 1, 100),
@@ -73,15 +73,19 @@ async fn run(flags: Flags) -> Result<(), Failed> {
 
 /// Microseconds per entry: to hash its writes once more, and to apply it, which includes the hash.
 fn chain(directory: &Path, records: u64, value_bytes: usize) -> Result<(f64, f64), Failed> {
-    let (mut store, name) = (Store::create(directory, value_bytes)?, "default/records".parse()?);
+    let mut store = Store::create(directory, value_bytes)?;
+    let name = "default/records".parse()?;
     store.fill(&name, 0)?;
-    let (mut hashing, mut whole, mut entries) = (Duration::ZERO, Duration::ZERO, 0);
+    let mut hashing = Duration::ZERO;
+    let mut whole = Duration::ZERO;
+    let mut entries = 0;
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
     while whole < Duration::from_secs(1) {
         let numbers = entries * records..(entries + 1) * records;
         let cost = store.apply(Command::write(batch(&name, numbers, value_bytes, &mut random)))?;
-        (hashing, whole, entries) =
-            (hashing + hash(&cost.batch), whole + cost.duration, entries + 1);
+        hashing += hash(&cost.batch);
+        whole += cost.duration;
+        entries += 1;
     }
     let per_entry = |total: Duration| total.as_secs_f64() * 1e6 / entries as f64;
     Ok((per_entry(hashing), per_entry(whole)))
@@ -90,7 +94,8 @@ fn chain(directory: &Path, records: u64, value_bytes: usize) -> Result<(f64, f64
 fn hash(batch: &Batch) -> Duration {
     let writes =
         Family::ALL.iter().flat_map(|it| batch.family(*it).puts.iter().map(|row| (*it, row)));
-    let (writes, began) = (writes.collect::<Vec<_>>(), Instant::now());
+    let writes = writes.collect::<Vec<_>>();
+    let began = Instant::now();
     black_box(
         writes.iter().fold(0, |chain, (family, (key, value))| chained(chain, *family, key, value)),
     );
@@ -109,8 +114,8 @@ fn evict(cluster: &Cluster) -> Result<(), Failed> {
 /// MB/s at which one thread reads the table files of a node from the disk.
 fn disk_rate(cluster: &Cluster) -> Result<f64, Failed> {
     evict(cluster)?;
-    let (paths, began) =
-        (files_ending(&cluster.nodes[0].data.join("state"), ".sst"), Instant::now());
+    let paths = files_ending(&cluster.nodes[0].data.join("state"), ".sst");
+    let began = Instant::now();
     let files = paths
         .iter()
         .flat_map(std::fs::File::open)
@@ -122,7 +127,8 @@ fn disk_rate(cluster: &Cluster) -> Result<f64, Failed> {
 }
 
 async fn cycle(cluster: &Cluster, rows: &mut Comparisons) -> Result<(), Failed> {
-    let (client, name) = (&cluster.client, collection("busy"));
+    let client = &cluster.client;
+    let name = collection("busy");
     let sample = async |samples: &mut Vec<f64>| {
         for _ in 0..IDLE_SAMPLINGS {
             samples.extend(latencies(client, &name).await?);
@@ -131,7 +137,9 @@ async fn cycle(cluster: &Cluster, rows: &mut Comparisons) -> Result<(), Failed> 
     };
     // Compactions of the new records end meanwhile.
     sample(&mut Vec::new()).await?;
-    let (disk, mut idle, mut busy) = (disk_rate(cluster)?, Vec::new(), Vec::new());
+    let disk = disk_rate(cluster)?;
+    let mut idle = Vec::new();
+    let mut busy = Vec::new();
     sample(&mut idle).await?;
     client.scrub(None, false).await?;
     let cycle = loop {
@@ -153,9 +161,11 @@ async fn cycle(cluster: &Cluster, rows: &mut Comparisons) -> Result<(), Failed> 
 
 /// Flips a bit on the leader. No request of the clients may fail.
 async fn repair(cluster: &mut Cluster, rows: &mut Comparisons) -> Result<(), Failed> {
-    let (leader, name) = (cluster.leader().await?, collection("busy"));
+    let leader = cluster.leader().await?;
+    let name = collection("busy");
     let file = files_ending(&cluster.nodes[leader].data.join("state"), ".sst").remove(0);
-    let (idle, mut busy) = (latencies(&cluster.client, &name).await?, Vec::new());
+    let idle = latencies(&cluster.client, &name).await?;
+    let mut busy = Vec::new();
     flip_bit(&file, file.metadata()?.len() / 2)?;
     let mut scrub = std::pin::pin!(command(cluster, &["scrub", "--now"]));
     while scrub.as_mut().now_or_never().transpose()?.is_none() {

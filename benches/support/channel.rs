@@ -59,7 +59,8 @@ impl Drop for Side {
 /// Sends `bytes` bytes over as many streams as the transfer of a snapshot uses.
 pub async fn run(bytes: u64) -> Result<Copied, Failed> {
     let first = Identity::first(ClusterId(rand::random()))?;
-    let (sender, receiver) = (Side::open(&first)?, Side::open(&first.sponsored(NodeId(2))?)?);
+    let sender = Side::open(&first)?;
+    let receiver = Side::open(&first.sponsored(NodeId(2))?)?;
     let address = receiver.endpoint.local_address().to_string();
     let outgoing = sender.endpoint.connect(NodeId(2), &address).await?;
     let incoming = receiver.endpoint.accept().await.ok_or("the receiver has closed")?;

@@ -52,7 +52,8 @@ pub fn batch(
     let writes = numbers.map(|number| {
         let mut value = vec![0; value_bytes];
         random.fill(&mut value[..]);
-        let (key, action) = (key(number), Action::put(value, ""));
+        let key = key(number);
+        let action = Action::put(value, "");
         Write { collection: collection.clone(), key, condition: Condition::Always, action }
     });
     WriteBatch { writes: writes.collect() }

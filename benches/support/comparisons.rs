@@ -67,7 +67,9 @@ pub fn key(number: u64) -> String {
 }
 
 pub fn document(number: u64) -> String {
-    let (id, code, price) = (key(number), rand::random::<u128>(), rand::random::<u16>());
+    let id = key(number);
+    let code = rand::random::<u128>();
+    let price = rand::random::<u16>();
     format!(
         r#"{{"id":"{id}","name":"An article of the catalogue","code":"{code:032x}","price":{price}}}"#
     )

@@ -15,7 +15,8 @@ pub async fn wait_until_idle(pids: &[u32], window: Duration) -> Result<Duration,
     let idle_seconds_max = IDLE_CORES_MAX * pids.len() as f64 * window.as_secs_f64();
     let began = Instant::now();
     loop {
-        let (elapsed, before) = (began.elapsed(), used_seconds()?);
+        let elapsed = began.elapsed();
+        let before = used_seconds()?;
         tokio::time::sleep(window).await;
         if used_seconds()? - before < idle_seconds_max {
             return Ok(elapsed);

@@ -24,7 +24,8 @@ impl Spread {
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut sorted: Vec<f64> = figures.into_iter().collect();
         sorted.sort_by(f64::total_cmp);
-        let (min, max) = (*sorted.first()?, *sorted.last()?);
+        let min = *sorted.first()?;
+        let max = *sorted.last()?;
         let middle = sorted.len() / 2;
         let median = if sorted.len() % 2 == 1 {
             sorted[middle]
@@ -39,7 +40,8 @@ impl Spread {
         if self.min == self.max {
             return digits(self.median);
         }
-        let (min, max) = (digits(self.min), digits(self.max));
+        let min = digits(self.min);
+        let max = digits(self.max);
         format!("{} ({min}..{max})", digits(self.median))
     }
 }

@@ -51,7 +51,8 @@ pub async fn run(
         let gets = Load { mix: Mix::Get, ..flags.garbage_load };
         for (load, timing) in [(flags.garbage_load, timing), (gets, READING)] {
             let measured = load::measure(store, &load, timing, flags).await?;
-            let (name, mib) = (store.name(), store.state_bytes() >> 20);
+            let name = store.name();
+            let mib = store.state_bytes() >> 20;
             report::progress(format!("{name}, {load}: {measured}, a state of {mib} MiB"));
             figures.add(name, &load, measured);
         }

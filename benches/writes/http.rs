@@ -40,7 +40,8 @@ pub async fn start(
     version: Version,
 ) -> Result<(Cluster, Access), Failed> {
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    let (chain, key) = (directory.join("chain.pem"), directory.join("key.pem"));
+    let chain = directory.join("chain.pem");
+    let key = directory.join("key.pem");
     std::fs::write(&chain, issued.cert.pem())?;
     std::fs::write(&key, issued.signing_key.serialize_pem())?;
     let mut cluster = Cluster::of(NODES, program, directory).await?;

@@ -106,7 +106,8 @@ struct Counters {
 
 impl Counters {
     async fn read(store: &mut Store) -> Result<Self, Failed> {
-        let (mut servers_cpu_seconds, mut disk_bytes) = (0.0, 0);
+        let mut servers_cpu_seconds = 0.0;
+        let mut disk_bytes = 0;
         for pid in store.pids() {
             servers_cpu_seconds += measure::cpu_seconds(pid)?;
             disk_bytes += measure::written_bytes(pid)?;
@@ -180,7 +181,8 @@ async fn wait(store: &Store, plan: &Plan, duration: Duration) {
         tokio::time::sleep(PROGRESS_EVERY).await;
         let rate =
             u64::from(plan.operations.load(Ordering::Relaxed) - before) / PROGRESS_EVERY.as_secs();
-        let (seconds, mib) = (plan.began.elapsed().as_secs(), store.state_bytes() >> 20);
+        let seconds = plan.began.elapsed().as_secs();
+        let mib = store.state_bytes() >> 20;
         report::progress(format!(
             "{}, after {seconds} s: {rate}/s, a state of {mib} MiB",
             store.name()
@@ -206,7 +208,8 @@ impl Plan {
     /// Runs one client. Returns the end and the latency of each operation. A failed operation ends the
     /// benchmark, because none should fail without faults.
     async fn run(self: Arc<Self>, session: Session) -> Result<Vec<(Instant, Duration)>, Failed> {
-        let (mut done, mut random) = (Vec::new(), StdRng::seed_from_u64(rand::random()));
+        let mut done = Vec::new();
+        let mut random = StdRng::seed_from_u64(rand::random());
         while !self.is_over.load(Ordering::Relaxed) {
             let number = self.operations.fetch_add(1, Ordering::Relaxed);
             let started = match self.interval {

@@ -218,7 +218,8 @@ async fn measure_garbage_collection(
     if stores.is_empty() {
         return Err(no_store());
     }
-    let (mut figures, mut notes) = (Figures::default(), Vec::new());
+    let mut figures = Figures::default();
+    let mut notes = Vec::new();
     figures.add_baseline(baseline::run(directory, flags.value_bytes, BASELINE_MAX).await?);
     for store in stores {
         notes.extend(garbage::run(store, directory, flags, &mut figures).await?);

@@ -29,11 +29,14 @@ impl Campaign {
     /// Runs all cases and passes each report to `on_report`, in the order of the cases. Stops when
     /// `on_report` returns false.
     pub fn run(&self, cases: &[Case], mut on_report: impl FnMut(Case, Report) -> bool) {
-        let (next, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let next = AtomicUsize::new(0);
+        let is_over = AtomicBool::new(false);
         let (reports, inbox) = mpsc::channel();
         thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
-                let (next, is_over, reports) = (&next, &is_over, reports.clone());
+                let next = &next;
+                let is_over = &is_over;
+                let reports = reports.clone();
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         let position = next.fetch_add(1, Ordering::Relaxed);
@@ -45,7 +48,8 @@ impl Campaign {
                 });
             }
             drop(reports);
-            let (mut early, mut due) = (BTreeMap::new(), 0);
+            let mut early = BTreeMap::new();
+            let mut due = 0;
             for (position, report) in inbox {
                 early.insert(position, report);
                 while let Some(report) = early.remove(&due) {
@@ -67,7 +71,8 @@ impl Campaign {
         };
         let mut report = run(&options);
         if self.twice && report.violation.is_none() {
-            let (one, other) = (report.trace_hash, run(&options).trace_hash);
+            let one = report.trace_hash;
+            let other = run(&options).trace_hash;
             let differs = || format!("one seed has two traces: {one:016x} and {other:016x}");
             report.violation = (one != other).then(differs);
         }

@@ -154,7 +154,9 @@ impl Tally {
         let seconds = self.started.elapsed().as_secs();
         if seconds >= self.reported_seconds + PROGRESS_SECONDS {
             self.reported_seconds = seconds;
-            let (done, wanted, failed) = (self.steps.len(), self.wanted, self.failed);
+            let done = self.steps.len();
+            let wanted = self.wanted;
+            let failed = self.failed;
             eprintln!("{done} of {wanted} seeds in {seconds} s, {failed} failed");
         }
     }

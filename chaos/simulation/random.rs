@@ -38,7 +38,8 @@ impl Random {
     /// A number in `from..=to` with a uniform order of magnitude: small ones are as likely as large
     /// ones.
     pub fn magnitude(&mut self, from: u64, to: u64) -> u64 {
-        let (low, high) = ((from.max(1)) as f64, to as f64);
+        let low = (from.max(1)) as f64;
+        let high = to as f64;
         let share = (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
         ((low * (high / low).powf(share)) as u64).clamp(from, to)
     }

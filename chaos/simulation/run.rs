@@ -70,7 +70,8 @@ fn run_world(options: &Options) -> (Report, World) {
     let steps = if options.steps == 0 { STEPS_DEFAULT } else { options.steps };
     let result = catch(|| play(&mut world, features, steps * features.length()));
     let violation = result.err().map(|error| format!("{error:#}"));
-    let (figures, trace_hash) = (world.figures(), world.trace_hash());
+    let figures = world.figures();
+    let trace_hash = world.trace_hash();
     (Report { features, figures, trace_hash, violation }, world)
 }
 

@@ -292,7 +292,8 @@ impl Settings {
         }
         if random.chance(40) {
             // A single node, which has no other clock to compare its own with.
-            (self.members_wanted, self.members_max) = (1, 1);
+            self.members_wanted = 1;
+            self.members_max = 1;
         }
         self.load.multiplexes = random.chance(250);
         if random.chance(400) {

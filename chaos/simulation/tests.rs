@@ -131,7 +131,8 @@ fn the_report_does_not_depend_on_the_number_of_threads() {
 fn a_seed_reproduces_its_run() {
     for seed in 1_000..1_010 {
         let options = Options { seed, steps: 6_000, ..Options::default() };
-        let (one, other) = (run(&options), run(&options));
+        let one = run(&options);
+        let other = run(&options);
         assert_eq!(one.trace_hash, other.trace_hash, "seed {seed}");
         assert_eq!(one.figures, other.figures, "seed {seed}");
     }

@@ -142,7 +142,8 @@ async fn execute(line: CommandLine) -> Result<Verdict> {
         }
         Some(Command::Failpoints(args)) => run_failpoints(args).await,
         Some(Command::Pair { options, program: given }) => {
-            let (program, mut verdict) = (program(given, "ratoon")?, Verdict::Passed);
+            let program = program(given, "ratoon")?;
+            let mut verdict = Verdict::Passed;
             for scenario in &options.scenarios {
                 print(&match pair::run(&program, *scenario, &options).await {
                     Ok(checked) => format!("{scenario:?} passed: {checked}"),

@@ -51,7 +51,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
         Verb::Create { client, ttl } => {
             let created = cluster.create_access_token(&client, parse::milliseconds(ttl)).await?;
-            let (token, id, expires) = (created.token, created.id, created.expires_unix_ms);
+            let token = created.token;
+            let id = created.id;
+            let expires = created.expires_unix_ms;
             context.output.note(&format!("token {id} expires {}", text::time(expires)));
             let document = json!({"token": token, "id": id, "expires_unix_ms": expires});
             context.output.result(document, &token)

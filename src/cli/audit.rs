@@ -36,7 +36,8 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let client = context.default_client()?;
-    let (mut found, mut after) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut after = 0;
     loop {
         let page = client.audit(after).await?;
         let Some(last) = page.last() else { break };

@@ -175,7 +175,8 @@ async fn request(
     action: BackupAction,
     every: Option<Duration>,
 ) -> Result<(), CliError> {
-    let (client, request) = (context.default_client()?, destination.request(action, every)?);
+    let client = context.default_client()?;
+    let request = destination.request(action, every)?;
     let url = destination.url;
     let find = |all: Vec<Backup>| {
         all.into_iter().find(|it| it.url == url).map(|it| it.progress.unwrap_or_default())
@@ -188,8 +189,8 @@ async fn request(
             &format!("backups to {url} happen only on request"),
         );
     }
-    let (client, bar) =
-        (context.patient(&client), Progress::unbounded(context.output, "backing up"));
+    let client = context.patient(&client);
+    let bar = Progress::unbounded(context.output, "backing up");
     let (progress, bytes) = loop {
         tokio::time::sleep(POLL).await;
         let progress = find(client.list_backups().await?)

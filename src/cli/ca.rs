@@ -39,7 +39,8 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     if let Err(failure) = client.renew_certificate().await {
         context.output.note(&format!("this profile still trusts the old authority: {failure}"));
     }
-    let (index, fingerprint) = (rotated.index, rotated.ca_fingerprint);
+    let index = rotated.index;
+    let fingerprint = rotated.ca_fingerprint;
     let text =
         format!("rotated the certificate authority at index {index}\n  fingerprint  {fingerprint}");
     context.output.result(json!({"ca_fingerprint": fingerprint, "index": index}), &text)

@@ -8,7 +8,8 @@ use ratoon_api::v1::peer_channel::State;
 pub fn table(status: &v1::StatusResponse) -> Option<String> {
     let header = ["FROM", "TO", "CHANNEL", "STATE", "ROUND TRIP", "LOSS", "SENT", "RECEIVED"];
     let row = |(node, channel): (u64, &v1::PeerChannel)| {
-        let (kind, state) = (channel.kind().name(), channel.state().name());
+        let kind = channel.kind().name();
+        let state = channel.state().name();
         let mut row = vec![node.to_string(), channel.peer.to_string(), kind, state];
         if channel.state() == State::Up {
             row.extend([

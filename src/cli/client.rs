@@ -113,7 +113,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let grants = Grants::parse(&grants)?;
             let new = NewProfile::stage(context, &client, &name, output, false).await?;
             let created = client.create_client(&name, &grants, &new.request).await;
-            let (is_printed, path) = (new.is_printed, new.finish(created)?);
+            let is_printed = new.is_printed;
+            let path = new.finish(created)?;
             note_missing_namespaces(context, &client, &grants).await;
             if is_printed {
                 return print_profile(context, &path);
@@ -151,7 +152,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
             let updated = client.update_client(request).await;
             let certificates = updated.map(|it| it.certificates.unwrap_or_default());
-            let (is_printed, path) = (new.is_printed, new.finish(certificates)?);
+            let is_printed = new.is_printed;
+            let path = new.finish(certificates)?;
             if is_printed {
                 return print_profile(context, &path);
             }

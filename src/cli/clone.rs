@@ -74,7 +74,8 @@ pub async fn expire(context: &Context, arguments: ExpireArguments) -> Result<(),
     let ExpireArguments { clone, ttl: Lifetime(ttl) } = arguments;
     let client = context.client_of(clone.profile.as_deref())?;
     let index = client.set_ttl(&clone.what.scope(), ttl).await?;
-    let (name, ttl_ms) = (clone.what.to_string(), ttl.map(parse::milliseconds));
+    let name = clone.what.to_string();
+    let ttl_ms = ttl.map(parse::milliseconds);
     let shown = match ttl_ms {
         Some(ms) => format!("{name} expires in {}", text::duration(ms)),
         None => format!("{name} does not expire"),
@@ -97,7 +98,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             let hint = "fetch it, and then clone the copy or use `ratoon collection set`";
             return Err(CliError::usage("a clone from a remote takes no settings", hint));
         }
-        let (source, target) = (source.into(), target.into());
+        let source = source.into();
+        let target = target.into();
         return fetch::run_fetch(
             context,
             fetch::Arguments { source, target, overwrite: None, rate: None },

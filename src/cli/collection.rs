@@ -209,9 +209,12 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Describe(arguments) => describe_one(context, arguments).await,
         Verb::Rename(RenameArguments { from, to }) => {
             context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
-            let (client, from, to) = (context.client(&from)?, from.collection, to.collection);
+            let client = context.client(&from)?;
+            let from = from.collection;
+            let to = to.collection;
             let index = client.rename_collection(&from, &to).await?;
-            let (old, new) = (from.to_string(), to.to_string());
+            let old = from.to_string();
+            let new = to.to_string();
             let document = json!({"from": old, "collection": new, "index": index});
             output.result(document, &format!("renamed {from} to {to}"))
         }
@@ -239,7 +242,8 @@ fn changed(context: &Context, target: &Address, index: u64, what: &str) -> Resul
 
 async fn create(context: &Context, arguments: CreateArguments) -> Result<(), CliError> {
     let CreateArguments { target, if_not_exists, settings } = arguments;
-    let (client, name) = (context.client(&target)?, &target.collection);
+    let client = context.client(&target)?;
+    let name = &target.collection;
     let created = client.create_collection_with(name, &settings.change()).await;
     let (collection, text) = match created {
         Ok(created) => (created, format!("created collection {name}")),
@@ -258,7 +262,8 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
 }
 
 async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
-    let (settings, target) = (arguments.change()?, arguments.target);
+    let settings = arguments.change()?;
+    let target = arguments.target;
     let client = context.client(&target)?;
     let index = client.configure_collection(&target.collection, &settings).await?;
     changed(context, &target, index, "changed collection")
@@ -280,7 +285,8 @@ async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
-    let (dependants, target) = (arguments.dependants(), arguments.target);
+    let dependants = arguments.dependants();
+    let target = arguments.target;
     let client = context.client(&target)?;
     let (done, dropped) = match arguments.purge {
         true => ("purged", client.purge_collection(&target.collection, dependants).await?),

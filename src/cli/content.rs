@@ -96,7 +96,8 @@ fn read(shown: String, file: std::io::Result<std::fs::File>) -> Result<Content, 
     let state = |file: &std::fs::File| {
         file.metadata().ok().filter(|it| it.is_file()).map(|it| (it.len(), it.modified().ok()))
     };
-    let (before, same) = (state(&file), file.try_clone().map_err(failed(&shown))?);
+    let before = state(&file);
+    let same = file.try_clone().map_err(failed(&shown))?;
     let changed = CliError::refused(
         "input_changed",
         format!("{shown} changed while it was read"),
@@ -213,8 +214,8 @@ impl Download {
             }
         };
         let data = self.waiting.for_answer(SERVER, body.try_next()).await?;
-        (self.offset, self.body) =
-            (self.offset + data.as_ref().map_or(0, Bytes::len) as u64, Some(body));
+        self.offset += data.as_ref().map_or(0, Bytes::len) as u64;
+        self.body = Some(body);
         Ok(data)
     }
 

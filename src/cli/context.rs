@@ -60,7 +60,8 @@ pub struct Members {
 impl Context {
     pub fn new(global: GlobalFlags) -> Self {
         let output = Output::new(global.json);
-        let (runner, began) = (node_commands::refuse, Instant::now());
+        let runner = node_commands::refuse;
+        let began = Instant::now();
         Context { global, output, runner, began, stale_client: Arc::default() }
     }
 

@@ -196,7 +196,8 @@ impl Records for FakeNode {
             })
         };
         let records = request.keys.iter().filter_map(record).collect();
-        let (answered, index) = (request.keys.len() as u32, store.version);
+        let answered = request.keys.len() as u32;
+        let index = store.version;
         Ok(Response::new(v1::MultiGetResponse { records, answered, index }))
     }
 

@@ -124,7 +124,8 @@ impl Arguments {
 }
 
 pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliError> {
-    let (client, output) = (context.default_client()?, context.output);
+    let client = context.default_client()?;
+    let output = context.output;
     let (name, index, done) = match verb {
         RemoteVerb::Add { name, file, at, replace } => {
             let profile = Profile::read(&file)?;
@@ -143,7 +144,8 @@ pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliEr
 }
 
 async fn list_remotes(context: &Context, client: &Client) -> Result<(), CliError> {
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for remote in client.list_remotes().await? {
         documents.push(json!({
             "remote": remote.name,
@@ -215,7 +217,8 @@ pub async fn follow(
     scope: &Scope,
     is_done: impl Fn(&v1::Link) -> bool,
 ) -> Result<v1::Link, Failure> {
-    let (client, began) = (context.patient(client), Instant::now());
+    let client = context.patient(client);
+    let began = Instant::now();
     let mut display = Display { context, bar: None, waits_for: None };
     let mut progress = ((None, None), began);
     loop {
@@ -272,21 +275,17 @@ pub async fn fetch(
 }
 
 pub async fn run_fetch(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (request, client) = (
-        arguments.request(&arguments.source)?,
-        context.client_of(arguments.target.prefix.as_deref())?,
-    );
+    let request = arguments.request(&arguments.source)?;
+    let client = context.client_of(arguments.target.prefix.as_deref())?;
     let link = fetch(context, &client, request).await?;
     report(context, &format!("fetched {}:{} into {}", link.remote, link.source, link.scope), &link)
 }
 
 pub async fn run_push(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (link, client) = (
-        arguments.request(&arguments.target)?,
-        context.client_of(arguments.source.prefix.as_deref())?,
-    );
-    let (remote, mut display) =
-        (link.remote.clone(), Display { context, bar: None, waits_for: None });
+    let link = arguments.request(&arguments.target)?;
+    let client = context.client_of(arguments.source.prefix.as_deref())?;
+    let remote = link.remote.clone();
+    let mut display = Display { context, bar: None, waits_for: None };
     let request = v1::PushRequest { remote: remote.clone(), link: Some(link) };
     let link = context.patient(&client).push(request, move |link| display.show(link)).await?;
     report(context, &format!("pushed {} to {remote}:{}", link.source, link.scope), &link)
@@ -295,8 +294,9 @@ pub async fn run_push(context: &Context, arguments: Arguments) -> Result<(), Cli
 fn report(context: &Context, what: &str, link: &v1::Link) -> Result<(), CliError> {
     let v1::Received { records, wire_bytes, .. } = link.received.unwrap_or_default();
     let (bytes, _) = link.copied_bytes();
-    let (records, bytes, wire) =
-        (text::counted(records, "record"), text::size(bytes), text::size(wire_bytes));
+    let records = text::counted(records, "record");
+    let bytes = text::size(bytes);
+    let wire = text::size(wire_bytes);
     context
         .output
         .result(json!(link), &format!("{what}: {records} changed, {bytes} ({wire} on the wire)"))

@@ -67,7 +67,8 @@ mod tests {
     use super::*;
 
     fn condition(code: ConditionCode) -> HealthCondition {
-        let (severity, advice) = (code.severity().into(), code.advice().to_owned());
+        let severity = code.severity().into();
+        let advice = code.advice().to_owned();
         HealthCondition {
             code: code.as_str().to_owned(),
             severity,

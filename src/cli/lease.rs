@@ -93,7 +93,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 async fn open(context: &Context, arguments: OpenArguments) -> Result<(), CliError> {
     let OpenArguments { target, ttl, bytes_max } = arguments;
     let client = context.client(&target)?;
-    let (Address { collection, moment, .. }, ttl_ms) = (target, parse::milliseconds(ttl));
+    let Address { collection, moment, .. } = target;
+    let ttl_ms = parse::milliseconds(ttl);
     let request = OpenLease { collection, moment, ttl_ms, bytes_max };
     let opened = client.open_lease(&request).await?;
     let name = request.collection.to_string();

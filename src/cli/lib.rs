@@ -205,7 +205,8 @@ fn with_paragraphs(grammar: Command) -> Command {
 /// Indented lines, such as examples, and headings keep their own line.
 fn paragraphs(text: &str) -> String {
     let is_text = |line: &str| !line.is_empty() && !line.starts_with(' ');
-    let (mut joined, mut is_open) = (String::with_capacity(text.len()), false);
+    let mut joined = String::with_capacity(text.len());
+    let mut is_open = false;
     for (number, line) in text.lines().enumerate() {
         if number > 0 {
             joined.push(if is_open && is_text(line) { ' ' } else { '\n' });

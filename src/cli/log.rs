@@ -60,8 +60,10 @@ pub async fn run(
     context: &Context,
     Arguments { target, limit }: Arguments,
 ) -> Result<(), CliError> {
-    let (client, scope) = (context.client_of(target.profile.as_deref())?, target.what.scope());
-    let (mut changes, mut before) = (Vec::<Vec<LogEntry>>::new(), 0);
+    let client = context.client_of(target.profile.as_deref())?;
+    let scope = target.what.scope();
+    let mut changes = Vec::<Vec<LogEntry>>::new();
+    let mut before = 0;
     loop {
         let mut page = client.log(&scope, before).await?;
         page.entries

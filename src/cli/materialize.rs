@@ -44,7 +44,8 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let Arguments { target, wait, cancel } = arguments;
-    let (client, name) = (context.client(&target)?, &target.collection);
+    let client = context.client(&target)?;
+    let name = &target.collection;
     let answer = client.materialize_collection(name, cancel).await?;
     let (state, text) = match (cancel, answer.under_way) {
         (true, true) => ("cancelled", format!("cancelled: {name} reads from its source again")),

@@ -92,7 +92,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Fence(target) => (target, LinkAction::Fence),
         Verb::Verify(target) => (target, LinkAction::Verify),
     };
-    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    let client = context.client_of(target.prefix.as_deref())?;
+    let scope = &target.scope;
     // A source has no link before it is fenced.
     let before = client.link(scope).await.unwrap_or_default();
     client.change_link(scope, action).await?;
@@ -227,7 +228,8 @@ fn links_table(links: &[v1::Link]) -> String {
             (_, remote) => format!("{remote}:{}", link.source),
         };
         let lag = link.lag_ms.map_or("-".to_owned(), lag_text);
-        let (index, epoch) = (link.source_index.to_string(), link.epoch.to_string());
+        let index = link.source_index.to_string();
+        let epoch = link.epoch.to_string();
         vec![link.scope.clone(), source, link.state().name(), lag, index, epoch]
     });
     let header = ["SCOPE", "SOURCE", "STATE", "LAG", "SOURCE INDEX", "EPOCH"];
@@ -239,7 +241,8 @@ fn links_table(links: &[v1::Link]) -> String {
 }
 
 fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
-    let (state, received) = (link.state(), link.received.unwrap_or_default());
+    let state = link.state();
+    let received = link.received.unwrap_or_default();
     let (copied, total) = link.copied_bytes();
     let awaited = link.awaited.unwrap_or_default();
     let what = if awaited.is_files { "the content of files" } else { "records" };
@@ -277,7 +280,8 @@ fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
 }
 
 async fn drop_link(context: &Context, target: &Scoped, force: bool) -> Result<(), CliError> {
-    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    let client = context.client_of(target.prefix.as_deref())?;
+    let scope = &target.scope;
     let link = client.link(scope).await?;
     require_droppable(&link, force)?;
     let index = client.change_link(scope, LinkAction::Drop).await?;

@@ -54,7 +54,8 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
             let client = context.default_client()?;
             let expires_unix_ms = client.renew_certificate().await?.expires_unix_ms;
             context.learn_endpoints(&api_endpoints(&client).await?, None);
-            let (name, expires) = (&context.global.profile, text::time(expires_unix_ms));
+            let name = &context.global.profile;
+            let expires = text::time(expires_unix_ms);
             let text =
                 format!("renewed the certificate of profile {name}; it expires at {expires}");
             context
@@ -69,7 +70,8 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
 
 fn list(context: &Context) -> Result<(), CliError> {
     let directory = context.config_directory()?;
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for name in Profile::list_in(&directory)? {
         // A damaged profile must not hide the others: it is listed with its error.
         let (endpoints, problem) = match Profile::load_from(&directory, &name) {

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn the_field_name_shows_how_binary_data_is_encoded() {
-        let (key, value) = (b"\xff\x00".to_vec().into(), b"\xff\x00".to_vec().into());
+        let key = b"\xff\x00".to_vec().into();
+        let value = b"\xff\x00".to_vec().into();
         let document = encode(&Record { key, value, ..Record::default() }, true);
         assert_eq!(
             (&document["key_hex"], &document["value_base64"]),
@@ -161,7 +162,8 @@ mod tests {
             content_type in "[a-z/]{0,10}",
             expires_unix_ms in proptest::option::of(any::<u64>()),
         ) {
-            let (key, value) = (key.into(), value.into());
+            let key = key.into();
+            let value = value.into();
             let record = Record { key, value, version: 0, content_type, expires_unix_ms };
             let line = encode(&record, true).to_string();
             prop_assert!(!line.contains('\n'));

@@ -119,7 +119,9 @@ async fn print(
 }
 
 async fn count(context: &Context, pages: &mut Pages) -> Result<(), CliError> {
-    let (mut records, mut bytes, mut index) = (0, 0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut index = 0;
     while let Some(page) = pages.next(u64::MAX).await? {
         records += page.count;
         bytes += page.count_bytes;
@@ -136,7 +138,8 @@ fn line(json: bool, record: &Record, keys_only: bool) -> String {
         (true, _) => record_json::encode(record, !keys_only).to_string(),
         (false, true) => key(),
         (false, false) => {
-            let (bytes, version) = (record.content_bytes(), record.version);
+            let bytes = record.content_bytes();
+            let version = record.version;
             format!(
                 "{}\t{bytes}\t{version}\t{}",
                 key(),

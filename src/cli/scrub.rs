@@ -122,7 +122,8 @@ async fn await_repairs(
     client: &Client,
     nodes: &[u64],
 ) -> Result<v1::StatusResponse, CliError> {
-    let (progress, mut worked) = (Progress::unbounded(context.output, "repairing"), Instant::now());
+    let progress = Progress::unbounded(context.output, "repairing");
+    let mut worked = Instant::now();
     loop {
         let status = client.status(false).await?;
         let findings = || status.nodes.iter().filter_map(|node| node.integrity.as_ref());
@@ -151,7 +152,8 @@ fn require_repaired(status: &v1::StatusResponse) -> Result<(), CliError> {
 }
 
 fn repair_text(repair: &v1::Repair) -> String {
-    let (time, size) = (text::time(repair.unix_ms), text::size(repair.wire_bytes));
+    let time = text::time(repair.unix_ms);
+    let size = text::size(repair.wire_bytes);
     format!(
         "node {} was repaired at {time}, with {size} of traffic: {}",
         repair.node, repair.reason
@@ -159,7 +161,8 @@ fn repair_text(repair: &v1::Repair) -> String {
 }
 
 fn damage_text(node: &v1::NodeStatus) -> Option<String> {
-    let (id, found) = (node.id, node.integrity.as_ref()?);
+    let id = node.id;
+    let found = node.integrity.as_ref()?;
     if !found.log_damage.is_empty() {
         let advice = "replace it before it restarts";
         return Some(format!("ALARM: node {id}: {}; {advice}", found.log_damage));
@@ -191,7 +194,8 @@ fn problems(status: &v1::StatusResponse) -> Vec<String> {
 /// Lines for the head of `status`.
 pub fn summary(status: &v1::ScrubStatus) -> Vec<String> {
     let last = status.last_cycle.as_ref().map_or("no full cycle yet".to_owned(), |it| {
-        let (time, size) = (text::time(it.finished_unix_ms), text::size(it.bytes));
+        let time = text::time(it.finished_unix_ms);
+        let size = text::size(it.bytes);
         format!("last full cycle ended {time}, {size}: {}", it.outcome())
     });
     let running = status.running.iter().map(|it| {

@@ -65,7 +65,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 
 async fn limit(context: &Context, arguments: &LimitArguments) -> Result<(), CliError> {
     let mut members = context.members(arguments.node).await?;
-    let (mut documents, mut lines) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut lines = Vec::new();
     for member in &members.reachable {
         let rate = match member.client.limit_transfers(arguments.bytes_per_second).await {
             Err(failure) if failure.retry == Retry::Later => {

@@ -65,7 +65,8 @@ async fn status(context: &Context) -> Result<(), CliError> {
         None => vec![node.id.to_string(), "unreachable".to_owned(), String::new()],
     };
     let table = text::table(&["NODE", "RELEASE", "SUPPORTS"], &[], nodes.iter().map(row).collect());
-    let (level, next_step) = (progress.level, progress.next_step());
+    let level = progress.level;
+    let next_step = progress.next_step();
     let text =
         format!("{}\n\nthe cluster has feature level {level}\n{next_step}", table.trim_end());
     context.output.result(document, &text)
@@ -73,7 +74,8 @@ async fn status(context: &Context) -> Result<(), CliError> {
 
 async fn finalize(context: &Context) -> Result<(), CliError> {
     let finalized = context.default_client()?.finalize_upgrade().await?;
-    let (previous, level) = (finalized.previous_level, finalized.level);
+    let previous = finalized.previous_level;
+    let level = finalized.level;
     let text = match level > previous {
         true => format!("raised the feature level from {previous} to {level}"),
         false => format!("the cluster already has feature level {level}"),

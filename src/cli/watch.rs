@@ -71,7 +71,8 @@ pub struct Arguments {
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let Arguments { target, from, latest, slot, content, prefix, previous, no_follow, progress } =
         arguments;
-    let (client, scope) = (context.client_of(target.prefix.as_deref())?, &target.scope);
+    let client = context.client_of(target.prefix.as_deref())?;
+    let scope = &target.scope;
     let mut options = WatchOptions {
         from: from.unwrap_or_default(),
         latest,
@@ -85,7 +86,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         None => None,
     };
     let mut watch = client.watch(scope, options);
-    let (mut has_begun, mut moved_at, mut interval) = (false, Instant::now(), IDLE_SLOT_INTERVAL);
+    let mut has_begun = false;
+    let mut moved_at = Instant::now();
+    let mut interval = IDLE_SLOT_INTERVAL;
     loop {
         let response = match watch.next().await {
             Err(failure) if has_begun && !no_follow && failure.retry != Retry::Never => {
@@ -117,7 +120,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let is_due = response.index > 0 && (is_last || moved_at.elapsed() >= interval);
         if let Some(slot) = slot.as_ref().filter(|_| is_due) {
             match client.set_slot(scope, slot, response.index, 0).await {
-                Ok(_) => (moved_at, interval) = (Instant::now(), IDLE_SLOT_INTERVAL),
+                Ok(_) => {
+                    moved_at = Instant::now();
+                    interval = IDLE_SLOT_INTERVAL;
+                }
                 Err(failure) if is_last || failure.retry == Retry::Never => {
                     return Err(failure.into());
                 }
@@ -156,10 +162,12 @@ async fn open_slot(
 }
 
 fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
-    let (kind, collection) = (event.kind(), format!("{namespace}/{}", event.collection));
+    let kind = event.kind();
+    let collection = format!("{namespace}/{}", event.collection);
     let op = kind.as_str_name().trim_start_matches("KIND_").to_lowercase();
     let record = event.record.clone().unwrap_or_default();
-    let (key, end) = (text::escape(&record.key), text::escape(&event.end));
+    let key = text::escape(&record.key);
+    let end = text::escape(&event.end);
     let previous = format!("{namespace}/{}", event.previous_name);
     if !as_json {
         let rest = match kind {
@@ -187,9 +195,10 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     if let Some(replaced) = &event.previous {
         document["previous"] = record_json::encode(replaced, true);
     }
-    (document["index"], document["op"]) = (event.index.into(), op.into());
-    (document["collection"], document["collection_id"]) =
-        (collection.into(), event.collection_id.into());
+    document["index"] = event.index.into();
+    document["op"] = op.into();
+    document["collection"] = collection.into();
+    document["collection_id"] = event.collection_id.into();
     document.to_string()
 }
 
@@ -260,7 +269,8 @@ pub async fn run_slot(context: &Context, verb: SlotVerb) -> Result<(), CliError>
             context.list_result(slots.is_empty(), json!({"slots": slots}), &table).await
         }
         SlotVerb::Drop { slot } => {
-            let (client, slot) = (context.client(&slot)?, slot.collection);
+            let client = context.client(&slot)?;
+            let slot = slot.collection;
             let index = client.drop_slot(&slot.namespace, &slot.name).await?;
             output.result(
                 json!({"slot": slot.name.as_str(), "index": index}),

@@ -131,7 +131,8 @@ impl Troubles {
     fn add(&mut self, position: usize, number: u32, attempt: &Attempt) {
         // What an endpoint has answered explains more than its later silence.
         if attempt.source != Source::Timeout || !self.0.contains_key(&position) {
-            let (source, failure) = (attempt.source, attempt.failure.clone());
+            let source = attempt.source;
+            let failure = attempt.failure.clone();
             self.0.insert(position, Trouble { attempt: number, source, failure });
         }
     }
@@ -323,7 +324,8 @@ impl Client {
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
         let began = Instant::now();
-        let (mut attempts, mut timeouts) = (0u32, 0);
+        let mut attempts = 0u32;
+        let mut timeouts = 0;
         // Consecutive endpoints that belong to another cluster.
         let mut foreign = 0;
         let mut may_have_run = false;
@@ -377,7 +379,8 @@ impl Client {
                 return Err(Failed { failure, earlier_may_have_run });
             }
             troubles.add(choice.position, attempts, &attempt);
-            let (pause, is_outage) = (pause(attempts, endpoints), troubles.is_outage(endpoints));
+            let pause = pause(attempts, endpoints);
+            let is_outage = troubles.is_outage(endpoints);
             let is_over = is_outage && began.elapsed() + pause >= self.options.outage_timeout;
             if !is_over && times.permit_another(began, attempts, endpoints, pause) {
                 if is_outage || began.elapsed() >= SILENCE_MAX {

@@ -100,7 +100,8 @@ impl Diff {
     /// Limits the diff to a range of keys. Call it before the first page.
     pub fn within(mut self, bounds: &KeyBounds) -> Diff {
         if let Some(request) = &mut self.request {
-            (request.start, request.end) = (bounds.start.clone(), bounds.end.clone());
+            request.start = bounds.start.clone();
+            request.end = bounds.end.clone();
         }
         self
     }
@@ -129,8 +130,9 @@ impl Client {
     pub fn watch(&self, scope: &Scope, options: WatchOptions) -> Watch {
         let WatchOptions { from, cursor, latest, with_content, has_content, prefix, with_previous } =
             options;
-        let (scope, from, consistency) =
-            (scope.to_string(), (&from).into(), Some(self.consistency.into()));
+        let scope = scope.to_string();
+        let from = (&from).into();
+        let consistency = Some(self.consistency.into());
         let request = v1::WatchRequest {
             scope,
             from,
@@ -155,14 +157,16 @@ impl Client {
         index: Index,
         bytes_max: u64,
     ) -> Result<Index, Failure> {
-        let (scope, name) = (scope.to_string(), name.to_string());
+        let scope = scope.to_string();
+        let name = name.to_string();
         let request = v1::SetSlotRequest { scope, name, index, bytes_max };
         Ok(self.call(Kind::Session, request, method!(changes.set_slot)).await?.slot_index)
     }
 
     /// Removes a slot. Returns the log index.
     pub async fn drop_slot(&self, namespace: &Name, name: &Name) -> Result<Index, Failure> {
-        let (namespace, name) = (namespace.to_string(), name.to_string());
+        let namespace = namespace.to_string();
+        let name = name.to_string();
         let request = v1::DropSlotRequest { namespace, name, session: None };
         Ok(self.write_in_session(request, method!(changes.drop_slot)).await?.index)
     }
@@ -180,7 +184,8 @@ impl Client {
         (to, to_moment): (impl Into<Scope>, &Moment),
         keys_only: bool,
     ) -> Diff {
-        let (from, from_moment) = (from.into().to_string(), from_moment.into());
+        let from = from.into().to_string();
+        let from_moment = from_moment.into();
         let request = v1::DiffRequest { from, from_moment, keys_only, ..Default::default() };
         self.begin_diff(&to.into(), to_moment, request)
     }
@@ -192,7 +197,8 @@ impl Client {
         options: &MergeOptions,
         keys_only: bool,
     ) -> Diff {
-        let (rules, update) = (Some(options.rules.clone()), options.update);
+        let rules = Some(options.rules.clone());
+        let update = options.update;
         let request = v1::DiffRequest { rules, update, keys_only, ..Default::default() };
         self.begin_diff(&clone.into(), &options.moment, request)
     }
@@ -225,8 +231,9 @@ impl Client {
         changed: u64,
         undo_index: Option<Index>,
     ) -> Result<Index, Failure> {
-        let (collection, note, undo_index) =
-            (Some(collection.into()), Some(note), undo_index.unwrap_or(0));
+        let collection = Some(collection.into());
+        let note = Some(note);
+        let undo_index = undo_index.unwrap_or(0);
         let request = v1::LogImportRequest { collection, note, changed, undo_index, session: None };
         Ok(self.write_in_session(request, method!(changes.log_import)).await?.index)
     }
@@ -259,7 +266,9 @@ impl Client {
         bounds: &KeyBounds,
         note: Note,
     ) -> Result<v1::MergeResponse, Failure> {
-        let (collection, moment, note) = (Some(name.into()), moment.into(), Some(note));
+        let collection = Some(name.into());
+        let moment = moment.into();
+        let note = Some(note);
         let KeyBounds { start, end } = bounds.clone();
         let request =
             v1::ResetRangeRequest { collection, moment, start, end, note, ..Default::default() };

@@ -79,10 +79,12 @@ impl RemoteChunks {
     }
 
     async fn send_missing(self, chunks: Vec<Chunk>) -> Result<(), Failure> {
-        let (mut retries, mut remainder) = (Retries::default(), Remainder::of(&self.transfer));
+        let mut retries = Retries::default();
+        let mut remainder = Remainder::of(&self.transfer);
         let request = self.request(chunks.iter().map(|chunk| &chunk.reference));
         let mut found = self.transfer.call(request.clone(), method!(files.find_chunks)).await?;
-        let (mut turn, mut unsent_before) = (None, chunks.len());
+        let mut turn = None;
+        let mut unsent_before = chunks.len();
         let mut accepts_zstd = true;
         loop {
             accepts_zstd &= found.accepts_zstd;
@@ -194,7 +196,8 @@ fn unsent(chunks: &[Chunk], found: v1::FindChunksResponse) -> Result<Vec<Unsent>
 #[tonic::async_trait]
 impl ChunkSource for RemoteChunks {
     async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let (mut reading, mut retries) = (self.reading.lock().await, Retries::default());
+        let mut reading = self.reading.lock().await;
+        let mut retries = Retries::default();
         let Reading { open, partials } = &mut *reading;
         let digest = digest_from(&wanted[0].digest)?;
         loop {

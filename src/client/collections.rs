@@ -208,7 +208,8 @@ impl Client {
         dependants: Dependants,
         purge: bool,
     ) -> Result<u64, Failure> {
-        let (collection, dependants) = (Some(collection.into()), dependants.into());
+        let collection = Some(collection.into());
+        let dependants = dependants.into();
         let request = v1::DropCollectionRequest { collection, dependants, purge, session: None };
         Ok(self.write_in_session(request, method!(collections.drop_collection)).await?.dropped)
     }
@@ -218,7 +219,8 @@ impl Client {
         &self,
         namespace: Option<&Name>,
     ) -> Result<Vec<v1::DroppedCollection>, Failure> {
-        let (mut dropped, mut cursor) = (Vec::new(), Bytes::new());
+        let mut dropped = Vec::new();
+        let mut cursor = Bytes::new();
         let mut consistency = self.consistency;
         loop {
             let request = v1::ListDroppedRequest {
@@ -258,7 +260,8 @@ impl Client {
         &self,
         namespace: Option<&Name>,
     ) -> Result<Vec<v1::Collection>, Failure> {
-        let (mut found, mut cursor) = (Vec::new(), Bytes::new());
+        let mut found = Vec::new();
+        let mut cursor = Bytes::new();
         let mut consistency = self.consistency;
         loop {
             let request = v1::ListCollectionsRequest {
@@ -334,8 +337,11 @@ impl Client {
         collection: &CollectionName,
         read_keys: bool,
     ) -> Result<v1::MeasureSpaceResponse, Failure> {
-        let (mut shared_bytes, mut retained_bytes, mut keys_read) = (0, 0, 0);
-        let (mut cursor, mut consistency) = (Bytes::new(), self.consistency);
+        let mut shared_bytes = 0;
+        let mut retained_bytes = 0;
+        let mut keys_read = 0;
+        let mut cursor = Bytes::new();
+        let mut consistency = self.consistency;
         loop {
             let request = v1::MeasureSpaceRequest {
                 collection: Some(collection.into()),
@@ -372,7 +378,9 @@ impl Client {
         note: Note,
     ) -> Result<v1::Tag, Failure> {
         let (collection, namespace) = scope_fields(&scope.into());
-        let (tag, moment, note) = (tag.to_string(), moment.into(), Some(note));
+        let tag = tag.to_string();
+        let moment = moment.into();
+        let note = Some(note);
         let request =
             v1::CreateTagRequest { collection, namespace, tag, moment, note, session: None };
         let answer = self.write_in_session(request, method!(collections.create_tag)).await?;

@@ -63,8 +63,9 @@ impl Client {
         if !self.endpoints.follow(Advertised { list, sender: &choice.address }) {
             return;
         }
-        let (profile, list, sender) =
-            (choice.profile.clone(), list.to_owned(), choice.address.clone());
+        let profile = choice.profile.clone();
+        let list = list.to_owned();
+        let sender = choice.address.clone();
         let save = move || profile.save_endpoints(Advertised { list: &list, sender: &sender });
         // The task is lost only if the runtime is shutting down.
         let _saved = tokio::task::spawn_blocking(save).await;

@@ -96,7 +96,8 @@ impl Endpoints {
     /// After a renewal, this opens a new connection. Calls in progress end on the old one.
     pub(super) fn choose(&self) -> Result<Choice, Failure> {
         let List { all, preferred, .. } = &mut *self.list.lock();
-        let (choice, profile) = (&mut all[*preferred], self.credentials.profile());
+        let choice = &mut all[*preferred];
+        let profile = self.credentials.profile();
         if !Arc::ptr_eq(&choice.profile, &profile) {
             *choice = Choice::new(*preferred, &choice.address, profile)?;
         }

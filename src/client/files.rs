@@ -82,7 +82,8 @@ impl Client {
         content: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<File, E> {
         attributes.validate()?;
-        let (mut upload, mut writer) = (self.upload(namespace), FileWriter::default());
+        let mut upload = self.upload(namespace);
+        let mut writer = FileWriter::default();
         let mut content = std::pin::pin!(content);
         while let Some(data) =
             timeout(KEEP_ALIVE, content.try_next()).await.unwrap_or(Ok(Some(Bytes::new())))?

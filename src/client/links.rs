@@ -20,7 +20,8 @@ impl Profile {
     /// This profile as a remote of another cluster.
     pub fn to_remote(&self, name: &Name) -> v1::Remote {
         let Profile { endpoints, server_name, ca_pem, certificate_pem, key_pem, .. } = self.clone();
-        let (name, endpoints) = (name.to_string(), endpoints.join(","));
+        let name = name.to_string();
+        let endpoints = endpoints.join(",");
         v1::Remote {
             name,
             endpoints,

@@ -127,13 +127,15 @@ impl Load {
 
 impl Target {
     async fn send(&self, run: v1::LoadRequest) -> Result<(), Failure> {
-        let (namespace, began_index) = (self.namespace.to_string(), self.began_index);
+        let namespace = self.namespace.to_string();
+        let began_index = self.began_index;
         let request = v1::LoadRequest { namespace, began_index, ..run };
         self.client.write_in_session(request, method!(changes.load)).await.map(drop)
     }
 
     async fn end(&self, end: v1::EndLoadRequest) -> Result<(), Failure> {
-        let (namespace, began_index) = (self.namespace.to_string(), self.began_index);
+        let namespace = self.namespace.to_string();
+        let began_index = self.began_index;
         let request = v1::EndLoadRequest { namespace, began_index, ..end };
         self.client.write_in_session(request, method!(changes.end_load)).await.map(drop)
     }

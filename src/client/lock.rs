@@ -95,8 +95,9 @@ impl Client {
             lost: CancellationToken::new(),
             dropped: CancellationToken::new(),
         };
-        let (records, lost, dropped) =
-            (lock.records.clone(), lock.lost.clone(), lock.dropped.clone());
+        let records = lock.records.clone();
+        let lost = lock.lost.clone();
+        let dropped = lock.dropped.clone();
         tokio::spawn(async move {
             let _lost_when_this_task_ends = lost.drop_guard();
             if dropped.run_until_cancelled(records.renew_until_lost(fence)).await.is_none() {

@@ -316,7 +316,8 @@ impl Running {
     }
 
     async fn exchange(&self, channel: Channel) {
-        let (stream, state) = (self.0.clone(), &self.0.state);
+        let stream = self.0.clone();
+        let state = &self.0.state;
         let requests = futures::stream::unfold(stream, |stream| async move {
             stream.next_unsent().await.map(|request| (request, stream))
         });

@@ -100,7 +100,8 @@ impl Profile {
 
     /// Like [`load`](Profile::load), from any file.
     pub fn read(path: &Path) -> Result<Profile, Failure> {
-        let (name, shown) = (path.file_stem().unwrap_or_default(), path.display());
+        let name = path.file_stem().unwrap_or_default();
+        let shown = path.display();
         let metadata = match fs::metadata(path) {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -339,7 +340,8 @@ fn publish_link(staged: &Path, path: &Path) -> io::Result<()> {
     }
     match fs::hard_link(staged, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let (own, there) = (fs::metadata(staged)?, fs::metadata(path)?);
+            let own = fs::metadata(staged)?;
+            let there = fs::metadata(path)?;
             if (own.dev(), own.ino()) != (there.dev(), there.ino()) {
                 return Err(error);
             }
@@ -398,7 +400,8 @@ mod tests {
     fn publishing_a_profile_never_replaces_another() {
         let directory = tempfile::tempdir().unwrap();
         Profile::refuse_existing(directory.path(), "default").unwrap();
-        let (own, other) = (ClusterId([1; 16]), ClusterId([2; 16]));
+        let own = ClusterId([1; 16]);
+        let other = ClusterId([2; 16]);
         profile().stage_in(directory.path(), own).unwrap();
         assert_eq!(
             Profile::list_in(directory.path()).unwrap(),

@@ -129,7 +129,8 @@ impl Client {
         if callers.is_empty() {
             return;
         }
-        let (client, callers_ref) = (&self, &callers);
+        let client = &self;
+        let callers_ref = &callers;
         let attempt = |choice, request| async move {
             match callers_ref.iter().filter(|caller| caller.is_closed()).count() {
                 0 => client.multiplex(choice, request).await,

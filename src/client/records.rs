@@ -83,7 +83,9 @@ impl Client {
         moment: &Moment,
         digests_only: bool,
     ) -> impl Stream<Item = Result<Record, Failure>> + Send + 'static {
-        let (client, collection, moment) = (self.clone(), collection.clone(), moment.clone());
+        let client = self.clone();
+        let collection = collection.clone();
+        let moment = moment.clone();
         let keys = keys.into_iter();
         let page = Vec::new().into_iter();
         let read = MultiGet { client, collection, keys, moment, digests_only, lease: None, page };
@@ -217,7 +219,8 @@ impl Client {
         options: HistoryOptions,
     ) -> impl Stream<Item = Result<KeyVersion, Failure>> + Send + 'static {
         let left = if options.limit > 0 { options.limit } else { u32::MAX };
-        let (client, collection) = (self.clone(), collection.clone());
+        let client = self.clone();
+        let collection = collection.clone();
         let page = Vec::new().into_iter();
         let history = History { client, collection, options, left, page, ended: false };
         stream::try_unfold(history, |mut history| async move {

@@ -161,8 +161,11 @@ impl PageWriter {
         pages: Bytes,
         mut is_repeated: bool,
     ) -> Result<v1::PushState, Failure> {
-        let (mut retries, mut remainder) = (Retries::default(), Remainder::of(&self.transfer));
-        let (scope, digest, mut offset) = (self.scope.clone(), digest_of(&pages), 0);
+        let mut retries = Retries::default();
+        let mut remainder = Remainder::of(&self.transfer);
+        let scope = self.scope.clone();
+        let digest = digest_of(&pages);
+        let mut offset = 0;
         let poll = v1::PollPushRequest { scope, progress: None, digest: digest.clone() };
         self.transfer.meter.begin(v1::Awaited::pages(pages.len(), 0));
         loop {
@@ -180,7 +183,8 @@ impl PageWriter {
             let messages = pieces(digest.clone(), pages.clone(), offset).map(|piece| {
                 v1::WritePagesRequest { scope: self.scope.clone(), step, piece: Some(piece) }
             });
-            let (messages, sent) = (messages.collect(), CancellationToken::new());
+            let messages = messages.collect();
+            let sent = CancellationToken::new();
             let writing = async {
                 let receipts = self.transfer.send(messages, sent, method!(links.write_pages));
                 remainder.follow(receipts.await?).await

@@ -320,7 +320,8 @@ async fn a_write_without_an_answer_is_retried_after_the_attempt_timeout() {
 async fn concurrent_writes_use_separate_sessions_and_reuse_them() {
     let node = Node::default();
     let client = client_of(&node).await;
-    let (client_ref, users) = (&client, users());
+    let client_ref = &client;
+    let users = users();
     let writes = (0..60u32).map(|i| Write::put(&users, i.to_be_bytes().to_vec(), "v").if_absent());
     let written =
         futures::future::try_join_all(writes.map(|write| client_ref.write([write]))).await;
@@ -359,10 +360,12 @@ async fn hung() -> (TcpListener, SocketAddr) {
 
 #[tokio::test]
 async fn a_client_leaves_a_hung_node_after_the_connection_timeout() {
-    let (trust, (_listener, hung)) = (Trust::new(), hung().await);
+    let trust = Trust::new();
+    let (_listener, hung) = hung().await;
     let living = serve(&trust, &Node::default()).await;
     let options = ClientOptions::default();
-    let (began, limit) = (Instant::now(), options.attempt_timeout);
+    let began = Instant::now();
+    let limit = options.attempt_timeout;
     let client = Client::connect_with(&trust.profile(&[hung, living]), options).unwrap();
     client.put(&users(), "k", "v").await.unwrap();
     assert!(began.elapsed() < limit / 2, "{:?}", began.elapsed());
@@ -370,7 +373,8 @@ async fn a_client_leaves_a_hung_node_after_the_connection_timeout() {
 
 #[tokio::test]
 async fn the_failure_that_a_node_sent_is_returned_instead_of_a_later_timeout() {
-    let (trust, (_listener, hung)) = (Trust::new(), hung().await);
+    let trust = Trust::new();
+    let (_listener, hung) = hung().await;
     let living = serve(&trust, &Node::default()).await;
     let client = Client::connect_with(&trust.profile(&[living, hung]), options()).unwrap();
     let client = client.with_timeout(Duration::from_millis(600));
@@ -495,7 +499,8 @@ async fn certificate_problems_are_reported_at_once() {
 
 #[tokio::test]
 async fn a_client_fails_over_from_an_endpoint_of_another_cluster() {
-    let (trust, other_trust) = (Trust::new(), Trust::new());
+    let trust = Trust::new();
+    let other_trust = Trust::new();
     let other = serve(&other_trust, &Node::default()).await;
     let own = serve(&trust, &Node::default()).await;
     for endpoints in [[other, own], [own, other]] {

@@ -118,7 +118,8 @@ impl Transfer {
         Sent: Clone,
         Sending: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let (began, limit) = (Instant::now(), self.client.options.timeout);
+        let began = Instant::now();
+        let limit = self.client.options.timeout;
         loop {
             let has_home = self.state().home.is_some();
             let times = Times::slow(limit, limit.max(SILENCE_MAX));
@@ -167,7 +168,8 @@ impl Transfer {
         Sending: Future<Output = Result<Response<Streaming<Receipt>>, Status>>,
     {
         let paced = |messages: Vec<Sent>| {
-            let (transfer, sent) = (self.clone(), sent.clone());
+            let transfer = self.clone();
+            let sent = sent.clone();
             let end = stream::poll_fn(move |_| {
                 sent.cancel();
                 Poll::Ready(None)
@@ -339,7 +341,8 @@ mod tests {
     #[tokio::test]
     async fn the_time_limit_counts_from_the_last_byte_unless_the_node_refuses() {
         let limit = Duration::from_secs(20);
-        let (transfer, long_ago) = (transfer(limit), Instant::now() - limit);
+        let transfer = transfer(limit);
+        let long_ago = Instant::now() - limit;
         let tolerates = |interruption| {
             let mut old = Retries { stalled: Some((long_ago, 0)), refused_since: Some(long_ago) };
             transfer.tolerate(interruption, &mut old).is_ok()
@@ -352,7 +355,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_transfer_leaves_its_node_only_if_nothing_moves() {
-        let (transfer, mut retries) = (transfer(Duration::MAX), Retries::default());
+        let transfer = transfer(Duration::MAX);
+        let mut retries = Retries::default();
         let mut home_after_cut = |moved_bytes| {
             transfer.moved(moved_bytes);
             transfer.tolerate(Interruption::Broken(unavailable()), &mut retries).unwrap();

@@ -87,7 +87,8 @@ pub trait View: Send + Sync {
     /// The space that the rows from `start` to before `end` take. A store with files estimates it from their
     /// indexes, without what is not flushed; so replicas differ in it.
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
-        let (mut cursor, mut bytes) = (self.cursor(family), 0);
+        let mut cursor = self.cursor(family);
+        let mut bytes = 0;
         cursor.seek(start);
         while let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end) {
             bytes += (key.len() + value.len()) as u64;

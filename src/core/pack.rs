@@ -199,7 +199,8 @@ pub fn parse_index(index: &Bytes) -> Option<Vec<Extent>> {
     if offset != version.index_bytes(count) || count as usize > CHUNKS_PER_CALL_MAX {
         return None;
     }
-    let (mut entries, mut extents) = (index.slice(HEAD_BYTES..), Vec::new());
+    let mut entries = index.slice(HEAD_BYTES..);
+    let mut extents = Vec::new();
     while !entries.is_empty() {
         let digest = entries.split_to(size_of::<Digest>());
         let size = u64::from(entries.get_u32());
@@ -245,7 +246,8 @@ mod tests {
     }
 
     fn unpacked(pack: &Pack) -> Option<Vec<Chunk>> {
-        let (bytes, extents) = (pack.pieces.concat().into(), parse_index(&pack.pieces[0])?);
+        let bytes = pack.pieces.concat().into();
+        let extents = parse_index(&pack.pieces[0])?;
         extents.iter().map(|extent| extent.unpack(extent.slice(&bytes, 0)?)).collect()
     }
 

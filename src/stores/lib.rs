@@ -96,8 +96,8 @@ impl Store {
         &self,
         offset: u64,
     ) -> Result<(Option<String>, BoxStream<'static, Result<Bytes, Failure>>), Failure> {
-        let (options, url) =
-            (GetOptions::new().with_range((offset > 0).then_some(offset..)), self.url.clone());
+        let options = GetOptions::new().with_range((offset > 0).then_some(offset..));
+        let url = self.url.clone();
         let object = self
             .store
             .get_opts(&self.prefix, options)
@@ -158,7 +158,8 @@ impl Objects for Store {
     }
 
     async fn scan(&self, directory: &str) -> Result<Listing, Failure> {
-        let (directory, url) = (self.path(directory), self.url.clone());
+        let directory = self.path(directory);
+        let url = self.url.clone();
         let depth = directory.parts().count() + 1;
         // Unlike `list`, this request also finds the objects of subdirectories.
         let names = self.store.list(Some(&directory)).try_filter_map(move |object| {

@@ -35,7 +35,8 @@ async fn silent_connections(to: SocketAddr, count: usize) -> Vec<TcpStream> {
 
 #[test]
 fn unread_health_answers_are_few_and_cost_their_connections() {
-    let (mut cluster, runtime) = (target(), runtime());
+    let mut cluster = target();
+    let runtime = runtime();
     let attacker = anonymous(&cluster);
     let mut connections = Vec::new();
     for from in 0..4 * ANONYMOUS_CONNECTIONS_MAX {
@@ -111,7 +112,8 @@ fn hanging_handshakes_do_not_exclude_a_node() {
         let node =
             bind(Channel::Raft, cluster.node(second).addresses.raft, &identity(&cluster, second));
         connect(&node, (1, raft)).await.unwrap();
-        let (attacker, mut hanging) = (quic_endpoint(&cluster), Vec::new());
+        let attacker = quic_endpoint(&cluster);
+        let mut hanging = Vec::new();
         for from in 0..2 * HANDSHAKES_MAX {
             let relay = UdpSocket::bind(source(from)).await.unwrap();
             hanging.push(attacker.connect(relay.local_addr().unwrap(), "node").unwrap());
@@ -137,7 +139,8 @@ fn a_tls_session_cannot_be_resumed() {
 #[test]
 fn used_and_expired_tokens_cost_no_log_entries() {
     const REPLAYS: u64 = 50;
-    let (mut cluster, runtime) = (target(), runtime());
+    let mut cluster = target();
+    let runtime = runtime();
     let join = |token: &str| {
         let token: JoinToken = token.parse().unwrap();
         let [raft, bulk, api] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));

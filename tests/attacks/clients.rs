@@ -25,7 +25,8 @@ async fn store_large(api: &Api, count: usize) {
     let mut value = vec![0; VALUE_BYTES_MAX];
     rand::fill(&mut value[..]);
     for number in 0..count {
-        let (key, value) = (number.to_string().into(), value.clone().into());
+        let key = number.to_string().into();
+        let value = value.clone().into();
         api.records().put(v1::PutRequest { key, value, ..put() }).await.unwrap();
     }
 }
@@ -71,7 +72,8 @@ fn unread_answers_stay_within_the_share_of_their_client() {
 
 #[test]
 fn a_client_that_does_not_take_an_answer_loses_its_connection() {
-    let (mut cluster, runtime) = (target(), runtime());
+    let mut cluster = target();
+    let runtime = runtime();
     let connection = runtime.block_on(attacker(&cluster).connect(0, 1)).unwrap();
     let _unread = runtime.block_on(connection.send(GET, &get("small"))).unwrap();
     cluster.wait_for("the end of the connection", |_| (!connection.is_open()).then_some(()));
@@ -79,7 +81,8 @@ fn a_client_that_does_not_take_an_answer_loses_its_connection() {
 
 #[test]
 fn a_disabled_client_loses_its_idle_connections() {
-    let (mut cluster, runtime) = (target(), runtime());
+    let mut cluster = target();
+    let runtime = runtime();
     let connection = runtime.block_on(attacker(&cluster).connect(0, 0)).unwrap();
     cluster.ok(&["client", "disable", "mallory"]);
     cluster.wait_for("the end of the connection", |_| (!connection.is_open()).then_some(()));
@@ -127,7 +130,8 @@ fn unfinished_requests_stay_within_the_share_of_their_client() {
 fn a_small_batch_cannot_make_the_nodes_read_much() {
     let cluster = target();
     runtime().block_on(async {
-        let (api, count) = (Api::new(&cluster, 1), BATCH_READ_BYTES_MAX / VALUE_BYTES_MAX + 2);
+        let api = Api::new(&cluster, 1);
+        let count = BATCH_READ_BYTES_MAX / VALUE_BYTES_MAX + 2;
         store_large(&api, count).await;
         let writes = (0..count).map(|number| v1::Write {
             collection: name("default", "notes"),
@@ -189,7 +193,8 @@ fn a_client_can_neither_use_nor_evict_the_session_of_another() {
     let cluster = target();
     let client = hostile_client(&cluster.launcher, "default=write").unwrap();
     runtime().block_on(async {
-        let (honest, hostile) = (Api::new(&cluster, 1), api_of(&cluster, &client));
+        let honest = Api::new(&cluster, 1);
+        let hostile = api_of(&cluster, &client);
         let open =
             async |api: &Api| api.records().open_session(v1::OpenSessionRequest {}).await.unwrap();
         let session = open(&honest).await.into_inner().session;
@@ -209,7 +214,8 @@ fn a_client_can_neither_take_all_leases_nor_close_that_of_another() {
     let cluster = target();
     let client = hostile_client(&cluster.launcher, "default=write").unwrap();
     runtime().block_on(async {
-        let (honest, hostile) = (Api::new(&cluster, 1), api_of(&cluster, &client));
+        let honest = Api::new(&cluster, 1);
+        let hostile = api_of(&cluster, &client);
         let collection = name("default", "notes");
         let request = v1::OpenLeaseRequest {
             collection,

@@ -21,7 +21,8 @@ fn anonymous_clients_cannot_flood_the_log() {
     let mut cluster = target();
     let before = cluster.node(1).log_since_start().len();
     runtime().block_on(async {
-        let (attacker, quic) = (anonymous(&cluster), quic_endpoint(&cluster));
+        let attacker = anonymous(&cluster);
+        let quic = quic_endpoint(&cluster);
         for from in 0..200 {
             let connection = attacker.connect(from, 1000).await.unwrap();
             for method in ["Join", &"A".repeat(4000)] {

@@ -67,7 +67,8 @@ fn record_initial_packets(cluster: &mut Cluster) -> Vec<Vec<u8>> {
         let endpoint = bind(Channel::Raft, listen, &identity);
         let mut connecting = Vec::new();
         for _ in 0..HALF_OPEN {
-            let (endpoint, to) = (endpoint.clone(), to.clone());
+            let endpoint = endpoint.clone();
+            let to = to.clone();
             let connect = async move { endpoint.connect(NodeId(1), &to).await.is_ok() };
             connecting.push(tokio::spawn(connect));
         }
@@ -126,7 +127,8 @@ fn random_http2_frames_do_not_end_a_node() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let mut cluster = super::target();
-    let (attacker, mut random) = (super::anonymous(&cluster), rand::rng());
+    let attacker = super::anonymous(&cluster);
+    let mut random = rand::rng();
     runtime().block_on(async {
         for from in 0..500 {
             let mut bytes = PREFACE_AND_SETTINGS.to_vec();

@@ -54,7 +54,9 @@ fn may(client: &str, needs: Needs, namespace: &str) -> bool {
 fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     let of = |collection: &str| name(namespace, collection);
     let text = namespace.to_owned();
-    let (lease, ttl_ms, bytes_max) = (9_999, 1_000, 1);
+    let lease = 9_999;
+    let ttl_ms = 1_000;
+    let bytes_max = 1;
     let key = || bytes::Bytes::from_static(b"k");
     let scope = || format!("{namespace}/none");
     let get = || GetRequest { collection: of("records"), key: key(), ..Default::default() };
@@ -396,7 +398,8 @@ fn nothing_that_a_client_writes_is_applied_after_it_was_disabled() {
     let records = Collection::parse("default", "t").expect("the constant is a name");
     let (disabled_at, versions) = runtime().block_on(async {
         let writers = (0..24).map(|writer: usize| {
-            let (mut profile, records) = (profile.clone(), records.clone());
+            let mut profile = profile.clone();
+            let records = records.clone();
             profile.endpoints.rotate_left(writer % 3);
             tokio::spawn(async move {
                 let client = Client::connect(&profile).expect("the profile is valid");

@@ -78,7 +78,8 @@ async fn check_clients(cluster: &Cluster, other: &Cluster, ours: ClusterId) {
     assert!(node.message.contains("belongs to node 2"), "{node:?}");
 
     let of_other = profile(other);
-    let (key, admin) = (PrivateKey::generate().unwrap(), Name::parse("client", "admin").unwrap());
+    let key = PrivateKey::generate().unwrap();
+    let admin = Name::parse("client", "admin").unwrap();
     let forged = CertificateAuthority::create(&Identity::first(ours).unwrap()).unwrap();
     let forged =
         (forged.issue_client(&admin, &key.public(), 0).unwrap().certificate_pem, key.pem());
@@ -94,7 +95,8 @@ async fn check_clients(cluster: &Cluster, other: &Cluster, ours: ClusterId) {
 
 /// Checks the errors that the command line shows for the same mistakes.
 fn check_profiles(cluster: &Cluster, other: &Cluster) {
-    let (valid, foreign) = (profile(cluster), profile(other));
+    let valid = profile(cluster);
+    let foreign = profile(other);
     let pem = String::new;
     let cases = [
         (
@@ -129,7 +131,8 @@ fn a_token_admits_one_node_and_invalid_tokens_are_refused_with_the_reason() {
     let enrolled = enrol(&mut cluster);
     remove(&cluster, enrolled);
     let used = cluster.token();
-    let (first, second) = (cluster.add(), cluster.add());
+    let first = cluster.add();
+    let second = cluster.add();
     let join = |cluster: &Cluster, number: usize, token: &str| {
         let mut arguments = vec!["join".to_owned(), token.to_owned()];
         arguments.extend(cluster.node(number).flags());
@@ -182,7 +185,8 @@ fn a_removed_node_exits_and_cannot_connect_again() {
     let mut cluster = cluster_with_records();
     let before = read_content(&cluster);
     // One node is stopped while it is removed, and one runs.
-    let (stopped, running) = (cluster.join(&[]), cluster.join(&[]));
+    let stopped = cluster.join(&[]);
+    let running = cluster.join(&[]);
     for number in [stopped, running] {
         cluster.wait_for(&format!("node {number} to be ready"), |cluster| {
             cluster.node(number).is_ready().then_some(())

@@ -31,7 +31,8 @@ async fn check_settings(api: &Api) {
         v1::CollectionSettings { value_bytes_max: Some(VALUE_BYTES_MAX as u64 + 1), ..unchanged() },
         v1::CollectionSettings { schema_label: label, ..unchanged() },
     ] {
-        let (collection, settings) = (name("lab", "notes"), Some(settings));
+        let collection = name("lab", "notes");
+        let settings = Some(settings);
         let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
         let result = collections.configure_collection(request).await;
         refused("invalid settings", Code::InvalidArgument, result);
@@ -108,7 +109,8 @@ async fn check_tags_and_leases(api: &Api) {
     refused("an invalid name", Code::InvalidName, result);
     let result = collections.create_tag(tag(name("lab", "no"), "t")).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
-    let (collection, tag) = (name("lab", "notes"), "none".to_owned());
+    let collection = name("lab", "notes");
+    let tag = "none".to_owned();
     let request = v1::DropTagRequest { collection, tag, ..Default::default() };
     refused("an unknown tag", Code::TagNotFound, collections.drop_tag(request).await);
     for (ttl_ms, bytes_max) in [(0, 1), (LEASE_TTL_MS_MAX + 1, 1), (1_000, 0)] {
@@ -125,7 +127,8 @@ async fn check_tags_and_leases(api: &Api) {
 }
 
 async fn check_pages(api: &Api) {
-    let (mut collections, mut records) = (api.collections(), api.records());
+    let mut collections = api.collections();
+    let mut records = api.records();
     let history = |collection, key| v1::HistoryRequest { collection, key, ..Default::default() };
     let notes = || history(name("lab", "notes"), Bytes::from_static(b"k"));
     let limit = HISTORY_PAGE_VERSIONS_MAX as u32 + 1;
@@ -150,7 +153,8 @@ async fn check_pages(api: &Api) {
     let large = Bytes::from(vec![1; KEY_BYTES_MAX + 1]);
     let result = records.delete_range(range(large, Bytes::new())).await;
     refused("a bound longer than any key", Code::KeyTooLarge, result);
-    let (collection, cursor) = (name("lab", "notes"), Bytes::from_static(b"x"));
+    let collection = name("lab", "notes");
+    let cursor = Bytes::from_static(b"x");
     let request =
         v1::MeasureSpaceRequest { collection, read_keys: true, cursor, consistency: None };
     let result = collections.measure_space(request).await;

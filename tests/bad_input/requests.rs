@@ -167,7 +167,8 @@ async fn check_reads(api: &Api) {
     let first = v1::ScanRequest { limit: 1, ..scan() };
     let cursor = records.scan(first).await.expect("the scan succeeds").into_inner().cursor;
     assert!(!cursor.is_empty(), "there are 20 records in pages of 1");
-    let (mut changed, mut truncated) = (cursor.to_vec(), cursor.to_vec());
+    let mut changed = cursor.to_vec();
+    let mut truncated = cursor.to_vec();
     changed[8] ^= 1;
     truncated.truncate(10);
     let outside =

@@ -130,7 +130,8 @@ impl Cluster {
     pub fn change_raft_address(&mut self, number: usize) {
         let raft = self.ports.draw();
         let addresses = &mut self.node_mut(number).addresses;
-        (addresses.raft, addresses.raft_advertised) = (raft, raft);
+        addresses.raft = raft;
+        addresses.raft_advertised = raft;
     }
 
     /// Starts a node and waits until it answers HTTP requests.

@@ -78,7 +78,8 @@ async fn serve(context: Arc<Context>, receiver: Connection) {
     let source = context.options.source.to_string();
     let Ok(source) = connector.connect(context.identity.node(), &source).await else { return };
     while let Ok((send, recv)) = receiver.accept_bi().await {
-        let (context, source) = (Arc::clone(&context), source.clone());
+        let context = Arc::clone(&context);
+        let source = source.clone();
         // If forwarding fails, the stream is dropped, which resets it for the receiver.
         tokio::spawn(async move { forward(&context, &source, send, recv).await.ok() });
     }

@@ -45,7 +45,8 @@ pub fn add_real_files(root: &Path) {
 
 /// Fails the test unless two trees have the same files with the same content.
 pub fn assert_equal(expected: &Path, found: &Path) {
-    let (expected, found) = (read(expected), read(found));
+    let expected = read(expected);
+    let found = read(found);
     let names = |tree: &BTreeMap<PathBuf, Vec<u8>>| tree.keys().cloned().collect::<Vec<_>>();
     assert_eq!(names(&expected), names(&found));
     for (name, content) in &expected {

@@ -92,7 +92,8 @@ impl Target {
             }
             Ok(seconds) => {
                 let end = Duration::from_secs(seconds.parse().unwrap());
-                let (mut inputs, mut accepted) = (0, 0);
+                let mut inputs = 0;
+                let mut accepted = 0;
                 while started.elapsed() < end {
                     let mut known = seeds.clone();
                     known.extend(run.found.borrow().iter().cloned());

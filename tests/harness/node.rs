@@ -38,8 +38,10 @@ pub struct Addresses {
 impl Addresses {
     /// Picks free ports for a node without a proxy: it advertises the addresses on which it listens.
     pub fn draw(ports: &mut Ports) -> Addresses {
-        let (raft, bulk) = (ports.draw(), ports.draw());
-        let (api, http) = (ports.draw(), ports.draw());
+        let raft = ports.draw();
+        let bulk = ports.draw();
+        let api = ports.draw();
+        let http = ports.draw();
         Addresses { raft, raft_advertised: raft, bulk, bulk_advertised: bulk, api, http }
     }
 }

@@ -34,7 +34,8 @@ impl Pair {
             let proxy = TcpProxy::open(&cluster.endpoints(), round_trip).await?;
             anyhow::Ok((cluster, proxy))
         };
-        let (first, second) = (start("first").await?, start("second").await?);
+        let first = start("first").await?;
+        let second = start("second").await?;
         for ((cluster, _), (other, proxy)) in [(&first, &second), (&second, &first)] {
             let profile =
                 Profile { endpoints: proxy.endpoints.clone(), ..other.launcher.profile()? };
@@ -52,7 +53,8 @@ impl Pair {
 
     /// Starts to fetch or mirror a collection into cluster `to`, under the same name.
     pub async fn link(&self, to: usize, name: &CollectionName, mirror: bool) -> Result<()> {
-        let (scope, remote) = (name.to_string(), Pair::REMOTE.to_owned());
+        let scope = name.to_string();
+        let remote = Pair::REMOTE.to_owned();
         let request = v1::StartLinkRequest {
             source: scope.clone(),
             scope,
@@ -79,7 +81,8 @@ impl Pair {
         name: &CollectionName,
         is_done: impl Fn(&v1::Link) -> bool,
     ) -> Result<v1::Link> {
-        let (mut records, mut since) = (None, Instant::now());
+        let mut records = None;
+        let mut since = Instant::now();
         loop {
             let link = match self.clusters[at].client.link(&name.into()).await {
                 Ok(link) if is_done(&link) => return Ok(link),

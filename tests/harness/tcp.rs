@@ -45,11 +45,13 @@ impl TcpProxy {
             connection_bytes_max: u64::MAX.into(),
             exhausted: 0.into(),
         });
-        let (mut endpoints, mut accepting) = (Vec::new(), JoinSet::new());
+        let mut endpoints = Vec::new();
+        let mut accepting = JoinSet::new();
         for target in targets {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
             endpoints.push(listener.local_addr()?.to_string());
-            let (target, shared) = (target.clone(), shared.clone());
+            let target = target.clone();
+            let shared = shared.clone();
             accepting.spawn(async move {
                 while let Ok((client, _)) = listener.accept().await {
                     // A client whose target does not answer loses its connection.
@@ -90,8 +92,8 @@ impl Shared {
     async fn serve(self: Arc<Self>, client: TcpStream, target: String) -> Result<()> {
         let server = TcpStream::connect(target).await?;
         client.set_nodelay(true).and(server.set_nodelay(true))?;
-        let ((from_client, to_client), (from_server, to_server)) =
-            (client.into_split(), server.into_split());
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
         let both = async {
             tokio::try_join!(
                 self.forward(from_client, to_server),
@@ -111,7 +113,8 @@ impl Shared {
         let mut from = from.take(self.connection_bytes_max.load(Ordering::Relaxed));
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let reading = async move {
-            let (mut buffer, mut free_at) = (vec![0; 1 << 16], Instant::now());
+            let mut buffer = vec![0; 1 << 16];
+            let mut free_at = Instant::now();
             while let Ok(length @ 1..) = from.read(&mut buffer).await {
                 self.bytes.fetch_add(length as u64, Ordering::Relaxed);
                 if sender.send((Instant::now() + self.delay, buffer[..length].to_vec())).is_err() {

@@ -91,7 +91,8 @@ impl History {
             }
         }
         ends.sort_unstable();
-        let (mut reached, mut next) = (0, 0);
+        let mut reached = 0;
+        let mut next = 0;
         for operation in &self.operations {
             while let Some((_, index)) = ends.get(next).filter(|(at, _)| *at < operation.called_us)
             {

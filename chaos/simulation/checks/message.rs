@@ -69,7 +69,8 @@ impl fmt::Debug for Message {
 
 /// Decodes known fields and skips the rest; the bytes come from the core and are valid.
 pub fn peek(bytes: &[u8]) -> Message {
-    let (mut message, mut rest) = (Message::default(), bytes);
+    let mut message = Message::default();
+    let mut rest = bytes;
     while let Some(tag) = varint(&mut rest) {
         let value = match tag & 7 {
             0 => varint(&mut rest).unwrap_or(0),

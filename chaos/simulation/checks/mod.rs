@@ -128,7 +128,8 @@ impl Checks {
     /// Checks that none of the last `count` committed entries releases a pin too early.
     /// `is_costly`: the log of some node is longer than pins permit.
     pub fn follow_pins(&mut self, count: u64, age_ms: u64, is_costly: bool) -> Result<()> {
-        let (committed, logs) = (&self.committed, &self.log_matching);
+        let committed = &self.committed;
+        let logs = &self.log_matching;
         let entries = committed.entries();
         for entry in &entries[entries.len() - count as usize..] {
             self.pins.follow(entry, age_ms, |receiver, index| {
@@ -177,7 +178,8 @@ impl Checks {
         }
         let is_new = self.elections.leads(node, raft_status.term)?;
         if is_new {
-            let (logs, committed) = (&self.log_matching, &self.committed);
+            let logs = &self.log_matching;
+            let committed = &self.committed;
             leader_completeness::check(node, raft_status.term, logs, committed)?;
         }
         Ok(u64::from(is_new))
@@ -310,7 +312,8 @@ impl Checks {
         if !self.has_model() {
             return Ok(0);
         }
-        let (entries, indexes) = (self.committed.entries(), self.snapshots.indexes());
+        let entries = self.committed.entries();
+        let indexes = self.snapshots.indexes();
         self.model.follow(entries)?;
         let replay = replay::Replay::run(founded, entries, &self.digests, &indexes, &self.model)?;
         self.snapshots.check_against(&replay)?;

@@ -40,7 +40,8 @@ impl Paused {
         for peer in peers {
             let (matched, since_ms) = self.still.entry(peer.node).or_insert((peer.matched, now_ms));
             if peer.is_pulling || peer.matched >= commit || peer.matched != *matched {
-                (*matched, *since_ms) = (peer.matched, now_ms);
+                *matched = peer.matched;
+                *since_ms = now_ms;
             }
             let still_ms = now_ms - *since_ms;
             ensure!(

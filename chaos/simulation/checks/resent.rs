@@ -89,7 +89,8 @@ impl Resent {
         length: impl Fn(ChunkId) -> u32,
     ) {
         let Some(pull) = self.pulls.get(&(node, id)) else { return };
-        let (mut begun, mut bytes) = (Vec::new(), 0);
+        let mut begun = Vec::new();
+        let mut bytes = 0;
         for (chunk, &Delivered { ever, lately, again }) in &pull.delivered {
             let length = length(*chunk);
             if lately < length {

@@ -64,7 +64,8 @@ fn records_that_a_leader_accepts_for_a_full_disk_are_detected() {
         let bytes = [&[0x22, u8::try_from(data.len()).unwrap()], &data[..]].concat().into();
         LogWrite { entries: vec![LogEntry { index: 9, term: 4, bytes }], hard_state: None }
     };
-    let (put, deletion) = (entry(Write::put(&name, "k", "v")), entry(Write::delete(&name, "k")));
+    let put = entry(Write::put(&name, "k", "v"));
+    let deletion = entry(Write::delete(&name, "k"));
     let mut disks = DiskSpace::default();
     disks.leader_writes(ONE, 4, &put, 50).unwrap();
     disks.hears((ONE, TWO), 0, 10..90);
@@ -95,7 +96,8 @@ fn a_second_vote_in_a_term_is_detected_even_after_a_crash() {
 #[test]
 fn a_lost_term_and_an_early_acknowledgement_are_detected() {
     let ack = Message { kind: APPEND_RESPONSE, term: 4, index: 9, ..Message::default() };
-    let (mut logs, mut promises) = (LogMatching::default(), Promises::default());
+    let mut logs = LogMatching::default();
+    let mut promises = Promises::default();
     logs.installs(ONE, LogStart { index: 7, term: 3 }).unwrap();
     let mut sends = |logs: &LogMatching| {
         promises.sends(ONE, TWO, &ack, |index, term| logs.has_unsynced(ONE, index, term))
@@ -131,7 +133,8 @@ fn two_contents_of_one_entry_are_detected() {
 
 #[test]
 fn a_leader_that_lacks_committed_entries_is_detected() {
-    let (mut logs, mut committed) = (LogMatching::default(), CommittedLog::default());
+    let mut logs = LogMatching::default();
+    let mut committed = CommittedLog::default();
     logs.installs(ONE, LogStart { index: 1, term: 1 }).unwrap();
     committed.note_commit(1, 2, Some(1));
     leader_completeness::check(ONE, 1, &logs, &committed).unwrap();
@@ -541,7 +544,8 @@ fn a_log_order_that_contradicts_client_times_is_detected() {
 
 #[test]
 fn a_wrong_clock_that_ages_records_is_detected() {
-    let (now_ms, day_ms) = (1_700_000_000_000, 24 * 3_600_000);
+    let now_ms = 1_700_000_000_000;
+    let day_ms = 24 * 3_600_000;
     let mut clock = Clock::default();
     clock.follow(now_ms + 9 * day_ms, now_ms, false).unwrap();
     clock.follow(now_ms - 60 * day_ms, now_ms, true).unwrap();

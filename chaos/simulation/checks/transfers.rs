@@ -11,7 +11,9 @@ pub fn check_receiver(
     is_staging_empty: bool,
 ) -> Result<()> {
     if let Some(status) = status {
-        let (state, source, why) = (status.state.name(), status.source, &status.stall_reason);
+        let state = status.state.name();
+        let source = status.source;
+        let why = &status.stall_reason;
         ensure!(
             status.state.is_final(),
             "the pull of node {node} from node {source} has not ended: {state} {why}"

@@ -147,7 +147,8 @@ impl Cluster {
             self.figures.moves += 1;
         }
         let machine = self.machine_mut(node);
-        (machine.paused_until_us, machine.delayed_requests) = (0, 0);
+        machine.paused_until_us = 0;
+        machine.delayed_requests = 0;
         machine.disk.data.log().set_unreadable(false);
         let Some(opened) = self.open_disk(node)? else { return Ok(()) };
         if opened.live.register().keyring.is_removed(node) {
@@ -204,7 +205,8 @@ impl Cluster {
 
     fn start_process(&mut self, node: NodeId, opened: OpenedState<MemoryState>) -> Result<()> {
         let boot_seed = self.random.next_u64();
-        let (now_us, cluster) = (self.now_us, self.id);
+        let now_us = self.now_us;
+        let cluster = self.id;
         let config = config(&self.settings, node, cluster, boot_seed);
         let logger = self.logger.new(slog::o!("node" => node.0));
         let machine = self.machine_mut(node);
@@ -299,7 +301,8 @@ impl Cluster {
 
     /// Kills a node's process. Unsynced and unflushed data may be lost.
     pub(super) fn crash(&mut self, node: NodeId) -> Result<()> {
-        let (log_seed, state_seed) = (self.random.next_u64(), self.random.next_u64());
+        let log_seed = self.random.next_u64();
+        let state_seed = self.random.next_u64();
         let cut_at = 1 + self.random.below(OPERATIONS_MAX);
         self.allow_resend_after_disconnect(node);
         if self.random.chance(500) {

@@ -167,7 +167,8 @@ impl Cluster {
 
     pub(super) fn link_event(&mut self, name: u64, event: LinkEvent) -> Result<()> {
         let Some(link) = self.links.get(&name) else { return Ok(()) };
-        let (receiver, source) = (link.receiver, link.source);
+        let receiver = link.receiver;
+        let source = link.source;
         let receiver_lives = self.lives(receiver, link.receiver_life);
         let is_paused = |node| self.machine(node).paused_until(self.now_us).is_some();
         if !receiver_lives && !link.is_up {
@@ -187,7 +188,8 @@ impl Cluster {
             }
             LinkEvent::Connected => {
                 let machine = self.machine(source);
-                let (is_up, life) = (machine.process.is_some(), machine.life);
+                let is_up = machine.process.is_some();
+                let life = machine.life;
                 if !is_up || !reaches || self.refuses(source, receiver) {
                     return self.break_link(name, "refused");
                 }
@@ -225,7 +227,8 @@ impl Cluster {
     /// Whether the source of an open connection refuses its receiver.
     fn is_refused(&mut self, name: u64) -> bool {
         let link = &self.links[&name];
-        let (source, receiver) = (link.source, link.receiver);
+        let source = link.source;
+        let receiver = link.receiver;
         link.is_up && self.lives(source, link.source_life) && self.refuses(source, receiver)
     }
 
@@ -247,8 +250,11 @@ impl Cluster {
 
     fn link_up(&mut self, name: u64, life: u64) -> Result<()> {
         let link = self.links.get_mut(&name).expect("the link exists");
-        (link.is_up, link.source_life) = (true, life);
-        let (receiver, source, attempt) = (link.receiver, link.source, link.attempt);
+        link.is_up = true;
+        link.source_life = life;
+        let receiver = link.receiver;
+        let source = link.source;
+        let attempt = link.attempt;
         let before = self.machine_mut(receiver).alive().bulk.last_source.replace((source, life));
         let is_back = before.is_some_and(|(known, before)| known == source && before != life);
         self.figures.sources_back += u64::from(is_back);
@@ -339,7 +345,8 @@ impl Cluster {
     /// Bytes that a source reads ahead of the network, and the number of receivers that they are
     /// for. Each frame that waits to be sent counts as its whole chunk.
     pub(super) fn bytes_read_ahead(&self, node: NodeId) -> (u64, u64) {
-        let (mut bytes, mut receivers) = (0, 0);
+        let mut bytes = 0;
+        let mut receivers = 0;
         // A connection may outlive its source; data read ahead by that source is gone.
         let life = self.machine(node).life;
         let is_fed =
@@ -366,7 +373,9 @@ impl Cluster {
 
     fn send_to_source(&mut self, name: u64, input: sender::Input) -> Result<()> {
         let Some(link) = self.links.get(&name) else { return Ok(()) };
-        let (source, life, is_up) = (link.source, link.source_life, link.is_up);
+        let source = link.source;
+        let life = link.source_life;
+        let is_up = link.is_up;
         match is_up && self.lives(source, life) {
             true => self.handle_sender(source, input),
             false => Ok(()),
@@ -402,7 +411,8 @@ impl Cluster {
 
     pub(super) fn send_piece(&mut self, stream: u64, bytes: u64) {
         let Some((name, state)) = self.stream_mut(stream) else { return };
-        (state.allowed, state.is_announced) = (bytes, false);
+        state.allowed = bytes;
+        state.is_announced = false;
         if !std::mem::replace(&mut state.is_pumping, true) {
             self.plan_pump(name, stream);
         }
@@ -410,7 +420,8 @@ impl Cluster {
 
     fn plan_pump(&mut self, name: u64, stream: u64) {
         let link = &self.links[&name];
-        let (receiver, source) = (link.receiver, link.source);
+        let receiver = link.receiver;
+        let source = link.source;
         let state = link.streams.get(&stream);
         let bytes = match state.and_then(|state| state.pieces.front()) {
             Some(Piece::Data(bytes) | Piece::Manifest(bytes)) => bytes.len(),
@@ -428,7 +439,8 @@ impl Cluster {
     /// Delivers the next piece of a stream, if the receiver reads.
     fn pump(&mut self, name: u64, stream: u64) -> Result<()> {
         let link = &self.links[&name];
-        let (receiver, source) = (link.receiver, link.source);
+        let receiver = link.receiver;
+        let source = link.source;
         if !self.lives(receiver, link.receiver_life) || !self.lives(source, link.source_life) {
             return Ok(());
         }
@@ -539,7 +551,8 @@ impl Cluster {
         id: SnapshotId,
         range: ByteRange,
     ) -> Result<()> {
-        let (source, receiver) = (self.links[&name].source, self.links[&name].receiver);
+        let source = self.links[&name].source;
+        let receiver = self.links[&name].receiver;
         let applied = self.machine_mut(source).alive().core.applied_index();
         self.checks.serves(source, receiver, applied)?;
         let read = match self.reading_fails() {

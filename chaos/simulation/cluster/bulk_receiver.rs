@@ -89,7 +89,8 @@ impl Cluster {
     }
 
     pub(super) fn receiver_timer(&mut self, node: NodeId) -> Result<()> {
-        let (now_us, now) = (self.now_us, self.machine(node).now(self.now_us));
+        let now_us = self.now_us;
+        let now = self.machine(node).now(self.now_us);
         let bulk = &mut self.machine_mut(node).alive().bulk;
         if bulk.timer_us.take_if(|at| *at <= now_us).is_some() {
             bulk.receiver.handle_timer(now);
@@ -151,12 +152,13 @@ impl Cluster {
         }
         let Some((helper, body)) = bulk.asked.remove(&request) else { return Ok(()) };
         let HelpRequest { snapshot, range, .. } = body;
-        let (stored, part) = (self.contents[&snapshot].clone(), range.part as usize);
+        let stored = self.contents[&snapshot].clone();
+        let part = range.part as usize;
         let bytes = stored.parts[part].slice(range.offset as usize..).slice(..range.bytes as usize);
         let is_up = self.machines.get(&helper).is_some_and(|it| it.process.is_some());
         let answer = if !is_up || !self.network.is_connected(node, helper) {
             Err("no answer".to_owned())
-        } else if stored.manifest.parts[part].digest.0[helper.0 as usize % 32] % 2 == 0 {
+        } else if stored.manifest.parts[part].digest.0[helper.0 as usize % 32].is_multiple_of(2) {
             Ok(None)
         } else if !self.calm && self.random.chance(self.settings.network.corruption) {
             Ok(Some(bytes.iter().map(|byte| byte ^ 1).collect()))

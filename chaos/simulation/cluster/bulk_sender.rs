@@ -32,7 +32,8 @@ impl Cluster {
     }
 
     pub(super) fn sender_timer(&mut self, node: NodeId) -> Result<()> {
-        let (now_us, now) = (self.now_us, self.machine(node).now(self.now_us));
+        let now_us = self.now_us;
+        let now = self.machine(node).now(self.now_us);
         let source = &mut self.machine_mut(node).alive().source;
         if source.timer_us.take_if(|at| *at <= now_us).is_some() {
             source.sender.handle_timer(now.monotonic_ms);
@@ -107,7 +108,8 @@ impl Cluster {
     pub(super) fn open_stored(&mut self, node: NodeId, snapshot: SnapshotId) -> Result<()> {
         let stored = self.machine(node).disk.snapshots.get(&snapshot).cloned();
         let open = stored.map(|stored| {
-            let (manifest, encoded) = (stored.manifest.clone(), stored.encoded.clone());
+            let manifest = stored.manifest.clone();
+            let encoded = stored.encoded.clone();
             Arc::new(OpenSnapshot { manifest, encoded })
         });
         let result = match open {

@@ -149,7 +149,8 @@ impl Cluster {
     /// Whether `to` has moved, and `from` has not found it yet. Dials it if that is due.
     pub(super) fn has_lost(&mut self, from: NodeId, to: NodeId) -> bool {
         let Some(machine) = self.machines.get(&to) else { return false };
-        let (current, now_us) = (addresses(to, machine.moves).raft, self.now_us);
+        let current = addresses(to, machine.moves).raft;
+        let now_us = self.now_us;
         let process = self.machines.get_mut(&from).expect("it sends").alive();
         let Some(known) = process.addresses.get(&to) else { return true };
         let connection = process.connections.entry(to).or_default();
@@ -321,7 +322,8 @@ impl Cluster {
         self.seek(node);
         self.save_seeds(node);
         let process = self.machine_mut(node).alive();
-        let (raft_status, condition) = (process.core.status(), process.live.health.condition());
+        let raft_status = process.core.status();
+        let condition = process.live.health.condition();
         match process.membership.next(now_ms, raft_status, &process.nodes, condition) {
             None => self.membership_answered(node, None),
             Some(Question::Addresses(to)) => {
@@ -373,8 +375,8 @@ impl Cluster {
             return;
         }
         self.hear(node, found);
-        let (own, theirs) =
-            (self.machine_mut(node).alive().known(), self.machine_mut(found).alive().known());
+        let own = self.machine_mut(node).alive().known();
+        let theirs = self.machine_mut(found).alive().known();
         self.learn(node, theirs);
         self.learn(found, own);
     }

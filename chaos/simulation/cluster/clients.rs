@@ -161,7 +161,8 @@ impl Cluster {
         let state = &mut self.clients[client];
         state.attempt += 1;
         state.waits = true;
-        let (attempt, caller) = (state.attempt, Caller::Client(client));
+        let attempt = state.attempt;
+        let caller = Caller::Client(client);
         let ask = state.doing.as_ref().expect("the client has an operation").ask.clone();
         let patience = self.settings.load.patience_ms * 1000;
         self.push(patience, Event::Client(client, ClientEvent::Impatient(attempt)));

@@ -23,7 +23,8 @@ const PATIENCE_US: u64 = 10_000_000;
 impl Cluster {
     /// Sends a command to some node, and ignores the answer.
     pub fn propose(&mut self, command: impl Into<Command>) {
-        let (node, attempt) = (self.some_node(), self.name());
+        let node = self.some_node();
+        let attempt = self.name();
         let proposal = calls::proposal(&command.into().into());
         self.ask(Caller::Experimenter, attempt, node, Ask::Request(proposal));
     }
@@ -48,7 +49,8 @@ impl Cluster {
             command = draw.command();
         }
         let client = draw.sender();
-        let (node, attempt) = (self.some_node(), self.name());
+        let node = self.some_node();
+        let attempt = self.name();
         self.trace.describe(now_us, node, || format!("experiment {attempt}: {command:?}"));
         let request = Request { session: None, client, command };
         self.experiments.insert(attempt, (now_us, encode_request(&request)));

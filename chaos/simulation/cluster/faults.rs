@@ -231,7 +231,8 @@ impl Cluster {
         let nodes: Vec<NodeId> = self.machines.keys().copied().collect();
         for node in nodes {
             let machine = self.machine_mut(node);
-            (machine.skew_ms, machine.slow_until_us) = (0, 0);
+            machine.skew_ms = 0;
+            machine.slow_until_us = 0;
             machine.disk.data.log().set_unreadable(false);
             self.set_disk_space(node, u64::MAX);
             self.boot_after(node, 100_000);
@@ -251,7 +252,8 @@ impl Cluster {
 
     fn pause(&mut self, node: NodeId) {
         let until = self.now_us + self.fault_length();
-        let (now_us, answered_us) = (self.now_us, self.answered_within_us());
+        let now_us = self.now_us;
+        let answered_us = self.answered_within_us();
         let machine = self.machine_mut(node);
         // Keep the count while requests from the last pause may still be queued.
         if now_us > machine.paused_until_us + answered_us {

@@ -72,8 +72,10 @@ impl Cluster {
         let policy = self.settings.pin_policy();
         let machine = self.machine_mut(node);
         machine.process = None;
-        (machine.is_lost, machine.is_retired) = (true, true);
-        let (start, hard_state) = (LogStart::default(), HardState::default());
+        machine.is_lost = true;
+        machine.is_retired = true;
+        let start = LogStart::default();
+        let hard_state = HardState::default();
         let chain = std::mem::take(&mut machine.disk.chain);
         machine.disk = Disk { chain, ..Disk::empty(start, hard_state, BTreeSet::new(), policy) };
         Ok(())

@@ -43,7 +43,8 @@ impl Cluster {
     pub(super) fn sample_channels(&mut self, node: NodeId) {
         let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
         let process = self.machine_mut(node).alive();
-        let (mut known, mut peers) = (std::mem::take(&mut process.channels), process.book.others());
+        let mut known = std::mem::take(&mut process.channels);
+        let mut peers = process.book.others();
         peers.retain(|(peer, _)| process.core.status().conf_state.contains(*peer));
         for (peer, address) in peers {
             let is_up = self.is_responsive(peer) && self.network.is_connected(node, peer);
@@ -66,7 +67,8 @@ impl Cluster {
     pub(super) fn node_status(&self, node: NodeId) -> v1::NodeStatus {
         let machine = self.machine(node);
         let process = machine.process.as_ref().expect("only a running node has a status");
-        let (core, now) = (&process.core, machine.now(self.now_us));
+        let core = &process.core;
+        let now = machine.now(self.now_us);
         let view = process.live.current().map(|(_, db)| db.view());
         let last_unix_ms =
             view.as_deref().and_then(|view| read::time(view).ok()).map(|time| time.unix_ms);

@@ -49,13 +49,17 @@ impl Cluster {
             links: self.settings.links,
             scrub: self.rot.as_ref().map_or(NO_SCRUBS, |rot| rot.options),
         };
-        let (site, environment) = (self.site, self.environment.clone());
+        let site = self.site;
+        let environment = self.environment.clone();
         let logger = self.logger.new(slog::o!("node" => node.0));
         let machine = self.machine_mut(node);
-        let (storage, snapshots) = (machine.disk.data.clone(), machine.disk.store.clone());
-        let (remains, owner) = (machine.disk.state(), Owner { site, node, life: machine.life });
+        let storage = machine.disk.data.clone();
+        let snapshots = machine.disk.store.clone();
+        let remains = machine.disk.state();
+        let owner = Owner { site, node, life: machine.life };
         let process = machine.alive();
-        let (live, book) = (process.live.clone(), process.book.clone());
+        let live = process.live.clone();
+        let book = process.book.clone();
         let parts = NodeParts { options, logger, live, storage, snapshots, book, remains };
         let host = NodeHost::boot(environment, owner, parts);
         host.start(Priority::Normal, ratoon_core::jobs::supervise(host.clone()).boxed());

@@ -58,7 +58,8 @@ impl Cluster {
         else {
             return Ok(());
         };
-        let (keyring, view) = (&process.live.register().keyring, db.latest());
+        let keyring = &process.live.register().keyring;
+        let view = db.latest();
         ensure!(**keyring == read::cluster(&view)?.1, "it does not use the keyring of its state");
         let current = secret(keyring.rotations);
         for (peer, machine) in &self.machines {

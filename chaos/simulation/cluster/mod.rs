@@ -255,7 +255,8 @@ impl Cluster {
     fn handle_event(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Machine(node, life, event) => {
-                let (machine, now_us) = (self.machine(node), self.now_us);
+                let machine = self.machine(node);
+                let now_us = self.now_us;
                 if machine.life != life || machine.process.is_none() {
                     return Ok(());
                 }

@@ -60,8 +60,12 @@ pub struct Network {
 
 impl Network {
     pub fn new(settings: NetworkSettings) -> Self {
-        let (cut, clogged) = (BTreeSet::new(), BTreeMap::new());
-        Network { settings, busy_until_us: BTreeMap::new(), cut, clogged }
+        Network {
+            settings,
+            busy_until_us: BTreeMap::new(),
+            cut: BTreeSet::new(),
+            clogged: BTreeMap::new(),
+        }
     }
 
     /// Ends losses and long delays.

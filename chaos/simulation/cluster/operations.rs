@@ -75,7 +75,8 @@ impl Cluster {
             return Ok(());
         }
         self.machine_mut(node).alive().api.attempt = Some(attempt);
-        let (own, environment) = (host.clone(), self.environment.clone());
+        let own = host.clone();
+        let environment = self.environment.clone();
         let serving = async move {
             let result = serve(&own.as_host(), &environment, operation).await;
             let response = result.unwrap_or_else(|failure| Response::Answer(Err(failure)));
@@ -122,12 +123,14 @@ async fn serve(
         }
         Operation::CreateToken { number, learner } => {
             let client = authorize(host, &operator_name()).await?;
-            let (secret_hash, ttl_ms) = (keys::key(number), TOKEN_TTL_MS);
+            let secret_hash = keys::key(number);
+            let ttl_ms = TOKEN_TTL_MS;
             let token = NewToken { secret_hash, ttl_ms, learner, host: String::new() };
             admin::create_token(host, &client, token).await?;
         }
         Operation::Enroll { number, addresses, levels, old } => {
-            let (secret_hash, key_hash) = (keys::key(number), keys::key(number));
+            let secret_hash = keys::key(number);
+            let key_hash = keys::key(number);
             let enrollment = Enrollment {
                 secret_hash,
                 key_hash,
@@ -140,7 +143,8 @@ async fn serve(
             })
             .await?;
             environment.lock().figures.enrollments_repeated += u64::from(enrolled.is_repeated);
-            let (sponsor, register) = (host.id(), host.live().register());
+            let sponsor = host.id();
+            let register = host.live().register();
             return Ok(Response::Enrolled { node: enrolled.node, sponsor, register });
         }
         Operation::Rotate { old } => {
@@ -160,7 +164,8 @@ async fn serve(
             admin::remove_node(host, &client, node, force).await?;
         }
         Operation::ChangeByDroppedGuest(change) => {
-            let (name, grants) = (guest_name(), Grants::admin());
+            let name = guest_name();
+            let grants = Grants::admin();
             let guest = RegisteredClient { name, key: KEY_HASH, grants, disabled: false };
             admin::change_membership(host, &guest, change).await?;
         }

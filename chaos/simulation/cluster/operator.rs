@@ -109,7 +109,8 @@ impl Cluster {
             self.operator.attempt += 1;
             self.operator.waits_since_us = Some(now_us);
             self.operator.has_rotated |= matches!(step, Step::Rotate { .. });
-            let (attempt, ask) = (self.operator.attempt, self.request_of(&step));
+            let attempt = self.operator.attempt;
+            let ask = self.request_of(&step);
             let node = self.some_node();
             self.trace.describe(now_us, node, || format!("operator: {step:?}"));
             self.ask(Caller::Operator, attempt, node, ask);
@@ -192,7 +193,8 @@ impl Cluster {
     fn request_of(&self, step: &Step) -> Ask {
         let operator = &self.operator;
         let in_session = |command| {
-            let (session, sequence) = (operator.session.unwrap_or(0), operator.sequence);
+            let session = operator.session.unwrap_or(0);
+            let sequence = operator.sequence;
             Ask::Request(propose(Some(SessionSequence { session, sequence }), command))
         };
         Ask::Operation(match step.clone() {

@@ -134,7 +134,8 @@ impl Cluster {
         conf_state: &ConfState,
     ) -> Result<(), String> {
         let process = self.machine(node).process.as_ref().expect("it lives");
-        let (core, leads) = (&process.core, &self.machine(leader).process);
+        let core = &process.core;
+        let leads = &self.machine(leader).process;
         let applied = leads.as_ref().expect("it lives").core.applied_index();
         let raft_status = core.status();
         let learner = process.nodes.iter().any(|known| known.id == node && known.learner);
@@ -188,7 +189,8 @@ impl Cluster {
         });
         let Some(leader) = leader else { return Ok(()) };
         let core = &self.machine(leader).process.as_ref().expect("a leader lives").core;
-        let (commit, term) = (core.commit_index(), core.status().term);
+        let commit = core.commit_index();
+        let term = core.status().term;
         let mut peers = Vec::new();
         for (node, matched) in core.matched_indexes() {
             let Some(machine) = self.machines.get(&node) else { continue };

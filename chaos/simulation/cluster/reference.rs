@@ -26,7 +26,8 @@ pub struct Entry {
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (index, reply) = (self.index, self.reply.as_ref().map_err(|failure| failure.code));
+        let index = self.index;
+        let reply = self.reply.as_ref().map_err(|failure| failure.code);
         match &self.command {
             Some(Command::ReceivePage(ReceivePage { page, .. })) => {
                 let page = <Page as prost::Message>::decode(&page[..]);
@@ -84,7 +85,8 @@ impl Cluster {
     pub fn begin_reference(&mut self) -> Result<()> {
         let founder = self.machines.values().next().context("no node")?;
         let first = founder.disk.state().context("no state")?.checkpoint()?;
-        let (state, db) = (State::load(&*first.view())?, MemoryState::from_checkpoint(&first));
+        let state = State::load(&*first.view())?;
+        let db = MemoryState::from_checkpoint(&first);
         let entry =
             Entry { index: state.applied(), command: None, reply: Ok(Reply::Done), state: first };
         self.reference = Some(Reference { state, db, entries: vec![Arc::new(entry)] });

@@ -78,7 +78,8 @@ pub struct Taint {
 type Rows = Vec<(Bytes, Bytes)>;
 
 fn rows(view: &dyn View, family: Family) -> Result<Rows, KvError> {
-    let (mut cursor, mut rows) = (view.cursor(family), Rows::new());
+    let mut cursor = view.cursor(family);
+    let mut rows = Rows::new();
     cursor.seek(b"");
     while let Some((key, value)) = cursor.entry() {
         rows.push((key.to_vec().into(), compared(family, key, value).to_vec().into()));
@@ -111,8 +112,8 @@ impl Machine {
 impl Cluster {
     /// Call it before the first step.
     pub fn begin_rot(&mut self, damage: Damage) -> Result<()> {
-        let (db, mut batch) =
-            (self.machine(FOUNDER).disk.state().context("no state")?, Batch::default());
+        let db = self.machine(FOUNDER).disk.state().context("no state")?;
+        let mut batch = Batch::default();
         for number in 0..COLD_ROWS {
             batch.put(
                 Family::Records,
@@ -153,8 +154,10 @@ impl Cluster {
         settings.members_wanted = settings.members_wanted.max(3);
         settings.learners /= 4;
         if plan == Plan::Both {
-            (settings.log_bytes_soft, settings.log_bytes_hard) = (1 << 40, 1 << 40);
-            (settings.faults.maintenance_ms, settings.faults.absence_ms) = (0, 0);
+            settings.log_bytes_soft = 1 << 40;
+            settings.log_bytes_hard = 1 << 40;
+            settings.faults.maintenance_ms = 0;
+            settings.faults.absence_ms = 0;
             // The first fault of each kind is already planned.
             self.queue.retain(|_, event| {
                 !matches!(event, Event::Fault(Fault::Maintenance | Fault::Absence))
@@ -202,8 +205,10 @@ impl Cluster {
             self.end_dispute(&members.voters);
             return Ok(());
         }
-        let (nodes, voters) = (self.members(), members.voters.len());
-        let (node, is_shrinking) = (*self.random.pick(&nodes), self.is_shrinking());
+        let nodes = self.members();
+        let voters = members.voters.len();
+        let node = *self.random.pick(&nodes);
+        let is_shrinking = self.is_shrinking();
         let is_installing = self.machine(node).disk.data.directory().install_plan()?.is_some();
         let Some(db) = self
             .machine(node)
@@ -268,14 +273,16 @@ impl Cluster {
         if rows.is_empty() {
             return;
         }
-        let ((key, _), bit) = (self.random.pick(&rows), self.random.below(8) as u8);
+        let (key, _) = self.random.pick(&rows);
+        let bit = self.random.below(8) as u8;
         let is_silent = may_be_wrong
             && self.random.chance(500)
             && (family != Family::Meta || CATALOG_TAGS.contains(&key[0]));
         let silent = *self.random.pick(&[Flip::Value(bit), Flip::Key(bit), Flip::Lost]);
         self.flip(node, db, (family, key), if is_silent { silent } else { Flip::Unreadable });
         let taint = &mut self.machine_mut(node).disk.taint;
-        (taint.is_silent, taint.is_spreading) = (taint.is_silent || is_silent, true);
+        taint.is_silent = taint.is_silent || is_silent;
+        taint.is_spreading = true;
     }
 
     fn flip(&mut self, node: NodeId, db: &MemoryState, (family, key): (Family, &[u8]), flip: Flip) {
@@ -283,7 +290,8 @@ impl Cluster {
             .describe(self.now_us, node, || format!("flip: {flip:?} in {family:?} at {key:02x?}"));
         db.flip(family, key, flip);
         let taint = &mut self.machine_mut(node).disk.taint;
-        (taint.was_damaged, taint.differs) = (true, true);
+        taint.was_damaged = true;
+        taint.differs = true;
         taint.is_wrong |= flip != Flip::Unreadable;
         self.figures.rows_damaged += 1;
         self.figures.all_damaged += u64::from(self.tainted() == self.members());
@@ -341,7 +349,8 @@ impl Cluster {
         {
             let disk = &mut self.machine_mut(node).disk;
             if disk.state().is_some_and(|db| db.flush().is_ok()) {
-                (disk.taint.differs, disk.taint.is_silent) = (false, false);
+                disk.taint.differs = false;
+                disk.taint.is_silent = false;
             }
             self.halts_by_disk(node)?;
         }
@@ -351,7 +360,8 @@ impl Cluster {
     /// The operator acts only if there is an alarm, and the voter that would decide needs a snapshot first,
     /// or may have copied the damage with one.
     fn end_dispute(&mut self, voters: &[u64]) {
-        let (tainted, log) = (self.tainted(), |node| self.machine(node).disk.data.log());
+        let tainted = self.tainted();
+        let log = |node| self.machine(node).disk.data.log();
         let mut alarmed = self.members();
         alarmed.retain(|node| {
             self.machine(*node).process.as_ref().is_some_and(|it| it.live.doubt().is_some())

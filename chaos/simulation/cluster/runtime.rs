@@ -88,8 +88,9 @@ impl Cluster {
             self.dispatch_output(node, output)?;
         }
         let core = &self.machine_mut(node).alive().core;
-        let (commit, applied, term) =
-            (core.commit_index(), core.applied_index(), core.status().term);
+        let commit = core.commit_index();
+        let applied = core.applied_index();
+        let term = core.status().term;
         self.checks.progress(node, term, commit, applied)
     }
 
@@ -105,7 +106,8 @@ impl Cluster {
 
     /// Reports an output of a core to the checks and the trace.
     fn note_output(&mut self, node: NodeId, output: &Output) -> Result<()> {
-        let (now, trace) = (self.now_us, &mut self.trace);
+        let now = self.now_us;
+        let trace = &mut self.trace;
         match output {
             Output::Send { to, bytes, .. } => {
                 let message = message::peek(bytes);
@@ -121,7 +123,8 @@ impl Cluster {
                 self.note_write_of_leader(node, write)?;
             }
             Output::Apply { generation, entries } => {
-                let (first, last) = (entries[0].index, entries[entries.len() - 1].index);
+                let first = entries[0].index;
+                let last = entries[entries.len() - 1].index;
                 trace.note(now, node, "apply", [*generation, first, last]);
                 let new_count = self.checks.dispatches(node, entries)?;
                 self.figures.entries += new_count;
@@ -174,7 +177,8 @@ impl Cluster {
     /// Does nothing unless the node leads.
     fn note_write_of_leader(&mut self, node: NodeId, write: &LogWrite) -> Result<()> {
         let Some(process) = &self.machine(node).process else { return Ok(()) };
-        let (status, applied) = (process.core.status().clone(), process.core.applied_index());
+        let status = process.core.status().clone();
+        let applied = process.core.applied_index();
         let RaftStatus { role: Role::Leader, term, conf_state, .. } = status else { return Ok(()) };
         self.checks.disk_space.keep_voters(node, &conf_state.voters);
         self.checks.disk_space.leader_writes(node, term, write, self.now_us)?;
@@ -187,7 +191,8 @@ impl Cluster {
     }
 
     fn note_input(&mut self, node: NodeId, input: &Input) -> Result<()> {
-        let (now, trace) = (self.now_us, &mut self.trace);
+        let now = self.now_us;
+        let trace = &mut self.trace;
         match input {
             Input::Persisted { number, .. } => trace.note(now, node, "persisted", [*number]),
             Input::Applied { index, pins, generation, .. } => {
@@ -397,7 +402,8 @@ impl Runtime for SimulatedRuntime<'_> {
     }
 
     fn forward(&mut self, forwarding: calls::Forwarding) -> Result<()> {
-        let (leader, bytes) = (forwarding.leader, forwarding.encode());
+        let leader = forwarding.leader;
+        let bytes = forwarding.encode();
         let limit_ms = self.cluster.settings.request_timeout_ms;
         self.cluster.call(self.node, leader, bytes, limit_ms, CallFor::Clients(forwarding));
         Ok(())

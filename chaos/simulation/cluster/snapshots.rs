@@ -38,7 +38,8 @@ impl Cluster {
         let fails = !self.calm && self.random.chance(self.settings.disk.build_failures);
         let salt = self.random.next_u64();
         let now = self.machine(node).now(self.now_us);
-        let (cluster, ballast) = (self.id, self.settings.ballast);
+        let cluster = self.id;
+        let ballast = self.settings.ballast;
         let chunk_bytes = self.settings.chunk_bytes;
         let machine = self.machine_mut(node);
         let source = match fails {

@@ -68,7 +68,8 @@ impl Staging {
         let found = self.pulls.values_mut().filter_map(|pull| {
             let durable = pull.is_durable && pull.is_right();
             pull.parts.iter_mut().for_each(|part| part.is_read_back |= durable);
-            let (record, manifest) = (pull.record.clone()?, Some(pull.encoded.clone()));
+            let record = pull.record.clone()?;
+            let manifest = Some(pull.encoded.clone());
             Some(StagedSnapshot { record, manifest, durable })
         });
         found.max_by_key(StagedSnapshot::priority)
@@ -150,8 +151,9 @@ impl Staging {
                         torn.push(StagedChunk { id: *id, part: position, chunk, bytes });
                     }
                 }
-                let (synced, is_read_back) = (left.clone(), false);
-                *part = Part { synced, written: left, is_linked: part.is_linked, is_read_back };
+                let synced = left.clone();
+                *part =
+                    Part { synced, written: left, is_linked: part.is_linked, is_read_back: false };
             }
         }
         torn
@@ -173,7 +175,8 @@ impl Staging {
             *byte ^= mask;
         }
         pull.is_damaged = true;
-        let (part, chunk) = (position as u32, pull.manifest.chunk_at(at as u64));
+        let part = position as u32;
+        let chunk = pull.manifest.chunk_at(at as u64);
         let (_, bytes) = pull.manifest.chunk_bounds(part, chunk);
         Some(StagedChunk { id, part, chunk, bytes })
     }
@@ -260,7 +263,8 @@ impl Disk {
                 if file.is_linked {
                     *file = Part::default();
                 }
-                let (from, to) = (*offset as usize, *offset as usize + bytes.len());
+                let from = *offset as usize;
+                let to = *offset as usize + bytes.len();
                 file.written.resize(file.written.len().max(to), 0);
                 file.written[from..to].copy_from_slice(bytes);
                 file.is_read_back = false;
@@ -398,7 +402,8 @@ impl StagedFiles for Files<'_> {
         };
         let is_equal = Digest::of(&content) == digest;
         if is_equal {
-            let (written, synced) = (content.to_vec(), content.to_vec());
+            let written = content.to_vec();
+            let synced = content.to_vec();
             *self.file(part)? = Part { written, synced, is_linked: true, is_read_back: true };
         }
         Ok(is_equal)

@@ -27,7 +27,8 @@ impl Cluster {
         let Some(host) = self.host(node) else { return };
         let core = &self.machine_mut(node).alive().core;
         let successor = admin::successor(node, core.status(), &core.matched_indexes());
-        let (own, environment) = (host.clone(), self.environment.clone());
+        let own = host.clone();
+        let environment = self.environment.clone();
         let stopping = async move {
             if let Some(to) = successor {
                 match admin::hand_over(&own.as_host(), to).await {

@@ -23,7 +23,8 @@ use crate::world::Site;
 const ABSENCE_US_MAX: u64 = 20_000_000;
 
 fn authority(state: &MemoryState) -> Result<Authority> {
-    let (view, mut endpoints) = (state.view(), Vec::new());
+    let view = state.view();
+    let mut endpoints = Vec::new();
     let (_, keyring) = read::cluster(&*view)?;
     endpoints.extend(read::nodes(&*view)?.into_iter().map(|node| node.addresses.api));
     let secret = Machine::secret_of(&keyring).to_vec().into();
@@ -71,7 +72,8 @@ impl Cluster {
         let replayed = replay_log(&db, log).context("the recovery fails")?;
         let authorities = [authority(&db)?, before];
         let old = authorities[0].keyring.clone().unwrap_or_default();
-        let (view, now_unix_ms) = (db.view(), self.machine(survivor).now(self.now_us).unix_ms);
+        let view = db.view();
+        let now_unix_ms = self.machine(survivor).now(self.now_us).unix_ms;
         let epoch = epochs::first_index(replayed.index, now_unix_ms);
         let id = epochs::first_node(old.last_node);
         let take_over = take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities);
@@ -107,8 +109,11 @@ impl Cluster {
         start: LogStart,
     ) -> Result<Cluster> {
         let mut settings = self.settings.clone();
-        (settings.load.clients, settings.faults.operator_ms, settings.upgrade_ms) = (0, 0, 0);
-        let (environment, random) = (self.environment.clone(), self.random.fork());
+        settings.load.clients = 0;
+        settings.faults.operator_ms = 0;
+        settings.upgrade_ms = 0;
+        let environment = self.environment.clone();
+        let random = self.random.fork();
         let mut new = Cluster::empty(site, environment, settings, random, self.trace.listener());
         new.id = self.id;
         new.now_us = self.now_us;

@@ -45,8 +45,14 @@ pub enum Worker {
 
 impl Workers {
     pub fn new(log: LogWriter<MemoryLog>, applier: Applier<MemoryStorage>) -> Self {
-        let (log_jobs, apply_jobs) = (VecDeque::new(), VecDeque::new());
-        Workers { log, log_jobs, applier, apply_jobs, applies_from_us: 0, busy: [false; 2] }
+        Workers {
+            log,
+            log_jobs: VecDeque::new(),
+            applier,
+            apply_jobs: VecDeque::new(),
+            applies_from_us: 0,
+            busy: [false; 2],
+        }
     }
 
     fn is_idle(&self, worker: Worker) -> bool {

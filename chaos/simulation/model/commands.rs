@@ -71,7 +71,8 @@ impl Reference {
 
     /// A run is too short for a key to be forgotten.
     fn apply_keyed(&mut self, client: &Name, key: u64, request: &Request) -> Answer {
-        let (index, bytes) = (self.index(), codec::encode_request(request));
+        let index = self.index();
+        let bytes = codec::encode_request(request);
         match self.keyed.get(&(client.clone(), key)) {
             Some((command, answer)) if *command == bytes => return answer.clone(),
             Some(_) => return (index, Err(Code::InvalidArgument)),
@@ -91,7 +92,8 @@ impl Reference {
             },
             Command::DropNamespace(drop) => self.drop_namespace(&name_of(&drop.name)),
             Command::CloneNamespace(clone) => {
-                let (source, target) = (name_of(&clone.source), name_of(&clone.target));
+                let source = name_of(&clone.source);
+                let target = name_of(&clone.target);
                 self.clone_namespace(&source, &target, &moment_in(&clone.moment))
             }
             Command::DeleteRange(range) => self.delete_range(&valid(range.clone().try_into())),
@@ -226,8 +228,8 @@ impl Reference {
     fn begin(&mut self, name: &CollectionName, era: Era, origin: Option<(u64, Index, Time)>) {
         let created = (self.index(), self.clock());
         let names = vec![(self.index(), Some(name.clone()))];
-        let (eras, tags) = (vec![era], BTreeMap::new());
-        let collection = Collection { created, origin, names, eras, tags };
+        let eras = vec![era];
+        let collection = Collection { created, origin, names, eras, tags: BTreeMap::new() };
         self.collections.insert(self.next_id, collection);
         self.next_id += 1;
     }
@@ -353,7 +355,9 @@ impl Reference {
     }
 
     fn truncate(&mut self, name: &CollectionName) -> Result {
-        let (index, time, layer) = (self.index(), self.time(), self.next_id);
+        let index = self.index();
+        let time = self.time();
+        let layer = self.next_id;
         let collection = self.collection(name)?;
         let before = collection.era_mut();
         before.closed = Some(index);
@@ -528,7 +532,8 @@ impl Reference {
         self.end_leases();
         let moment = self.own_moment(&lease.collection, &lease.moment);
         let (_, layer, index) = moment.inspect_err(|_| self.leases = before)?;
-        let (id, expires) = (self.index(), sum(self.clock().running, [lease.ttl_ms; 2]));
+        let id = self.index();
+        let expires = sum(self.clock().running, [lease.ttl_ms; 2]);
         self.leases.insert(id, Lease { layer, index, expires, client: client.cloned() });
         Ok(Reply::Moment { lease: id, index, time_unix_ms: self.clock_of(index).unix_ms })
     }
@@ -568,7 +573,8 @@ impl Reference {
             oldest.and_then(|id| self.sessions.remove(&id));
         }
         let index = self.index();
-        let (used, client) = (index, client.cloned());
+        let used = index;
+        let client = client.cloned();
         self.sessions.insert(index, Session { used, client, ..Session::default() });
         Reply::Session(index)
     }

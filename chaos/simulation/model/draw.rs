@@ -58,11 +58,14 @@ impl<'a> Draw<'a> {
     fn collection_command(&mut self) -> Command {
         match self.random.below(29) {
             0..5 => {
-                let (name, settings) = (self.any_name(), self.settings());
+                let name = self.any_name();
+                let settings = self.settings();
                 Command::create_collection_with(name, settings)
             }
             5..14 => {
-                let (source, moment, target) = (self.name(), self.moment(), self.any_name());
+                let source = self.name();
+                let moment = self.moment();
+                let target = self.any_name();
                 let settings = match self.random.chance(700) {
                     true => SettingsChange::default(),
                     false => self.settings(),
@@ -83,7 +86,8 @@ impl<'a> Draw<'a> {
             22..24 => Command::truncate_collection(self.name()),
             24 => Command::rename_collection(self.name(), self.any_name()),
             25..28 => {
-                let (name, wanted) = (self.clone_name(), self.random.chance(800));
+                let name = self.clone_name();
+                let wanted = self.random.chance(800);
                 Command::materialize_collection(name, wanted)
             }
             _ => {
@@ -100,7 +104,8 @@ impl<'a> Draw<'a> {
             0 => Command::create_namespace(self.namespace()),
             1 => Command::drop_namespace(self.namespace()),
             _ => {
-                let (source, target) = (self.namespace(), self.namespace());
+                let source = self.namespace();
+                let target = self.namespace();
                 Command::clone_namespace(source, target, self.moment())
             }
         }
@@ -109,12 +114,14 @@ impl<'a> Draw<'a> {
     fn retention_command(&mut self) -> Command {
         match self.random.below(6) {
             0..2 => {
-                let (collection, tag) = (self.name(), self.tag());
+                let collection = self.name();
+                let tag = self.tag();
                 Command::create_tag(CreateTag { collection, tag, moment: self.moment() })
             }
             2 => Command::drop_tag(self.name(), self.tag()),
             3 | 4 => {
-                let (collection, moment) = (self.name(), self.moment());
+                let collection = self.name();
+                let moment = self.moment();
                 let ttl_ms = self.random.magnitude(1, 10_000) - 1;
                 Command::open_lease(OpenLease { collection, moment, ttl_ms, bytes_max: u64::MAX })
             }
@@ -298,7 +305,8 @@ impl<'a> Draw<'a> {
         let writes = (0..count).map(|_| {
             let collection = if self.random.chance(800) { one.clone() } else { self.name() };
             let key = self.key();
-            let (condition, action) = (self.condition(&collection, &key), self.action());
+            let condition = self.condition(&collection, &key);
+            let action = self.action();
             Write { collection, key, condition, action }
         });
         let mut writes: Vec<Write> = writes.collect();
@@ -411,7 +419,8 @@ impl<'a> Draw<'a> {
             _ => Bytes::new(),
         };
         let keys = era.map(keys_of).unwrap_or_default();
-        let (mut to, mut to_above) = (Bytes::new(), 0);
+        let mut to = Bytes::new();
+        let mut to_above = 0;
         if !keys.is_empty() && self.random.chance(400) {
             to = self.random.pick(&keys).clone();
             let goes_on = to > from || self.random.chance(50);
@@ -435,7 +444,9 @@ impl<'a> Draw<'a> {
     fn copy(&mut self) -> Command {
         let copying = self.copying();
         if copying.is_empty() || self.random.chance(50) {
-            let (layer, from, to) = (self.layer(), self.bound(), self.bound());
+            let layer = self.layer();
+            let from = self.bound();
+            let to = self.bound();
             return Command::CopyBelow(CopyBelow { layer, from, to });
         }
         let era = *self.random.pick(&copying);

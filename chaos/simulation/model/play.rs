@@ -253,7 +253,8 @@ impl Stage {
         let mut draw = Draw { random, model: &self.model };
         reads::check_some(view, &mut draw, &mut self.figures)?;
         if self.scans.len() < SCANS_MAX && draw.random.chance(200) {
-            let (name, moment) = (draw.name(), draw.moment());
+            let name = draw.name();
+            let moment = draw.moment();
             let options = ratoon_core::types::ScanOptions {
                 limit: 1,
                 moment,
@@ -271,7 +272,8 @@ impl Stage {
 
     /// Checks that both replicas match the model and are equal in every row.
     fn compare_all(&mut self, random: &mut Random) -> Result<()> {
-        let (steady, other) = (self.steady.view()?, self.other.view()?);
+        let steady = self.steady.view()?;
+        let other = self.other.view()?;
         reads::check_all(&*steady, &self.model, &mut self.figures)?;
         reads::check_all(&*other, &self.model, &mut self.figures)
             .context("on the replica that crashes")?;
@@ -355,7 +357,8 @@ impl Draw<'_> {
         if self.random.chance(10) {
             return Request::from(self.step_clock());
         }
-        let (client, command) = (self.sender(), self.command());
+        let client = self.sender();
+        let command = self.command();
         let may_repeat = matches!(command, Command::Write(_)) || is_about_collection(&command);
         if may_repeat && client.is_some() && self.random.chance(400) {
             return self.keyed(Request { session: None, client, command });

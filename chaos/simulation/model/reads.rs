@@ -25,7 +25,8 @@ pub struct OpenScan {
 
 /// Compares the result of one random read.
 pub fn check_some(view: &dyn View, draw: &mut Draw<'_>, figures: &mut Figures) -> Result<()> {
-    let (name, moment) = (draw.name(), draw.moment());
+    let name = draw.name();
+    let moment = draw.moment();
     let context = || format!("a read of {name} at {moment:?}");
     match draw.random.below(5) {
         0 => check_describe(view, draw.model, &name),
@@ -158,7 +159,8 @@ fn check_describe(view: &dyn View, model: &Reference, name: &CollectionName) -> 
     let own =
         read::space(view, name, None).map_err(code)?.own.expect("every collection has a layer");
     let collection = &model.collections[&collection_id];
-    let (era, (created, created_at)) = (collection.era(), collection.created);
+    let era = collection.era();
+    let (created, created_at) = collection.created;
     ensure!(
         (info.collection_id, own.layer, info.created_index, info.created_unix_ms)
             == (collection_id, era.layer, created, created_at.unix_ms),
@@ -271,7 +273,8 @@ fn take_page(
     let options = &mut scan.options;
     let counts = options.show == ScanShow::Count;
     let count = if counts { page.count as usize } else { page.records.len() };
-    let (end, limit) = (page.cursor.is_empty(), options.limit as usize);
+    let end = page.cursor.is_empty();
+    let limit = options.limit as usize;
     let context = || format!("{options:?} shows {page:?}, the model has {:?}", scan.left);
     ensure!(count <= scan.left.len() && (counts || limit == 0 || count <= limit), context());
     ensure!(end == (count == scan.left.len()), context());

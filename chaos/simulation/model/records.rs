@@ -27,7 +27,9 @@ impl Reference {
             let collection_id = self.find(collection).ok_or(Code::CollectionNotFound)?;
             collection_ids.insert(collection, collection_id);
         }
-        let (mut existed, mut sums, mut made) = (Vec::new(), Vec::new(), Vec::new());
+        let mut existed = Vec::new();
+        let mut sums = Vec::new();
+        let mut made = Vec::new();
         for write in &batch.writes {
             let collection_id = collection_ids[&write.collection];
             let held = self.now(collection_id).get(&write.key);
@@ -126,7 +128,8 @@ impl Reference {
         if let Some(gc_horizon) = self.last_commit(since, before) {
             let time = self.time_of(gc_horizon);
             if let Some(era) = self.era_of(layer).filter(|era| era.gc_horizon < gc_horizon) {
-                (era.gc_horizon, era.gc_horizon_ms) = (gc_horizon, time);
+                era.gc_horizon = gc_horizon;
+                era.gc_horizon_ms = time;
             }
         }
     }
@@ -206,7 +209,9 @@ impl Reference {
             return;
         }
         let through = std::mem::take(&mut era.through);
-        (era.copying, era.copied_to, era.materialized) = (false, Some(Bytes::new()), true);
+        era.copying = false;
+        era.copied_to = Some(Bytes::new());
+        era.materialized = true;
         era.first_write = through.values().copied().max();
         let eras = self.collections.values_mut().flat_map(|collection| &mut collection.eras);
         for clone in eras.filter(|era| era.through.contains_key(&layer)) {

@@ -130,7 +130,8 @@ pub type Answer = (Index, Result<Reply, Code>);
 pub fn agree(actual: &Answer, expected: &Answer) -> anyhow::Result<()> {
     let mut actual = actual.clone();
     if let Ok(Reply::Purged { rows, bytes, .. }) = &mut actual.1 {
-        (*rows, *bytes) = (0, 0);
+        *rows = 0;
+        *bytes = 0;
     }
     match actual == *expected {
         true => Ok(()),
@@ -401,7 +402,8 @@ impl Reference {
         if index > last {
             return Err(Code::Unavailable);
         }
-        let (mut collection_id, mut shift) = (collection_id, [0; 2]);
+        let mut collection_id = collection_id;
+        let mut shift = [0; 2];
         loop {
             let collection = &self.collections[&collection_id];
             let (created, created_at) = collection.created;

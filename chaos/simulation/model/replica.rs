@@ -51,7 +51,8 @@ struct Disk {
 
 impl Disk {
     fn new() -> Result<Disk> {
-        let (root, options) = (tempfile::tempdir()?, Options::small());
+        let root = tempfile::tempdir()?;
+        let options = Options::small();
         let shared = Shared::new(&options, Logger::root(Discard, o!()));
         let path = root.path().join("0");
         let state = Some(StateDb::create(&path, &shared, &options)?);
@@ -186,7 +187,8 @@ impl Replica {
         self.state = State::load(&*view_of(&self.store))?;
         let applied = self.state.applied();
         let entries = log.iter().skip_while(|(entry, _)| entry.index <= applied);
-        let (mut lost, mut batch_left) = (0, 1);
+        let mut lost = 0;
+        let mut batch_left = 1;
         for (entry, before) in entries {
             let now = self.apply(entry)?;
             ensure!(now == *before, "entry {} first gave {before:?}, now {now:?}", entry.index);

@@ -135,7 +135,8 @@ impl Reference {
         let mut left = size;
         for (by, _) in unconfirmed.iter_mut().rev() {
             let taken = left.min(*by);
-            (*by, left) = (*by - taken, left - taken);
+            *by -= taken;
+            left -= taken;
         }
         unconfirmed.retain(|(by, _)| *by > 0);
     }

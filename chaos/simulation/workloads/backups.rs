@@ -40,7 +40,8 @@ pub struct Backups {
 }
 
 fn command(action: BackupAction, every_ms: Option<u64>, keep_ms: Option<u64>) -> Command {
-    let (url, key) = (URL.to_owned(), vec![1; 32].into());
+    let url = URL.to_owned();
+    let key = vec![1; 32].into();
     let set = SetBackupRequest { url, action: action.into(), key, every_ms, keep_ms, rate: None };
     Command::from(BackupCommand::Set(set))
 }
@@ -104,7 +105,8 @@ impl Backups {
 
     /// Restores up to `count` points, chosen at random, and holds a drill with the last of them.
     fn restore_some(&self, world: &mut World, count: usize) -> Result<()> {
-        let (manifest, mut restored) = (manifest(world)?, None);
+        let manifest = manifest(world)?;
+        let mut restored = None;
         let mut points = restore_points(&manifest.points);
         for _ in 0..count.min(points.len()) {
             let index =
@@ -184,7 +186,8 @@ fn drill(db: MemoryState) -> Result<()> {
     let host = machine.resume(db).host();
     let _jobs = host.spawn(Priority::Normal, ratoon_core::jobs::supervise(host.clone()).map(Ok));
     machine.pass(DRILL_MS);
-    let (remotes, stores) = (machine.dialled(), machine.opened_stores());
+    let remotes = machine.dialled();
+    let stores = machine.opened_stores();
     ensure!(remotes.is_empty(), "a restored cluster calls the remotes {remotes:?}");
     ensure!(stores.is_empty(), "a restored cluster uses the stores {stores:?}");
     Ok(())
@@ -195,7 +198,8 @@ fn unpruned(world: &World) -> Result<Option<String>> {
     let manifest = manifest(world)?;
     let plan = at_once(Restore::plan(&store(world), &manifest, &Moment::Now))?;
     let stored = world.environment.store(URL).content().len();
-    let (needed, points) = (plan.objects().len() + 3, restore_points(&manifest.points).len());
+    let needed = plan.objects().len() + 3;
+    let points = restore_points(&manifest.points).len();
     let is_pruned = (stored, points) == (needed, 1);
     Ok((!is_pruned)
         .then(|| format!("pruning leaves {points} points, {stored} of {needed} objects")))
@@ -206,8 +210,8 @@ impl Workload for Backups {
         if let (Some(Command::Backup(command)), Ok(_)) = (&entry.command, &entry.reply)
             && let Some(BackupCommand::Report(report)) = &command.kind
         {
-            let (reported, manifest) =
-                (report.progress.clone().unwrap_or_default(), manifest(world)?);
+            let reported = report.progress.clone().unwrap_or_default();
+            let manifest = manifest(world)?;
             let newest =
                 restore_points(&manifest.points).last().map_or(0, |(_, point)| point.index);
             ensure!(

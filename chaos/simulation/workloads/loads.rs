@@ -51,7 +51,8 @@ impl Loads {
 
     /// Often its range overlaps that of an earlier run, and sometimes it repeats a key.
     fn run(&self, random: &mut Random) -> Result<v1::LoadRequest> {
-        let (first, stride) = (random.below(self.keys), random.between(1, 2) as usize);
+        let first = random.below(self.keys);
+        let stride = random.between(1, 2) as usize;
         let keys = (first..self.keys).step_by(stride).take(random.below(7) as usize);
         let writes = keys.map(|key| {
             let action = match random.below(5) {
@@ -113,7 +114,8 @@ impl Workload for Loads {
             0..=5 => v1::LoadRequest { namespace, began_index, ..self.run(random)? }.into(),
             // A run may still be on its way.
             6..=8 => {
-                let (records, cancel) = (load.received, random.chance(150));
+                let records = load.received;
+                let cancel = random.chance(150);
                 v1::EndLoadRequest { namespace, began_index, records, cancel, session: None }.into()
             }
             _ => return Ok(()),

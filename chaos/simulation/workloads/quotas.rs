@@ -52,7 +52,8 @@ impl Workload for Quotas {
         if !world.random.chance(100) {
             return Ok(());
         }
-        let (view, random) = (world.clusters[0].reference().newest(), &mut world.random);
+        let view = world.clusters[0].reference().newest();
+        let random = &mut world.random;
         let key = Bytes::from(random.below(4).to_string());
         let command = if read::quota_of(&*view, &namespace())?.is_none() {
             v1::SetQuotaRequest {

@@ -242,7 +242,8 @@ impl Host for NodeHost {
         let receiver = environment.old_node_at(endpoint).filter(|_| !environment.has_fault());
         let (reply, answer) = oneshot::channel();
         if let Some(receiver) = receiver {
-            let (host, notices) = (receiver.as_host(), notices.to_vec());
+            let host = receiver.as_host();
+            let notices = notices.to_vec();
             // The sender may have gone.
             let serving = async move { drop(reply.send(recovery::accept_notice(&host, &notices))) };
             receiver.start(Priority::Normal, Box::pin(serving));

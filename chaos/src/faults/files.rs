@@ -116,7 +116,8 @@ pub async fn upload(test: &mut TestCluster, failpoint: &str) -> Result<String> {
 }
 
 pub async fn fetch_pack(test: &mut TestCluster, failpoint: &str) -> Result<String> {
-    let (file, number) = (TestFile::new(test)?, test.kill_follower().await?);
+    let file = TestFile::new(test)?;
+    let number = test.kill_follower().await?;
     let file = file.put(test.cluster.client.clone()).await?;
     start_with_failpoint(test.node(number), failpoint)?;
     recover(test, number, failpoint).await?;
@@ -176,10 +177,8 @@ pub async fn backup(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     test.write_batch().await?;
     // The next leader completes it.
     let endpoints = test.cluster.endpoints().join(" --endpoint ");
-    let (launcher, prune) = (
-        test.cluster.launcher.clone(),
-        format!("backup prune {to} --keep 0s --endpoint {endpoints}"),
-    );
+    let launcher = test.cluster.launcher.clone();
+    let prune = format!("backup prune {to} --keep 0s --endpoint {endpoints}");
     let pruning = tokio::task::spawn_blocking(move || run(&launcher, &prune));
     recover(test, number, failpoint).await?;
     pruning.await??;

@@ -71,7 +71,8 @@ pub async fn join(test: &mut TestCluster, failpoint: &str) -> Result<String> {
 /// records that entries are lost, refuses to run at its next start, and is replaced.
 pub async fn rollback(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let number = test.kill_follower().await?;
-    let (data, copy) = (test.node(number).data.clone(), test.directory().join("copy"));
+    let data = test.node(number).data.clone();
+    let copy = test.directory().join("copy");
     let copied = Command::new("cp").arg("-a").args([&data, &copy]).status().context("run cp")?;
     ensure!(copied.success(), "cp failed: {copied}");
     test.restart_and_check(number).await?;

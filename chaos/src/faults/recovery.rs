@@ -26,7 +26,8 @@ pub async fn recover(test: &mut TestCluster, failpoint: &str) -> Result<String> 
     for node in &mut test.cluster.nodes {
         node.kill()?;
     }
-    let (launcher, data) = (&test.cluster.launcher, test.cluster.nodes[leader].data.clone());
+    let launcher = &test.cluster.launcher;
+    let data = test.cluster.nodes[leader].data.clone();
     let before = digests(&data)?;
     let arguments = ["recover", "--take-over", "--data", &data.to_string_lossy()].map(String::from);
     crash_at(launcher, &arguments, failpoint)?;

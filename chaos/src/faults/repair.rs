@@ -28,14 +28,16 @@ pub async fn repair(test: &mut TestCluster, failpoint: &str) -> Result<String> {
 
 /// The leader writes one wrong value while many clients write.
 pub async fn wrong_entry(test: &mut TestCluster, failpoint: &str) -> Result<String> {
-    let (number, client) = (test.kill_follower().await?, test.cluster.client.clone());
+    let number = test.kill_follower().await?;
+    let client = test.cluster.client.clone();
     test.restart_and_check(number).await?;
     // Nothing is replayed after an orderly stop.
     test.node(number).stop()?;
     start_with_failpoint(test.node(number), &format!("{failpoint}=error"))?;
     test.node(number).wait_until_ready(TIMEOUT).await?;
     test.cluster.make_leader(number).await?;
-    let (name, id) = ("faults/wrong".parse()?, test.node(number).id);
+    let name = "faults/wrong".parse()?;
+    let id = test.node(number).id;
     client.create_collection(&name).await?;
     // With a condition, each put gets an entry of its own.
     let put = |number: u32| Write::put(&name, number.to_string(), "right").if_absent();

@@ -120,7 +120,8 @@ impl TestCluster {
 
     async fn write(&mut self, to: &CollectionName, records: u32, bytes: usize) -> Result<()> {
         self.rounds += 1;
-        let (mut writes, mut written) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut written = Vec::new();
         for number in 0..records {
             let key = Bytes::from(format!("{:08}-{number:04}", self.rounds));
             let value =

@@ -32,7 +32,9 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
         at => format!("{at:09}+"),
     });
     pair.link(1, name, false).await?;
-    let (mut cuts, mut kills, mut extras) = (0, 0, vec![0]);
+    let mut cuts = 0;
+    let mut kills = 0;
+    let mut extras = vec![0];
     for part in 1..PARTS {
         let due = records * VALUE_BYTES * part / PARTS;
         pair.wait_for(1, name, |link| link.received.is_some_and(|it| it.bytes >= due)).await?;
@@ -61,7 +63,8 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
         }
     }
     let link = pair.wait_for_state(1, name, LinkState::Copied).await?;
-    let (written, received) = (writers.stop().await?.len(), link.received.unwrap_or_default());
+    let written = writers.stop().await?.len();
+    let received = link.received.unwrap_or_default();
     ensure!(
         received.repaired_ranges == 0 && link.verified_unix_ms > 0,
         "the range sums differ: {link:?}"

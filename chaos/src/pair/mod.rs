@@ -108,14 +108,18 @@ impl Writers {
         key: impl Fn(u64) -> String + Clone + Send + 'static,
     ) -> Writers {
         const COUNT: usize = 4;
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
         for writer in 0..COUNT as u64 {
-            let (client, name, key, stop) =
-                (client.clone(), name.clone(), key.clone(), stop.clone());
+            let client = client.clone();
+            let name = name.clone();
+            let key = key.clone();
+            let stop = stop.clone();
             tasks.spawn(async move {
                 let mut puts = Vec::new();
                 for number in (writer..).step_by(COUNT).take_while(|_| !stop.is_cancelled()) {
-                    let (key, value) = (Bytes::from(key(number)), Bytes::from(number.to_string()));
+                    let key = Bytes::from(key(number));
+                    let value = Bytes::from(number.to_string());
                     let sent = std::time::Instant::now();
                     match client.put(&name, key.clone(), value.clone()).await {
                         Ok(version) => puts.push(Put {

@@ -16,14 +16,16 @@ const WRITING: Duration = Duration::from_millis(700);
 
 pub async fn run(pair: &mut Pair, name: &CollectionName, rounds: usize) -> Result<String> {
     let clients = pair.clusters.each_ref().map(|cluster| cluster.client.clone());
-    let (mut expected, mut lost_writes) = (BTreeSet::new(), 0);
+    let mut expected = BTreeSet::new();
+    let mut lost_writes = 0;
     pair.link(1, name, true).await?;
     for round in 0..rounds {
         let (old, new, is_forced) = roles(round);
         let start = |at: usize| {
             Writers::start(&clients[at], name, move |it| format!("{round:03}-{at}-{it}"))
         };
-        let (old_writers, new_writers) = (start(old), start(new));
+        let old_writers = start(old);
+        let new_writers = start(new);
         sleep(WRITING).await;
         pair.wait_for_state(new, name, LinkState::Following).await?;
         promote(pair, name, round).await?;
@@ -33,7 +35,8 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, rounds: usize) -> Resul
         pair.wait_for_state(old, name, LinkState::Fenced).await?;
         pair.link(old, name, true).await?;
         let lost = pair.wait_for_state(old, name, LinkState::Following).await?.lost;
-        let (old_puts, new_puts) = (old_writers.stop().await?, new_writers.stop().await?);
+        let old_puts = old_writers.stop().await?;
+        let new_puts = new_writers.stop().await?;
 
         let opened = new_puts
             .iter()

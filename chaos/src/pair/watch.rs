@@ -21,7 +21,8 @@ pub async fn run(cluster: &mut Cluster, name: &CollectionName, kills: usize) -> 
     let consumers = [Duration::ZERO, Duration::from_millis(8)].map(|pause| {
         let mut watch = client.watch(&name.into(), options.clone());
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let (mut seen, mut vouched) = (Vec::new(), 0);
+            let mut seen = Vec::new();
+            let mut vouched = 0;
             loop {
                 let response = watch.next().await?;
                 tokio::time::sleep(pause * response.events.len() as u32).await;

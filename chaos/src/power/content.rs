@@ -86,7 +86,8 @@ impl Content {
     /// survives with `survival_permille`, and the length is between the durable and the current
     /// one. The result is durable. Returns the number of lost blocks.
     pub fn lose_power(&mut self, random: &mut Random, survival_permille: u64) -> io::Result<u64> {
-        let (current, durable) = (self.size, self.durable_size);
+        let current = self.size;
+        let durable = self.durable_size;
         let size = match survival_permille {
             0 => durable,
             1000 => current,
@@ -117,7 +118,8 @@ impl Content {
             }
         }
         self.backing.set_len(size)?;
-        (self.size, self.durable_size) = (size, size);
+        self.size = size;
+        self.durable_size = size;
         Ok(lost)
     }
 

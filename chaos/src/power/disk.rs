@@ -98,7 +98,8 @@ impl Disk {
     /// An empty file system. `backing` is an empty directory.
     pub fn new(backing: &Path, owner: Owner) -> Self {
         let mut root = Inode::new(0o755, owner, Body::Directory(Directory::new()));
-        (root.links, root.durable_links) = (1, 1);
+        root.links = 1;
+        root.durable_links = 1;
         Disk {
             backing: backing.to_path_buf(),
             inodes: BTreeMap::from([(ROOT, root)]),

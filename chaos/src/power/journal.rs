@@ -82,7 +82,8 @@ impl Journal {
                 _ => random.between(0, *count),
             };
         }
-        let (mut survivors, mut lost) = (Vec::new(), 0);
+        let mut survivors = Vec::new();
+        let mut lost = 0;
         for change in self.changes.drain(..) {
             let survives = change.order.iter().all(|directory| counts[directory] > 0);
             for directory in &change.order {

@@ -36,8 +36,10 @@ impl Disk {
 
         let survival_permille = draw_survival(&mut random);
         for (number, inode) in &mut self.inodes {
-            (inode.links, inode.durable_links) = (links[number], links[number]);
-            (inode.pending_links, inode.handles) = (0, 0);
+            inode.links = links[number];
+            inode.durable_links = links[number];
+            inode.pending_links = 0;
+            inode.handles = 0;
             match &mut inode.body {
                 Body::Directory(directory) => directory.names = directory.durable.clone(),
                 Body::File(content) => {

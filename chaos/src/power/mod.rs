@@ -67,7 +67,8 @@ impl PowerFs {
             let reason = format!("{} is not empty", backing.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
-        let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
+        let user = rustix::process::geteuid();
+        let group = rustix::process::getegid();
         let owner = Owner { user: user.as_raw(), group: group.as_raw() };
         let disk = Arc::new(RwLock::new(Disk::new(backing, owner)));
         let mut config = Config::default();

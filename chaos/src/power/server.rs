@@ -188,7 +188,8 @@ impl Filesystem for Server {
         if !flags.difference(RenameFlags::RENAME_NOREPLACE).is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        let (from, to) = (entry(parent, name), entry(new_parent, new_name));
+        let from = entry(parent, name);
+        let to = entry(new_parent, new_name);
         reply_empty(reply, write(&self.disk).rename(from, to, keeps_target));
     }
 
@@ -323,7 +324,8 @@ impl Filesystem for Server {
         let block_bytes = BLOCK_BYTES as u32;
         match read(&self.disk).space() {
             Ok(space) => {
-                let (all, free) = (space.blocks, space.blocks_free);
+                let all = space.blocks;
+                let free = space.blocks_free;
                 // Each file uses at least one block, so the free blocks also limit the number of
                 // files.
                 reply.statfs(all, free, free, all, free, block_bytes, 255, block_bytes);

@@ -247,7 +247,9 @@ fn check_order(history: &History) -> Check {
         }
     }
     ends.sort_unstable();
-    let (mut reached, mut next, mut wrong) = (0, 0, Vec::new());
+    let mut reached = 0;
+    let mut next = 0;
+    let mut wrong = Vec::new();
     for operation in &history.operations {
         while let Some((_, index)) = ends.get(next).filter(|(at, _)| *at < operation.called_us) {
             reached = reached.max(*index);
@@ -344,7 +346,10 @@ fn chains(transfers: &[Transfer]) -> Vec<Vec<&Transfer>> {
 /// bytes that were not synced. This is checked twice: with the payload that passed the proxies, and
 /// with the receiver's counters.
 fn check_resent(transfers: &[Transfer]) -> Check {
-    let (mut wrong, mut passed, mut wanted, mut exact) = (Vec::new(), 0, 0, 0);
+    let mut wrong = Vec::new();
+    let mut passed = 0;
+    let mut wanted = 0;
+    let mut exact = 0;
     for chain in chains(transfers) {
         let sum = |of: fn(&Transfer) -> u64| chain.iter().map(|transfer| of(transfer)).sum::<u64>();
         let faults = sum(|it| it.faults);
@@ -354,7 +359,8 @@ fn check_resent(transfers: &[Transfer]) -> Check {
         let timeouts = resumes.saturating_sub(faults);
         let cuts = faults + timeouts.min(TIMEOUTS_MAX + faults);
         let bound = RESENT_BYTES_MAX * cuts + BITMAP_BYTES_INTERVAL * sum(|it| it.power_losses);
-        let (payload, total) = (sum(|it| it.payload_bytes), sum(|it| it.total_bytes));
+        let payload = sum(|it| it.payload_bytes);
+        let total = sum(|it| it.total_bytes);
         let received = chain.iter().map(|it| it.received_bytes).max().unwrap_or(0);
         // QUIC resends the datagrams that the operating system dropped at a full socket. They
         // passed the proxies and did not arrive.
@@ -375,7 +381,9 @@ fn check_resent(transfers: &[Transfer]) -> Check {
         if chain.iter().any(|it| it.has_other_payload) {
             continue;
         }
-        (passed, wanted, exact) = (passed + payload, wanted + total, exact + 1);
+        passed += payload;
+        wanted += total;
+        exact += 1;
         if over > bound + total / WIRE_OVERHEAD_DIVISOR + WIRE_OVERHEAD_BYTES {
             wrong.push(figures());
         }
@@ -396,9 +404,11 @@ fn check_resent(transfers: &[Transfer]) -> Check {
 
 /// A receiver may discard only what it pulled of snapshots that were not installed.
 fn check_discarded(transfers: &[Transfer]) -> Check {
-    let (mut wrong, mut ends) = (Vec::new(), BTreeMap::<&str, u64>::new());
+    let mut wrong = Vec::new();
+    let mut ends = BTreeMap::<&str, u64>::new();
     for chain in chains(transfers) {
-        let (mut others, mut known) = (0, 0);
+        let mut others = 0;
+        let mut known = 0;
         for transfer in chain {
             let discarded = transfer.discarded_bytes;
             let own = if transfer.is_installed() { 0 } else { transfer.total_bytes };
@@ -409,7 +419,8 @@ fn check_discarded(transfers: &[Transfer]) -> Check {
                 ));
             }
             *ends.entry(&transfer.state).or_default() += discarded.saturating_sub(known);
-            (others, known) = (others + own, discarded.max(known));
+            others += own;
+            known = discarded.max(known);
         }
     }
     ends.retain(|_, bytes| *bytes > 0);
@@ -438,7 +449,8 @@ pub fn acknowledgements(history: &History) -> Vec<u64> {
 /// Writes are acknowledged during every long fault that leaves a majority.
 fn check_progress(history: &History, faults: &[Fault]) -> Check {
     let acknowledged = acknowledgements(history);
-    let (mut checked, mut wrong) = (0, Vec::new());
+    let mut checked = 0;
+    let mut wrong = Vec::new();
     for fault in faults.iter().filter(|fault| fault.majority == Majority::Kept) {
         let ended_us = fault.ended_us.unwrap_or(fault.began_us);
         if ended_us - fault.began_us < PROGRESS_FAULT_US_MIN {
@@ -447,7 +459,8 @@ fn check_progress(history: &History, faults: &[Fault]) -> Check {
         checked += 1;
         let first = acknowledged.partition_point(|at| *at < fault.began_us + PROGRESS_DELAY_US);
         if acknowledged.get(first).is_none_or(|at| *at > ended_us) {
-            let (from, to) = (seconds(fault.began_us), seconds(ended_us));
+            let from = seconds(fault.began_us);
+            let to = seconds(ended_us);
             wrong.push(format!("{} from {from:.1} s to {to:.1} s, {}", fault.kind, fault.detail));
         }
     }

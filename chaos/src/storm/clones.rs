@@ -94,7 +94,8 @@ struct CloneWorker {
 impl CloneWorker {
     async fn run(mut self, stop: CancellationToken) -> CloneRounds {
         let mut result = CloneRounds::default();
-        let (mut number, mut is_last) = (0, false);
+        let mut number = 0;
+        let mut is_last = false;
         while !is_last && result.failures.is_empty() {
             is_last = stop.is_cancelled();
             number += 1;
@@ -230,6 +231,7 @@ async fn compare(
 }
 
 fn write(collection: &CollectionName, key: &[u8], action: Action) -> Write {
-    let (collection, key) = (collection.clone(), Bytes::copy_from_slice(key));
+    let collection = collection.clone();
+    let key = Bytes::copy_from_slice(key);
     Write { collection, key, condition: Condition::Always, action }
 }

@@ -160,7 +160,8 @@ impl ChaosCluster {
     /// Starts the initial nodes, each behind proxies.
     pub async fn start(options: ClusterOptions, timeline: Arc<Timeline>) -> Result<ChaosCluster> {
         let launcher = Launcher::new(options.first_program.clone(), &options.directory);
-        let (net, mut ports) = (Net::default(), Ports::default());
+        let net = Net::default();
+        let mut ports = Ports::default();
         let addresses = net.add(1, &mut ports, options.seed).await?;
         let mut first = launcher.node(1, addresses, &settings_of(&options));
         let mut disks = BTreeMap::new();
@@ -305,7 +306,8 @@ impl ChaosCluster {
             .await?;
         let node = self.node(number);
         node.process.id = id;
-        let (client, pid) = (node.client.clone(), node.process.pid());
+        let client = node.client.clone();
+        let pid = node.process.pid();
         let data = node.process.data.clone();
         self.monitor.add(number, id, client, &data);
         self.monitor.set_pid(number, pid);

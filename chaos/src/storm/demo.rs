@@ -34,12 +34,15 @@ pub fn summary(report: &Report) -> String {
         return report.failures();
     };
     let faults = |kind: Kind| report.faults.iter().filter(|fault| fault.kind == kind.name).count();
-    let (cuts, kills) =
-        (faults(kind::CUT), faults(kind::KILL_RECEIVER) + faults(kind::KILL_SOURCE));
+    let cuts = faults(kind::CUT);
+    let kills = faults(kind::KILL_RECEIVER) + faults(kind::KILL_SOURCE);
     let slowest_ms = report.course.latencies.iter().map(|of| of.max_ms).fold(0.0, f64::max);
-    let (size, seconds) = (shown(pull.total_bytes), pull.ended_seconds - pull.began_seconds);
-    let (resumes, resent) = (pull.resumes, shown(pull.resent_bytes));
-    let (operations, checks) = (report.totals.operations, report.checks.len());
+    let size = shown(pull.total_bytes);
+    let seconds = pull.ended_seconds - pull.began_seconds;
+    let resumes = pull.resumes;
+    let resent = shown(pull.resent_bytes);
+    let operations = report.totals.operations;
+    let checks = report.checks.len();
     format!(
         "\nA new node pulled {size} in {seconds:.0} s, over {}.\n\
          {cuts} cuts of the link and {kills} killed nodes interrupted it. It resumed {resumes} times, and received {resent} twice.\n\

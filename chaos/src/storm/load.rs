@@ -125,7 +125,8 @@ impl Load {
         }
         let collection: CollectionName = COLLECTION.parse().expect("the name is a valid constant");
         let keys: Vec<Vec<u8>> = keys_of(&lock(&self.recorder.history));
-        let (mut final_values, mut unread) = (FinalValues::new(), Vec::new());
+        let mut final_values = FinalValues::new();
+        let mut unread = Vec::new();
         for key in keys {
             if unread.len() >= UNREAD_MAX {
                 unread.push("the cluster does not answer; the other keys were not read".to_owned());

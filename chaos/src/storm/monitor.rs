@@ -331,13 +331,15 @@ fn changes(known: &Transfer, reported: &v1::Transfer) -> Vec<String> {
     let mut after = known.clone();
     apply_report(&mut after, reported);
     if known.state.is_empty() {
-        let (total, source) = (shown(reported.total_bytes), reported.source);
+        let total = shown(reported.total_bytes);
+        let source = reported.source;
         lines.push(format!("node {node} pulls a snapshot of {total} from id {source}"));
     } else if known.source != reported.source {
         lines.push(format!("node {node} continues its pull from id {}", reported.source));
     }
     if reported.resumes > known.resumes {
-        let (resumes, resent) = (reported.resumes, shown(reported.resent_bytes));
+        let resumes = reported.resumes;
+        let resent = shown(reported.resent_bytes);
         lines.push(format!(
             "node {node} resumes its pull at {percent:.1} % (resume {resumes}, {resent} resent so far)"
         ));
@@ -391,7 +393,8 @@ mod tests {
 
     #[test]
     fn a_transfer_is_tracked_from_its_begin_to_its_end() {
-        let (monitor, timeline) = (Monitor::default(), Timeline::new(Box::new(|_| {})));
+        let monitor = Monitor::default();
+        let timeline = Timeline::new(Box::new(|_| {}));
         monitor.update(9, 4, &[reported(TransferState::Pulling, 0)], 0, &timeline);
         monitor.record_fault(&[9]);
         monitor.record_power_loss(8);
@@ -407,7 +410,8 @@ mod tests {
 
     #[test]
     fn a_fault_counts_only_for_transfers_whose_receiver_or_source_it_hits() {
-        let (monitor, timeline) = (Monitor::default(), Timeline::new(Box::new(|_| {})));
+        let monitor = Monitor::default();
+        let timeline = Timeline::new(Box::new(|_| {}));
         lock(&monitor.numbers).insert(7, 2);
         monitor.update(9, 4, &[reported(TransferState::Pulling, 0)], 0, &timeline);
         for (hit, faults) in [(&[3][..], 0), (&[2], 1), (&[3, 9], 2), (&[2, 9], 3)] {
@@ -425,7 +429,8 @@ mod tests {
 
     #[test]
     fn an_unreported_transfer_is_forgotten_only_after_its_index_is_applied() {
-        let (monitor, timeline) = (Monitor::default(), Timeline::new(Box::new(|_| {})));
+        let monitor = Monitor::default();
+        let timeline = Timeline::new(Box::new(|_| {}));
         monitor.update(9, 4, &[reported(TransferState::Pulling, 0)], 0, &timeline);
         for behind in [0, 49] {
             monitor.update(9, 4, &[], behind, &timeline);

@@ -263,7 +263,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_affects_only_the_given_links_and_channels() {
-        let (net, mut ports) = (Net::default(), Ports::default());
+        let net = Net::default();
+        let mut ports = Ports::default();
         for number in 1..=3 {
             net.add(number, &mut ports, 7).await.unwrap();
         }
@@ -300,11 +301,13 @@ mod tests {
 
     #[tokio::test]
     async fn payload_to_a_node_is_counted_whichever_side_dialled_and_after_removal() {
-        let (net, mut ports) = (Net::default(), Ports::default());
+        let net = Net::default();
+        let mut ports = Ports::default();
         let one = net.add(1, &mut ports, 7).await.unwrap();
         let two = net.add(2, &mut ports, 7).await.unwrap();
         let bind = async |at| tokio::net::UdpSocket::bind(at).await.unwrap();
-        let (first, second) = (bind(one.bulk).await, bind(two.bulk).await);
+        let first = bind(one.bulk).await;
+        let second = bind(two.bulk).await;
         // 38 bytes of each datagram are overhead.
         send(&net, [&first, &second], two.bulk_advertised, 1038).await;
         assert_eq!((net.bulk_payload_to(2), net.bulk_payload_to(1)), (1000, 519 - 38));
@@ -317,7 +320,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_link_with_loss_is_lossy_and_a_cut_link_is_not() {
-        let (net, mut ports) = (Net::default(), Ports::default());
+        let net = Net::default();
+        let mut ports = Ports::default();
         for number in 1..=2 {
             net.add(number, &mut ports, 7).await.unwrap();
         }

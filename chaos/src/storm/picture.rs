@@ -84,7 +84,8 @@ impl Picture {
     fn fault(&mut self, fault: &Fault) -> fmt::Result {
         let left = self.time.pixel(seconds(fault.began_us));
         let right = self.time.pixel(fault.ended_us.map_or(f64::MAX, seconds));
-        let (top, width) = (BYTES_Y.end - 6.0, (right - left).max(2.0));
+        let top = BYTES_Y.end - 6.0;
+        let width = (right - left).max(2.0);
         let height = LATENCY_Y.start - top;
         writeln!(
             self.svg,

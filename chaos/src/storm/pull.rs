@@ -84,7 +84,8 @@ impl ChaosCluster {
         number: NodeNumber,
         is_enough: impl Fn(&PullProgress) -> bool,
     ) -> Result<Option<PullProgress>> {
-        let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
+        let mut progressed = Instant::now();
+        let mut last = (String::new(), 0);
         loop {
             if self.has_all_bytes(number).await? {
                 return Ok(None);
@@ -95,7 +96,8 @@ impl ChaosCluster {
                 }
                 let now = (pull.newest.state.clone(), pull.received_bytes);
                 if now != last {
-                    (progressed, last) = (Instant::now(), now);
+                    progressed = Instant::now();
+                    last = now;
                 }
             }
             if progressed.elapsed() >= PULL_STALL_TIMEOUT {

@@ -232,7 +232,8 @@ impl Report {
             let row = |q: &Quantiles| {
                 format!("{:>8} {:>8.1} {:>8.1} {:>9.1}", q.count, q.p50_ms, q.p99_ms, q.max_ms)
             };
-            let (puts, gets) = (row(&of.puts), row(&of.gets));
+            let puts = row(&of.puts);
+            let gets = row(&of.gets);
             writeln!(text, "{:<36} {puts} {gets} {:>10}", of.during, of.unanswered)?;
         }
         writeln!(
@@ -243,7 +244,8 @@ impl Report {
             let row = |q: &Quantiles| {
                 format!("median {:.1}, most {:.1} (of {})", q.p50_ms / 1e3, q.max_ms / 1e3, q.count)
             };
-            let (first, healthy) = (row(&of.first_write), row(&of.healthy));
+            let first = row(&of.first_write);
+            let healthy = row(&of.healthy);
             writeln!(text, "{:<36} {:>4} faults  {first}; {healthy}", of.kind, of.count)?;
         }
         let totals = &self.totals;
@@ -267,7 +269,9 @@ impl Report {
             let colon = if check.detail.is_empty() { "" } else { ": " };
             writeln!(text, "{mark} {}{colon}{}", check.name, check.detail)?;
         }
-        let (name, seed, seconds) = (&self.scenario, self.seed, self.duration_seconds);
+        let name = &self.scenario;
+        let seed = self.seed;
+        let seconds = self.duration_seconds;
         writeln!(
             text,
             "\nto repeat: ratoon-chaos --scenario {name} --seed {seed} --duration {seconds}s"

@@ -26,7 +26,8 @@ fn names_are_lower_case_and_unique() {
 #[test]
 fn a_plan_counts_each_point_separately_and_acts_once() {
     let plan = Plan::parse("install.begun:2=sleep=5, log.append.done").unwrap();
-    let (begun, done) = (point("install.begun"), point("log.append.done"));
+    let begun = point("install.begun");
+    let done = point("log.append.done");
     assert_eq!(plan.pass(begun), None);
     assert_eq!(plan.pass(done), Some(Action::Kill));
     assert_eq!(plan.pass(begun), Some(Action::Sleep(5)));
@@ -61,7 +62,8 @@ fn an_impossible_plan_is_refused_with_a_hint() {
 fn every_point_is_used_and_fails_only_where_it_can() {
     let source = source_outside(Path::new(".."));
     for point in Point::ALL {
-        let (name, variant) = (point.name(), point.variant());
+        let name = point.name();
+        let variant = point.variant();
         let mentioned = |call: &str| {
             let text = format!("{call}Point::{variant}");
             source.match_indices(&text).any(|(at, _)| {

@@ -97,11 +97,13 @@ impl Search {
     // If it is inlined, the loop has too few registers for the masks.
     #[inline(never)]
     fn pass_strides<'a>(&mut self, gears: &Gears, bytes: &'a [u8], mask: u64) -> &'a [u8] {
-        let (mut hash, mut rest) = (self.hash, bytes);
+        let mut hash = self.hash;
+        let mut rest = bytes;
         while let Some((stride, after)) = rest.split_first_chunk()
             && let Some(next_hash) = roll(gears, hash, stride, mask)
         {
-            (hash, rest) = (next_hash, after);
+            hash = next_hash;
+            rest = after;
         }
         self.hash = hash;
         self.offset += bytes.len() - rest.len();
@@ -128,7 +130,8 @@ mod tests {
     use crate::limits::{FILE_CHUNK_BYTES, MIB};
 
     fn assert_cuts_like_the_library(content: &[u8], piece_bytes: usize, average: usize) {
-        let (mut chunker, mut chunks) = (Chunker::default(), Vec::new());
+        let mut chunker = Chunker::default();
+        let mut chunks = Vec::new();
         for mut piece in content.chunks(piece_bytes) {
             chunks.extend(std::iter::from_fn(|| chunker.next_chunk(&mut piece, average)));
         }

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn only_bytes_that_cross_are_progress_and_no_more_arrive_than_are_awaited() {
-        let (meter, awaited) = (Meter::default(), Awaited::files(10));
+        let meter = Meter::default();
+        let awaited = Awaited::files(10);
         let progress = |arrived_bytes, new_bytes| {
             Some(Progress { awaited: Awaited { arrived_bytes, ..awaited }, new_bytes })
         };

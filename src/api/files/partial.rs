@@ -181,7 +181,8 @@ mod tests {
     const CONTENT: &[u8] = b"0123456789";
 
     fn piece(range: Range<usize>) -> Piece {
-        let (offset, bytes) = (range.start, Bytes::from_static(&CONTENT[range]));
+        let offset = range.start;
+        let bytes = Bytes::from_static(&CONTENT[range]);
         Piece { digest: Digest::of(CONTENT), size: CONTENT.len(), offset, bytes }
     }
 
@@ -192,7 +193,8 @@ mod tests {
 
     #[test]
     fn content_continues_at_its_offset_and_leaves_when_it_is_complete() {
-        let (mut partials, digest) = (Partials::default(), Digest::of(CONTENT));
+        let mut partials = Partials::default();
+        let digest = Digest::of(CONTENT);
         assert_eq!(partials.add(&"a", piece(0..4), 0), Ok(None));
         assert_eq!(partials.offset(&"a", &digest), 4);
         assert_eq!(partials.add(&"a", piece(4..10), 0).unwrap().unwrap(), CONTENT);
@@ -231,7 +233,8 @@ mod tests {
 
     #[test]
     fn content_expires_unless_it_is_continued() {
-        let (mut partials, digest) = (Partials::default(), Digest::of(CONTENT));
+        let mut partials = Partials::default();
+        let digest = Digest::of(CONTENT);
         partials.add(&"a", piece(0..2), 0).unwrap();
         partials.add(&"a", piece(2..4), 5).unwrap();
         partials.expire(PARTIAL_IDLE_MS_MAX);
@@ -267,7 +270,8 @@ mod tests {
 
     #[test]
     fn what_a_sender_keeps_counts_against_the_same_limit() {
-        let (mut partials, digest) = (Partials::default(), Digest::of(CONTENT));
+        let mut partials = Partials::default();
+        let digest = Digest::of(CONTENT);
         partials.keep(&"a", digest, CONTENT.to_vec(), 0);
         assert_eq!(partials.beginning(&"a", &digest), CONTENT);
         partials.add(&"a", beginning(0, PARTIALS_OF_OWNER_BYTES_MAX), 1).unwrap();

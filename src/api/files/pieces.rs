@@ -61,7 +61,8 @@ pub fn pieces(
     content: Bytes,
     offset: usize,
 ) -> impl Iterator<Item = v1::Piece> + Send {
-    let (size, first) = (content.len(), offset.min(content.len()));
+    let size = content.len();
+    let first = offset.min(content.len());
     (first..size.max(first + 1)).step_by(PIECE_BYTES).map(move |offset| v1::Piece {
         digest: digest.clone(),
         size: size as u32,
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_stream_is_not_disturbed_by_another_with_the_same_content() {
-        let (mut store, mut slow) = (Partials::default(), Assembly::default());
+        let mut store = Partials::default();
+        let mut slow = Assembly::default();
         let [first, second, third] = from(0).try_into().unwrap();
         slow.add(&mut store, &(), first, 0).unwrap();
         assert_eq!(stream(&mut store, &from(0)), Ok(Some(content())));
@@ -180,8 +182,10 @@ mod tests {
 
     #[test]
     fn a_compressed_piece_cannot_grow_beyond_the_size_of_a_piece() {
-        let (size, digest) = (PIECE_BYTES + 1, digest_of(b""));
-        let (data, uncompressed_bytes) = (compress(&vec![0; size]).unwrap(), size as u32);
+        let size = PIECE_BYTES + 1;
+        let digest = digest_of(b"");
+        let data = compress(&vec![0; size]).unwrap();
+        let uncompressed_bytes = size as u32;
         let bomb = v1::Piece { digest, data, uncompressed_bytes, ..v1::Piece::default() };
         assert!(Piece::try_from(bomb).is_err());
     }

@@ -49,7 +49,8 @@ pub(super) fn noise(seed: usize, size: usize) -> Bytes {
 }
 
 fn write(memory: &Arc<Memory>, content: &[u8], piece: usize, chunk_bytes: usize) -> File {
-    let (mut upload, mut writer) = (Upload::new(memory.clone(), 2), FileWriter::default());
+    let mut upload = Upload::new(memory.clone(), 2);
+    let mut writer = FileWriter::default();
     upload.chunk_bytes = chunk_bytes;
     content.chunks(piece).for_each(|data| now(writer.write(&mut upload, data)));
     let file = now(writer.finish(&mut upload, File::default()));
@@ -62,7 +63,9 @@ proptest! {
     fn any_range_of_a_copy_has_the_written_bytes(
         length in 0..60_000_usize, repeats in 1..4_usize, piece in 1..5_000_usize, start in 0..70_000_usize, count in 0..200_000_usize
     ) {
-        let (content, original, copy) = (noise(0, length).repeat(repeats), Arc::default(), Arc::<Memory>::default());
+        let content = noise(0, length).repeat(repeats);
+        let original = Arc::default();
+        let copy = Arc::<Memory>::default();
         let file = write(&original, &content, piece, 256);
         prop_assert_eq!(&file.md5[..], &Md5::digest(&content)[..]);
         prop_assert_eq!(&file, &write(&original, &content, usize::MAX, 256));
@@ -75,7 +78,8 @@ proptest! {
 
 #[test]
 fn an_inserted_byte_changes_at_most_two_chunks() {
-    let (memory, mut content) = (Arc::<Memory>::default(), noise(0, 8 << 20).to_vec());
+    let memory = Arc::<Memory>::default();
+    let mut content = noise(0, 8 << 20).to_vec();
     let stored = |content: &[u8]| {
         write(&memory, content, 1 << 20, crate::limits::FILE_CHUNK_BYTES);
         memory.0.lock().unwrap().values().filter(|it| !it.reference.is_list()).count()
@@ -97,7 +101,8 @@ fn a_file_whose_size_is_not_that_of_its_chunks_is_refused() {
 
 #[test]
 fn a_copy_opens_each_list_once() {
-    let (original, copy) = (Memory::default(), Arc::<Memory>::default());
+    let original = Memory::default();
+    let copy = Arc::<Memory>::default();
     let mut row: Vec<_> = (0..4).map(|it| Chunk::new(vec![it].into(), false).unwrap()).collect();
     let mut chunks = Vec::new();
     for _ in 0..20 {
@@ -112,8 +117,9 @@ fn a_copy_opens_each_list_once() {
 
 #[test]
 fn a_copy_counts_what_the_sink_has_as_arrived() {
-    let (original, copy, content) =
-        (Arc::default(), Arc::<Memory>::default(), noise(0, 60_000).to_vec());
+    let original = Arc::default();
+    let copy = Arc::<Memory>::default();
+    let content = noise(0, 60_000).to_vec();
     let (known, unknown) = content.split_at(20_000);
     write(&copy, known, usize::MAX, 256);
     let files = [known, unknown].map(|content| write(&original, content, usize::MAX, 256).chunks);

@@ -46,16 +46,15 @@ enum CopyStep {
 impl Upload {
     /// Needs about 4 MiB of memory for each batch in flight, and for one more.
     pub fn new(sink: Arc<dyn ChunkSink>, in_flight_max: usize) -> Upload {
-        let (batch, in_flight, listing) = Default::default();
         Upload {
             chunk_bytes: FILE_CHUNK_BYTES,
             meter: Meter::default(),
             renewed_ms: sink.now_ms(),
             sink,
-            batch,
-            in_flight,
+            batch: Default::default(),
+            in_flight: Default::default(),
             in_flight_max,
-            listing,
+            listing: Default::default(),
         }
     }
 
@@ -114,7 +113,8 @@ impl Upload {
         if self.sink.now_ms() < self.renewed_ms + UPLOAD_RENEWAL_MS {
             return;
         }
-        let (mut chunks, unfinished) = (chunks(), self.in_flight.iter().chain(&self.listing));
+        let mut chunks = chunks();
+        let unfinished = self.in_flight.iter().chain(&self.listing);
         let waiting = unfinished.flat_map(|(_, lists)| lists).chain(&self.batch);
         chunks.extend(waiting.flat_map(Chunk::children));
         // The next renewal may succeed.
@@ -123,7 +123,8 @@ impl Upload {
     }
 
     async fn missing(&mut self, chunks: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {
-        let (mut missing, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut missing = Vec::new();
+        let mut seen = BTreeSet::new();
         for chunks in chunks.chunks(CHUNKS_PER_CALL_MAX) {
             let answers = chunks.iter().zip(self.sink.missing(chunks).await?);
             missing.extend(

@@ -21,7 +21,8 @@ impl Tree {
         let average = (upload.chunk_bytes / KIB).max(4);
         for depth in 0.. {
             self.0.resize_with(self.0.len().max(depth + 1), Vec::new);
-            let (row, is_end) = (&mut self.0[depth], usize::from(chunk.digest[0]) % average == 0);
+            let row = &mut self.0[depth];
+            let is_end = usize::from(chunk.digest[0]) % average == 0;
             row.push(chunk);
             if row.len() < if is_end { (average / 16).max(2) } else { LIST_CHUNKS_MAX } {
                 break;
@@ -95,7 +96,8 @@ impl FileWriter {
         upload: &mut Upload,
         attributes: File,
     ) -> Result<ChunkedFile, Failure> {
-        let (rest, mut inline) = (self.chunker.rest(), Bytes::new());
+        let rest = self.chunker.rest();
+        let mut inline = Bytes::new();
         if self.size <= upload.chunk_bytes as u64 / 4 {
             self.md5.update(rest.clone()).await;
             inline = rest;
@@ -134,7 +136,10 @@ pub async fn concatenate(
     parts: Vec<File>,
     attributes: File,
 ) -> Result<File, Failure> {
-    let (mut tree, mut md5, mut size, count) = (Tree::default(), Md5::new(), 0_u64, parts.len());
+    let mut tree = Tree::default();
+    let mut md5 = Md5::new();
+    let mut size = 0_u64;
+    let count = parts.len();
     let part_sizes = parts.iter().map(|part| part.size).collect();
     for mut part in parts {
         md5.update(&part.md5);

@@ -14,7 +14,8 @@ impl TryFrom<v1::ScanRequest> for ScanOptions {
         let bounds =
             [("prefix", &request.prefix), ("start", &request.start), ("end", &request.end)];
         for (name, bound) in bounds {
-            let (bytes, limit) = (bound.len(), limits::SCAN_BOUND_BYTES_MAX);
+            let bytes = bound.len();
+            let limit = limits::SCAN_BOUND_BYTES_MAX;
             if bytes > limit {
                 let problem = format!("{name} has {bytes} bytes, the limit is {limit}");
                 return Err(Failure::new(Code::KeyTooLarge, problem).into());

@@ -14,7 +14,8 @@ pub fn keys_from(keys: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
         return Err(invalid("the request has no keys"));
     }
     if keys.len() > limits::SCAN_PAGE_RECORDS_MAX {
-        let (count, limit) = (keys.len(), limits::SCAN_PAGE_RECORDS_MAX);
+        let count = keys.len();
+        let limit = limits::SCAN_PAGE_RECORDS_MAX;
         let problem = format!("the request has {count} keys, the limit is {limit}");
         return Err(
             Failure::new(Code::BatchTooLarge, problem).hint("send several smaller requests")
@@ -25,7 +26,8 @@ pub fn keys_from(keys: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
 
 pub fn bounds_from(start: Bytes, end: Bytes) -> Result<KeyBounds, Failure> {
     for (name, bound) in [("start", &start), ("end", &end)] {
-        let (bytes, limit) = (bound.len(), limits::KEY_BYTES_MAX);
+        let bytes = bound.len();
+        let limit = limits::KEY_BYTES_MAX;
         if bytes > limit {
             let problem = format!("{name} has {bytes} bytes, the limit is {limit}");
             return Err(Failure::new(Code::KeyTooLarge, problem));

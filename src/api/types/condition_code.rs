@@ -184,8 +184,9 @@ mod tests {
     fn the_page_has_the_row_of_every_code() {
         let page = include_str!("../../../docs/operating/health.md");
         let row = |code: &ConditionCode| {
-            let (name, severity, seconds) =
-                (code.as_str(), code.severity().name(), code.grace_ms() / 1_000);
+            let name = code.as_str();
+            let severity = code.severity().name();
+            let seconds = code.grace_ms() / 1_000;
             format!(
                 "| `{name}` | {severity} | {seconds} s | {} | {} |\n",
                 code.meaning(),

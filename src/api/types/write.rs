@@ -136,7 +136,8 @@ pub enum Action {
 impl Action {
     /// Stores a value that never expires.
     pub fn put(value: impl Into<Bytes>, content_type: impl Into<String>) -> Action {
-        let (value, content_type) = (value.into(), content_type.into());
+        let value = value.into();
+        let content_type = content_type.into();
         Action::Put { value, content_type, expiry: Expiry::Never }
     }
 }

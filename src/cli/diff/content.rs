@@ -105,7 +105,8 @@ impl<'a> Patch<'a> {
 
     /// The name, the old and the new value of each attribute that differs.
     fn attributes(&self) -> Vec<(&str, Option<&String>, Option<&String>)> {
-        let (from, to) = (&self.from.attributes, &self.to.attributes);
+        let from = &self.from.attributes;
+        let to = &self.to.attributes;
         let names = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name)));
         let both = names.map(|name| (name.as_str(), from.get(name), to.get(name)));
         both.filter(|(_, old, new)| old != new).collect()
@@ -131,7 +132,8 @@ impl<'a> Patch<'a> {
             Content::Equal => lines.push(remark("the bytes are equal")),
             Content::Layout => lines.push(remark("only the layout of the JSON differs")),
             Content::Binary => {
-                let (from, to) = (text::size(self.from.size), text::size(self.to.size));
+                let from = text::size(self.from.size);
+                let to = text::size(self.to.size);
                 lines.push(remark(&format!("binary or large content: {from}, now {to}")));
             }
         }
@@ -166,7 +168,8 @@ fn by_line<'a>(old: &'a str, new: &'a str) -> TextDiff<'a, 'a, 'a, str> {
 }
 
 fn hunks(old: &str, new: &str) -> Vec<Line> {
-    let (diff, mut lines) = (by_line(old, new), Vec::new());
+    let diff = by_line(old, new);
+    let mut lines = Vec::new();
     // Most values have no newline at their end. That is worth a line only if it has changed.
     let has_new_end =
         !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
@@ -264,7 +267,8 @@ mod tests {
 
     #[test]
     fn json_has_the_whole_change() {
-        let (from, to) = (side(r#"{"a":null}"#, ""), side("{}", ""));
+        let from = side(r#"{"a":null}"#, "");
+        let to = side("{}", "");
         let mut document = json!({});
         Patch::new(&from, &to).describe(&mut document);
         assert_eq!(document["fields"], json!([{"path": "/a", "from": "null", "to": null}]));

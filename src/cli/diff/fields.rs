@@ -119,11 +119,14 @@ fn elements<'a>(from: &[&'a RawValue], to: &[&'a RawValue]) -> Vec<Child<'a>> {
     let steps =
         capture_diff_slices_deadline(Algorithm::Myers, &texts(from), &texts(to), Some(deadline()));
     for step in steps {
-        let (mut old, mut new) = (step.old_range(), step.new_range());
+        let mut old = step.old_range();
+        let mut new = step.new_range();
         loop {
-            let (old, new) = (old.next(), new.next());
+            let old = old.next();
+            let new = new.next();
             let Some(position) = new.or(old) else { break };
-            let (from, to) = (old.map(|at| from[at]), new.map(|at| to[at]));
+            let from = old.map(|at| from[at]);
+            let to = new.map(|at| to[at]);
             children.push(Child { name: position.to_string(), from, to });
         }
     }
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn only_the_fields_that_differ_are_named() {
-        let (from, to) = (r#"{"a":{"b":1,"c":2},"x/y":null}"#, r#"{"n":[], "a":{"c":2,"b":3}}"#);
+        let from = r#"{"a":{"b":1,"c":2},"x/y":null}"#;
+        let to = r#"{"n":[], "a":{"c":2,"b":3}}"#;
         assert_eq!(changes(from, to), ["/a/b 1 3", "/n absent []", "/x~1y null absent"]);
     }
 

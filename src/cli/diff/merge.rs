@@ -95,14 +95,16 @@ impl RuleFlags {
 
 /// `text` is a key as a diff of `clone` prints it.
 fn resolution(clone: &Scope, text: &OsStr, take: OnConflict) -> Result<Resolution, CliError> {
-    let (mut collection, mut key) = (String::new(), text.as_bytes());
+    let mut collection = String::new();
+    let mut key = text.as_bytes();
     if clone.name.is_none() {
         let slash = memchr::memchr(b'/', key).ok_or_else(|| {
             let message = format!("{} names no collection", text.display());
             CliError::usage(message, "in a namespace, write COLLECTION/KEY")
         })?;
         let name = Name::parse("collection", &String::from_utf8_lossy(&key[..slash]))?;
-        (collection, key) = (name.to_string(), &key[slash + 1..]);
+        collection = name.to_string();
+        key = &key[slash + 1..];
     }
     let key = parse::key(OsStr::from_bytes(key), false)?;
     Ok(Resolution { collection, key, take: take.into() })
@@ -167,7 +169,8 @@ impl MergeArguments {
 impl UpdateArguments {
     pub fn into_merge(self) -> Result<Merge, CliError> {
         let clone = self.clone.what.scope();
-        let (rules, note) = (self.rules.rules(&clone)?, self.note.note()?);
+        let rules = self.rules.rules(&clone)?;
+        let note = self.note.note()?;
         let options = MergeOptions { update: true, rules, note, ..MergeOptions::default() };
         Ok(Merge { profile: self.clone.profile, clone, options })
     }
@@ -175,7 +178,8 @@ impl UpdateArguments {
 
 impl Merge {
     pub fn conflicts(&self, count: u64) -> Failure {
-        let (clone, conflicts) = (address::shown(&self.clone), text::counted(count, "conflict"));
+        let clone = address::shown(&self.clone);
+        let conflicts = text::counted(count, "conflict");
         let message = format!("{clone} has {conflicts} with its source; nothing was merged");
         let hint = "choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
         Failure::new(Code::MergeConflict, message).hint(hint)
@@ -210,14 +214,15 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let client = context.patient(&context.client_of(profile.as_deref())?);
     let merged = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let (output, bounds) = (context.output, KeyBounds::default());
-            let printer = Printer { output, form: Form::Conflicts, bounds };
+            let output = context.output;
+            let printer = Printer { output, form: Form::Conflicts, bounds: KeyBounds::default() };
             let diff = client.diff_of_merge(clone.clone(), options, true);
             return Err(merge.conflicts(printer.all(&client, diff, clone).await?.count).into());
         }
         merged => merged?,
     };
-    let (clone, target) = (address::shown(clone), address::shown(&merged.target.parse()?));
+    let clone = address::shown(clone);
+    let target = address::shown(&merged.target.parse()?);
     let what = match options.update {
         true => format!("updated {target} from its source"),
         false => format!("merged {clone}@{} into {target}", merged.from_index),
@@ -226,7 +231,8 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
 }
 
 pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
-    let (target, bounds) = (arguments.target()?, arguments.range.bounds()?.unwrap_or_default());
+    let target = arguments.target()?;
+    let bounds = arguments.range.bounds()?.unwrap_or_default();
     let Address { collection, moment, .. } = target;
     let client = context.patient(&context.client(target)?);
     let reset = client.reset(collection, moment, &bounds, arguments.note.note()?).await?;
@@ -247,7 +253,8 @@ mod tests {
     use super::*;
 
     fn chosen(clone: &str, ours: &str, theirs: &str) -> Result<Vec<Resolution>, CliError> {
-        let (ours_key, theirs_key) = (vec![ours.into()], vec![theirs.into()]);
+        let ours_key = vec![ours.into()];
+        let theirs_key = vec![theirs.into()];
         let flags = RuleFlags { ours_key, theirs_key, ..RuleFlags::default() };
         Ok(flags.rules(&clone.parse().unwrap())?.resolutions)
     }

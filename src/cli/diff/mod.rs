@@ -87,7 +87,8 @@ impl Arguments {
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (form, bounds) = (arguments.form(), arguments.range.bounds()?.unwrap_or_default());
+    let form = arguments.form();
+    let bounds = arguments.range.bounds()?.unwrap_or_default();
     let printer = Printer { output: context.output, form, bounds };
     let printed = match &arguments.second {
         None => of_merge(context, &printer, &arguments).await?,
@@ -106,8 +107,10 @@ async fn of_merge(
     arguments: &Arguments,
 ) -> Result<Printed, CliError> {
     let Location { profile, what, moment } = arguments.first.clone();
-    let (client, clone) = (context.client_of(profile.as_deref())?, what.scope());
-    let (update, rules) = (arguments.update, arguments.rules.rules(&clone)?);
+    let client = context.client_of(profile.as_deref())?;
+    let clone = what.scope();
+    let update = arguments.update;
+    let rules = arguments.rules.rules(&clone)?;
     let options = MergeOptions { moment, update, rules, ..MergeOptions::default() };
     let diff = client.diff_of_merge(clone.clone(), &options, printer.is_keys_only());
     let printed = printer.all(&client, diff, &clone).await?;
@@ -157,8 +160,10 @@ async fn with_copy(
     local: &Location,
     compare: impl AsyncFnOnce(&Client, &Location) -> Result<Printed, CliError>,
 ) -> Result<Printed, CliError> {
-    let (remote, local) = (&single_collection(remote)?, &single_collection(local)?);
-    let (client, name) = (context.client(local)?, Name::temporary(rand::random()));
+    let remote = &single_collection(remote)?;
+    let local = &single_collection(local)?;
+    let client = context.client(local)?;
+    let name = Name::temporary(rand::random());
     let target = CollectionName { namespace: name.clone(), name };
     client.create_namespace(&target.namespace).await?;
     let work = async {
@@ -196,7 +201,9 @@ async fn temporary_clone(
 ) -> Result<u64, Failure> {
     let settings =
         SettingsChange { history_ms: Some(TEMPORARY_HISTORY_MS), ..SettingsChange::default() };
-    let (source, moment, target) = (of.collection.clone(), of.moment.clone(), target.clone());
+    let source = of.collection.clone();
+    let moment = of.moment.clone();
+    let target = target.clone();
     Ok(client
         .clone_collection(&CloneCollection { source, moment, target, settings })
         .await?
@@ -267,7 +274,9 @@ mod tests {
     fn in_a_namespace_a_key_has_the_name_of_its_collection_in_the_target() {
         let name =
             |name: &str| Some(v1::CollectionName { name: name.into(), ..Default::default() });
-        let (from, to, differences) = (name("users"), name("renamed"), vec![added("k", "")]);
+        let from = name("users");
+        let to = name("renamed");
+        let differences = vec![added("k", "")];
         let mut page = v1::DiffResponse { from, to, differences, ..Default::default() };
         qualify_keys(&mut page);
         assert_eq!(page.differences[0].key, "users/k");

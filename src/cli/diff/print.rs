@@ -55,7 +55,8 @@ impl Origin<'_> {
     }
 
     async fn content(&self, record: &Record) -> Result<Bytes, Failure> {
-        let (name, moment) = (collection_from(self.collection.clone())?, Moment::Index(self.index));
+        let name = collection_from(self.collection.clone())?;
+        let moment = Moment::Index(self.index);
         let mut download = self.client.read_file(&name, record, &moment)?;
         let mut content = BytesMut::new();
         while let Some(piece) = download.next().await? {
@@ -78,8 +79,10 @@ impl Printer {
         scope: &Scope,
     ) -> Result<Printed, CliError> {
         let mut diff = diff.within(&self.bounds);
-        let (mut screen, mut stat) = (None, Stat::default());
-        let (mut printed, mut collection) = (Printed::default(), String::new());
+        let mut screen = None;
+        let mut stat = Stat::default();
+        let mut printed = Printed::default();
+        let mut collection = String::new();
         while let Some(mut page) = diff.next().await? {
             printed.to_index = page.to_index;
             if scope.name.is_none() {

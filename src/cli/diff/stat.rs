@@ -81,8 +81,12 @@ pub struct Stat {
 
 impl Default for Stat {
     fn default() -> Stat {
-        let (directories, total) = Default::default();
-        Stat { directories, depth: DEPTH_MAX, total, folder_markers: 0 }
+        Stat {
+            directories: Default::default(),
+            depth: DEPTH_MAX,
+            total: Default::default(),
+            folder_markers: 0,
+        }
     }
 }
 
@@ -92,7 +96,8 @@ impl Stat {
             self.folder_markers += 1;
             return;
         }
-        let (directory, counts) = (directory(&difference.key, self.depth), Counts::of(difference));
+        let directory = directory(&difference.key, self.depth);
+        let counts = Counts::of(difference);
         *self.directories.entry(directory.to_vec()).or_default() += counts;
         self.total += counts;
         while self.directories.len() > DIRECTORIES_MAX {

@@ -111,7 +111,8 @@ pub async fn drop_link(
 }
 
 fn change_link(scope: &Scope, action: LinkAction) -> Rehearsed {
-    let (scope, action) = (scope.to_string(), action.into());
+    let scope = scope.to_string();
+    let action = action.into();
     Rehearsed::ChangeLink(v1::ChangeLinkRequest { scope, action, session: None })
 }
 

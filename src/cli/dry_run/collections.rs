@@ -30,7 +30,8 @@ fn history_ms(collection: &v1::Collection) -> u64 {
 }
 
 pub async fn truncate(context: &Context, target: &Address) -> Result<Preview, CliError> {
-    let (client, name) = (context.client(target)?, &target.collection);
+    let client = context.client(target)?;
+    let name = &target.collection;
     let found = client.describe_collection(name).await?.collection.unwrap_or_default();
     let note = format!("its history keeps them for {}", text::duration(history_ms(&found)));
     let loss = Loss::of_content("delete", "records", &found).note(note);
@@ -40,7 +41,8 @@ pub async fn truncate(context: &Context, target: &Address) -> Result<Preview, Cl
 
 pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, CliError> {
     let settings = arguments.change()?;
-    let (client, name) = (context.client(&arguments.target)?, &arguments.target.collection);
+    let client = context.client(&arguments.target)?;
+    let name = &arguments.target.collection;
     let found = client.describe_collection(name).await?.collection.unwrap_or_default();
     let shorter_ms = settings.history_ms.filter(|new_ms| *new_ms < history_ms(&found));
     let loss = shorter_ms.map(|new_ms| {
@@ -58,7 +60,8 @@ pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, 
         );
         Loss::new("delete", "history", name).note(note)
     });
-    let (collection, settings) = (Some(name.into()), Some(settings));
+    let collection = Some(name.into());
+    let settings = Some(settings);
     let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
     Preview::of(
         &client,
@@ -73,7 +76,8 @@ pub async fn materialize(
     arguments: materialize::Arguments,
 ) -> Result<Preview, CliError> {
     let materialize::Arguments { target, cancel, .. } = arguments;
-    let (client, name) = (context.client(&target)?, &target.collection);
+    let client = context.client(&target)?;
+    let name = &target.collection;
     let found = client.describe_collection(name).await?.collection.unwrap_or_default();
     let loss = (found.depth > 0 && !cancel).then(|| {
         let note = format!("the moments before its creation at index {}", found.created_index);
@@ -89,7 +93,8 @@ pub async fn drop_collection(
     context: &Context,
     arguments: DropArguments,
 ) -> Result<Preview, CliError> {
-    let (client, dependants) = (context.client(&arguments.target)?, arguments.dependants());
+    let client = context.client(&arguments.target)?;
+    let dependants = arguments.dependants();
     let name = arguments.target.collection;
     let request = v1::DropCollectionRequest {
         collection: Some((&name).into()),
@@ -99,7 +104,8 @@ pub async fn drop_collection(
     };
     // A clone of a clone reads the layers of both, so it may be listed twice.
     let mut seen = BTreeSet::from([name.clone()]);
-    let (mut waiting, mut losses) = (vec![name], Vec::new());
+    let mut waiting = vec![name];
+    let mut losses = Vec::new();
     while let Some(name) = waiting.pop() {
         let described = client.describe_collection(&name).await?;
         let found = described.collection.unwrap_or_default();
@@ -132,7 +138,8 @@ pub async fn expire(context: &Context, arguments: ExpireArguments) -> Result<Pre
         let note = format!("in {}, and it cannot be restored", text::duration(ms));
         Loss::new("drop", "clone", &clone.what).note(note)
     });
-    let (scope, ttl_ms) = (clone.what.scope().to_string(), ttl_ms.unwrap_or(0));
+    let scope = clone.what.scope().to_string();
+    let ttl_ms = ttl_ms.unwrap_or(0);
     let request = Rehearsed::SetTtl(v1::SetTtlRequest { scope, ttl_ms, session: None });
     let client = context.client_of(clone.profile.as_deref())?;
     Preview::of(&client, request, loss.into_iter().collect()).await
@@ -169,7 +176,8 @@ pub async fn drop_tag(
     target: &Location,
     tag: &Name,
 ) -> Result<Preview, CliError> {
-    let (client, name) = (context.client_of(target.profile.as_deref())?, &target.what);
+    let client = context.client_of(target.profile.as_deref())?;
+    let name = &target.what;
     let tags = client.list_tags(name.scope()).await?;
     let loss = tags.iter().find(|found| found.name == tag.as_str()).map(|found| {
         let note = format!("it keeps {} readable", describe::moment(found.index, found.unix_ms));
@@ -199,7 +207,8 @@ pub async fn close_lease(context: &Context, lease: u64) -> Result<Preview, CliEr
 
 pub async fn drop_slot(context: &Context, slot: &Address) -> Result<Preview, CliError> {
     let client = context.client(slot)?;
-    let (namespace, name) = (&slot.collection.namespace, slot.collection.name.to_string());
+    let namespace = &slot.collection.namespace;
+    let name = slot.collection.name.to_string();
     let slots = client.list_slots().await?;
     let found = slots
         .iter()

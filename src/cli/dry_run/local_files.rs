@@ -39,7 +39,8 @@ pub async fn export(context: &Context, arguments: export::Arguments) -> Result<P
         ..ScanOptions::default()
     };
     let mut records = std::pin::pin!(context.patient(&client).scan(&source.collection, options));
-    let (mut existing, mut bytes) = (Listing::default(), 0);
+    let mut existing = Listing::default();
+    let mut bytes = 0;
     while let Some(record) = records.try_next().await? {
         let relative = &record.key[prefix.len()..];
         if export::is_root_marker(&record.key, &prefix) {

@@ -60,7 +60,8 @@ pub async fn write(
     context: &Context,
     (target, write): (Address, Write),
 ) -> Result<Preview, CliError> {
-    let (client, name) = (context.client(&target)?, &target.collection);
+    let client = context.client(&target)?;
+    let name = &target.collection;
     let old = client.get_at(name, write.key.clone(), &Moment::Now).await?;
     let mut refusal = refusal_of_write(&client, &write).await?;
     let is_deletion = write.action == Action::Delete;
@@ -89,7 +90,8 @@ pub async fn delete(context: &Context, arguments: delete::Arguments) -> Result<P
 async fn count_range(client: &Client, range: DeleteRange) -> Result<Option<Loss>, Failure> {
     let DeleteRange { collection, start, end } = range;
     let options = ScanOptions { start, end, show: ScanShow::Count, ..ScanOptions::default() };
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let mut pages = client.scan_pages(&collection, options.clone());
     while let Some(page) = pages.next(u64::MAX).await? {
         count += page.count;
@@ -104,12 +106,15 @@ async fn count_range(client: &Client, range: DeleteRange) -> Result<Option<Loss>
 }
 
 pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<Preview, CliError> {
-    let (target, bounds) = (arguments.target()?, arguments.range.bounds()?.unwrap_or_default());
-    let (client, name) = (context.client(target)?, &target.collection);
+    let target = arguments.target()?;
+    let bounds = arguments.range.bounds()?.unwrap_or_default();
+    let client = context.client(target)?;
+    let name = &target.collection;
     let now_unix_ms = client.describe_collection(name).await?.now_unix_ms;
     let diff = context.patient(&client).diff((name, &Moment::Now), (name, &target.moment), true);
     let replacement = Replacement::of(diff.within(&bounds), now_unix_ms).await?;
-    let (collection, moment) = (Some(name.into()), (&target.moment).into());
+    let collection = Some(name.into());
+    let moment = (&target.moment).into();
     let KeyBounds { start, end } = bounds;
     let request = v1::ResetRangeRequest { collection, moment, start, end, ..Default::default() };
     Preview::of(&client, Rehearsed::ResetRange(request), replacement.into_losses()).await
@@ -121,7 +126,8 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<Preview, CliError>
     let diff = context.patient(&client).diff_of_merge(clone.clone(), options, true);
     // The diff of a merge leaves out what has expired.
     let replacement = Replacement::of(diff, 0).await?;
-    let (conflicts, command) = (replacement.conflicts, options.clone().request(clone));
+    let conflicts = replacement.conflicts;
+    let command = options.clone().request(clone);
     let mut preview =
         Preview::of(&client, Rehearsed::Merge(command), replacement.into_losses()).await?;
     if conflicts > 0 {
@@ -174,7 +180,8 @@ pub async fn delete_files(
     path: Bytes,
     is_directory: bool,
 ) -> Result<Preview, CliError> {
-    let (client, name) = (context.client(target)?, &target.collection);
+    let client = context.client(target)?;
+    let name = &target.collection;
     let mut tally = Tally::default();
     let mut found = std::pin::pin!(files(&client, target, &path, is_directory));
     while let Some(record) = found.try_next().await? {
@@ -198,7 +205,8 @@ pub async fn relocate(
     let new_keys = files(&client, &from, &old, recursive)
         .map_ok(|record| Bytes::from([&new, &record.key[old.len()..]].concat()));
     let mut batches = std::pin::pin!(new_keys.chunks(LOOKUP_KEYS));
-    let (mut replaced, mut has_files) = (Tally::default(), false);
+    let mut replaced = Tally::default();
+    let mut has_files = false;
     while let Some(keys) = batches.next().await {
         has_files = true;
         let keys: Vec<Bytes> = keys.into_iter().collect::<Result<_, _>>()?;
@@ -226,7 +234,8 @@ fn files(
     path: &Bytes,
     is_directory: bool,
 ) -> stream::BoxStream<'static, Result<Record, Failure>> {
-    let (name, moment) = (&target.collection, &target.moment);
+    let name = &target.collection;
+    let moment = &target.moment;
     if !is_directory {
         return client.multi_get(name, vec![path.clone()], moment).boxed();
     }

@@ -100,7 +100,8 @@ struct Source {
 impl Source {
     fn pages(&self, keys_only: bool) -> Pages {
         let show = if keys_only { ScanShow::Keys } else { ScanShow::Records };
-        let (prefix, moment) = (self.prefix.clone(), self.moment.clone());
+        let prefix = self.prefix.clone();
+        let moment = self.moment.clone();
         let options = ScanOptions { prefix, moment, show, ..ScanOptions::default() };
         self.client.scan_pages(&self.collection, options)
     }
@@ -219,8 +220,8 @@ async fn copy(
     interruption: impl Future<Output = CliError>,
 ) -> Result<Counts, CliError> {
     let (sender, mut receiver) = mpsc::channel(EXPORT_PAGES_AHEAD);
-    let (Source { client, collection, prefix, moment }, stop) =
-        (source.clone(), tokio_util::sync::CancellationToken::new());
+    let Source { client, collection, prefix, moment } = source.clone();
+    let stop = tokio_util::sync::CancellationToken::new();
     let stopped = stop.clone();
     let mut writing = tokio::task::spawn_blocking(move || -> Result<Counts, CliError> {
         let mut counts = Counts::default();

@@ -161,7 +161,8 @@ impl TreeWriter {
         if self.lost.count == 0 {
             return Ok(());
         }
-        let (count, keys) = (text::counted(self.lost.count, "key"), self.lost.text());
+        let count = text::counted(self.lost.count, "key");
+        let keys = self.lost.text();
         let message =
             format!("{count} could not be stored as files; all others were exported\n{keys}");
         Err(match self.has_clash {
@@ -354,7 +355,8 @@ mod tests {
     #[test]
     fn a_link_in_the_target_never_leads_outside() {
         let directory = tempfile::tempdir().unwrap();
-        let (root, outside) = (directory.path().join("root"), directory.path().join("outside"));
+        let root = directory.path().join("root");
+        let outside = directory.path().join("outside");
         fs::create_dir(&root).unwrap();
         fs::create_dir(&outside).unwrap();
         symlink(&outside, root.join("way")).unwrap();

@@ -115,9 +115,12 @@ impl Verb {
 impl Relocation {
     /// The old and the new path. Fails if files cannot go from one to the other.
     pub fn paths(&self, context: &Context, deletes: bool) -> Result<(Bytes, Bytes), CliError> {
-        let (from, to, recursive) = (&self.from, &self.to, self.recursive);
+        let from = &self.from;
+        let to = &self.to;
+        let recursive = self.recursive;
         context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
-        let (old, new) = (path(&self.key, recursive)?, path(&self.new_key, recursive)?);
+        let old = path(&self.key, recursive)?;
+        let new = path(&self.new_key, recursive)?;
         let is_present = from.moment == ratoon_client::Moment::Now;
         let overlaps = old == new || recursive && (old.starts_with(&new) || new.starts_with(&old));
         if deletes && !is_present {
@@ -262,8 +265,8 @@ async fn list(
         moment: target.moment.clone(),
         ..ScanOptions::default()
     };
-    let (mut pages, mut limit) =
-        (client.scan_pages(&target.collection, options.clone()), PAGE_AFTER_DIRECTORY);
+    let mut pages = client.scan_pages(&target.collection, options.clone());
+    let mut limit = PAGE_AFTER_DIRECTORY;
     while let Some(page) = pages.next(limit).await? {
         let mut last = None;
         for record in &page.records {
@@ -292,10 +295,8 @@ async fn list(
         limit = u64::MAX;
         if let Some(start) = last.map(|directory| parse::prefix_end(&directory)) {
             pages.close().await;
-            (pages, limit) = (
-                client.scan_pages(&target.collection, ScanOptions { start, ..options.clone() }),
-                PAGE_AFTER_DIRECTORY,
-            );
+            pages = client.scan_pages(&target.collection, ScanOptions { start, ..options.clone() });
+            limit = PAGE_AFTER_DIRECTORY;
         }
     }
     Ok(())

@@ -115,8 +115,10 @@ fn pair(text: &str) -> Result<(String, String), String> {
 
 pub async fn put(context: &Context, arguments: PutArguments) -> Result<(), CliError> {
     let condition = arguments.condition();
-    let (target, source) = (&arguments.target, &arguments.source);
-    let (client, key) = (context.client(target)?, parse::key(&arguments.key, false)?);
+    let target = &arguments.target;
+    let source = &arguments.source;
+    let client = context.client(target)?;
+    let key = parse::key(&arguments.key, false)?;
     let content = content::open(source, arguments.digest, context.waiting())?;
     let write = Write { condition, ..Write::new(&target.collection, key.clone(), Action::Check) };
     // What would be refused at the end must not be uploaded first.
@@ -125,10 +127,10 @@ pub async fn put(context: &Context, arguments: PutArguments) -> Result<(), CliEr
         Ok(local) if local.is_file() => Progress::bytes(context.output, "uploading", local.len()),
         _ => Progress::unbounded(context.output, "uploading"),
     };
-    let (content_type, metadata) =
-        (arguments.content_type.unwrap_or_default(), arguments.metadata.into_iter().collect());
-    let (client, attributes) =
-        (context.patient(&client), File { content_type, metadata, ..File::default() });
+    let content_type = arguments.content_type.unwrap_or_default();
+    let metadata = arguments.metadata.into_iter().collect();
+    let client = context.patient(&client);
+    let attributes = File { content_type, metadata, ..File::default() };
     let content = content.inspect_ok(move |data| progress.add(data.len() as u64));
     let mut file = client.upload_file(&target.collection.namespace, attributes, content).await?;
     file.modified_unix_ms = client.describe_collection(&target.collection).await?.now_unix_ms;
@@ -199,7 +201,8 @@ impl Partial {
             std::path::absolute(target)?.parent().map(Path::to_owned).unwrap_or_default();
         let of_target =
             format!(".ratoon-{:?}-", Digest::of(target.file_name().unwrap_or_default().as_bytes()));
-        let (prefix, mut bytes) = (format!("{of_target}{content}-"), 0);
+        let prefix = format!("{of_target}{content}-");
+        let mut bytes = 0;
         for entry in fs::read_dir(&directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();

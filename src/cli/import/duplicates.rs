@@ -139,7 +139,8 @@ mod tests {
             let mut first = BTreeMap::new();
             let mut expected = Vec::new();
             for (at, key) in keys.iter().enumerate() {
-                let (file, document) = (at as u32 / 7, at as u64);
+                let file = at as u32 / 7;
+                let document = at as u64;
                 let line = LineNumber { file, line: document / 2, document };
                 finder.add(key.as_bytes(), line).unwrap();
                 match first.get(key) {

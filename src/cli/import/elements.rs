@@ -114,8 +114,11 @@ impl Document {
 
     fn clear(&mut self) {
         self.text.clear();
-        (self.length, self.depth) = (0, 0);
-        (self.in_string, self.is_escaped, self.gap) = (false, false, false);
+        self.length = 0;
+        self.depth = 0;
+        self.in_string = false;
+        self.is_escaped = false;
+        self.gap = false;
     }
 }
 
@@ -166,7 +169,8 @@ impl<R: BufRead> ElementReader<R> {
                 Position::End => return Ok(None),
             }
             let ending = self.read_document()?;
-            let (is_array, is_empty) = (self.is_array, self.document.length == 0);
+            let is_array = self.is_array;
+            let is_empty = self.document.length == 0;
             match ending {
                 Ending::OwnBracket => {}
                 Ending::Byte(b',') if is_array && !is_empty => self.position = Position::AfterComma,

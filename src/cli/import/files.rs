@@ -42,8 +42,8 @@ pub async fn read(
     key: Bytes,
     path: &Path,
 ) -> Result<Result<Record, CliError>, Failure> {
-    let (mut content, mut writer) =
-        (futures::stream::iter([content::local(path)]).try_flatten(), FileWriter::default());
+    let mut content = futures::stream::iter([content::local(path)]).try_flatten();
+    let mut writer = FileWriter::default();
     loop {
         match content.try_next().await {
             Ok(Some(data)) => writer.write(upload, &data).await?,

@@ -49,7 +49,8 @@ impl<R: BufRead> LineReader<R> {
     pub fn next_line(&mut self) -> io::Result<Option<Line<'_>>> {
         self.buffer.clear();
         let mut length: u64 = 0;
-        let (mut any, mut last) = (false, None);
+        let mut any = false;
+        let mut last = None;
         loop {
             let available = match self.input.fill_buf() {
                 Ok(available) => available,

@@ -94,7 +94,8 @@ async fn send(
         && !importer.compare
     {
         let counts = runs::send(importer, load, sorted.clone()).await?;
-        let (sent, planned) = (counts.new_records, checked.plan.records);
+        let sent = counts.new_records;
+        let planned = checked.plan.records;
         if sent != planned {
             return Err(CliError::defect(format!(
                 "the sorter has returned {sent} of {planned} records"
@@ -135,7 +136,8 @@ mod tests {
         let documents = Input::Documents { sources: Vec::new(), prefix: Vec::new(), key: None };
         let suits = |input, records, bytes| {
             let mut plan = Plan::default();
-            (plan.records, plan.bytes) = (records, bytes);
+            plan.records = records;
+            plan.bytes = bytes;
             is_worth_sorting(input, &plan)
         };
         assert!(suits(&documents, 10_001, 1 << 30));

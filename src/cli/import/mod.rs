@@ -147,7 +147,8 @@ pub struct Arguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (prefix, note) = (parse::key_bound(&arguments.prefix, false)?, arguments.note.note()?);
+    let prefix = parse::key_bound(&arguments.prefix, false)?;
+    let note = arguments.note.note()?;
     let (input, _downloads) = open(context, &arguments, &prefix).await?;
     let collection = &arguments.target.collection;
     let client = context.client(&arguments.target)?;
@@ -242,7 +243,8 @@ async fn open(
     arguments: &Arguments,
     prefix: &[u8],
 ) -> Result<(Input, Vec<tempfile::NamedTempFile>), CliError> {
-    let (mut paths, mut copies) = (arguments.paths.clone(), Vec::new());
+    let mut paths = arguments.paths.clone();
+    let mut copies = Vec::new();
     for path in
         paths.iter_mut().filter(|it| content::as_url(it).is_some() || arguments.digest.is_some())
     {
@@ -447,7 +449,9 @@ async fn check(
         };
         let is_usable = load::is_worth_sorting(&input, &plan) && input.has_same_documents(&plan);
         let sorted = sorter.filter(|_| is_usable).and_then(|sorter| sorter.finish().ok());
-        let (input, plan, sorted) = (Arc::new(input), Arc::new(plan), sorted.map(Arc::new));
+        let input = Arc::new(input);
+        let plan = Arc::new(plan);
+        let sorted = sorted.map(Arc::new);
         Ok::<_, CliError>(Checked { input, plan, skip, sorted })
     });
     // Checking writes nothing, so Ctrl-C may end the process.
@@ -459,7 +463,8 @@ async fn check(
         (&plan.special, "neither files nor directories"),
     ] {
         if listing.count > 0 {
-            let (count, names) = (listing.count, listing.text());
+            let count = listing.count;
+            let names = listing.text();
             context.output.note(&format!("skipped, {what}: {count}\n{names}"));
         }
     }

@@ -49,8 +49,7 @@ impl RowReader {
             return Ok(Err(format!("has two columns {name:?}")));
         }
         let columns = names.into_iter().map(json_text).collect();
-        let (row, json) = (ByteRecord::new(), Vec::new());
-        Ok(Ok(RowReader { rows, columns, row, json, number: 1 }))
+        Ok(Ok(RowReader { rows, columns, row: ByteRecord::new(), json: Vec::new(), number: 1 }))
     }
 
     /// First line of the last row, starting at 1.

@@ -110,7 +110,8 @@ mod tests {
     fn runs_of(sizes: &[usize], continues: bool) -> Vec<usize> {
         let mut sorter = Sorter::new();
         for (number, bytes) in sizes.iter().enumerate() {
-            let (key, value) = (format!("{number:08}").into(), vec![b'1'; *bytes].into());
+            let key = format!("{number:08}").into();
+            let value = vec![b'1'; *bytes].into();
             let content_type = JSON.to_owned();
             sorter.add(&Record { key, value, content_type, ..Record::default() }).unwrap();
         }
@@ -134,7 +135,8 @@ mod tests {
 
     /// The keys of each run that a cluster with this limit accepts.
     async fn accepted_parts(records_max: usize) -> Result<Vec<String>, Failure> {
-        let (mut run, accepted) = (Run::default(), RefCell::new(Vec::new()));
+        let mut run = Run::default();
+        let accepted = RefCell::new(Vec::new());
         (b'a'..=b'e').for_each(|key| run.put(&[key], b"1", JSON, Expiry::Never));
         let write = |part: Run| {
             let LoadRequest { records, content_type, .. } = part.into();

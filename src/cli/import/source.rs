@@ -104,7 +104,8 @@ impl Source {
             return None;
         }
         let metadata = self.path.metadata().ok()?;
-        let (size, time) = (metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
+        let size = metadata.len();
+        let time = (metadata.mtime(), metadata.mtime_nsec());
         Some(FileState { file: (metadata.dev(), metadata.ino()), size, time })
     }
 

@@ -19,7 +19,8 @@ fn choose(
 ) -> Result<Input, CliError> {
     let paths: Vec<PathBuf> = paths.iter().map(|path| path.to_path_buf()).collect();
     let key: Option<KeyPath> = key.map(|key| key.parse().unwrap());
-    let (key, prefix) = (key.as_ref(), prefix.as_bytes());
+    let key = key.as_ref();
+    let prefix = prefix.as_bytes();
     Input::choose(Wanted { paths: &paths, format, key, prefix, follow_links: false })
 }
 
@@ -133,7 +134,8 @@ fn files_that_vanish_or_grow_after_the_check_are_listed_and_the_others_are_read(
 #[test]
 fn a_file_of_lines_that_vanishes_after_the_check_does_not_stop_the_others() {
     let directory = tempfile::tempdir().unwrap();
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     fs::write(&a, "{\"id\":1}\n").unwrap();
     fs::write(&b, "{\"id\":2}\n").unwrap();
     let input = choose(&[&a, &b], None, Some("id"), "").unwrap();
@@ -219,7 +221,8 @@ fn json_lines_keep_their_bytes_and_take_their_key_from_a_field() {
 #[test]
 fn bad_lines_and_duplicate_keys_are_reported_with_file_and_line() {
     let directory = tempfile::tempdir().unwrap();
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     fs::write(&a, "{\"id\":1}\n{\"no\":2}\n").unwrap();
     fs::write(&b, b"\n{\"id\":\"1\"}\nnonsense\n{\"id\":2,\"name\":\"M\xfcller\"}\n").unwrap();
     let input = choose(&[&a, &b], None, Some("id"), "").unwrap();

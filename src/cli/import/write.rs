@@ -181,7 +181,8 @@ impl Importer {
 
     /// Compares the whole input with the collection and writes nothing.
     pub async fn compare(&self, checked: Checked) -> Result<(Counts, Changes, Found), CliError> {
-        let (mut counts, mut changes) = (Counts::default(), Changes::default());
+        let mut counts = Counts::default();
+        let mut changes = Changes::default();
         let mut done = |done: &Counts, writes: Vec<Write>| {
             counts.add(done);
             writes.into_iter().for_each(|write| changes.add(write));
@@ -200,7 +201,8 @@ impl Importer {
     ) -> Result<Found, CliError> {
         self.progress.restart(if write { "importing" } else { "comparing" });
         let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
-        let (with_keys, now_unix_ms) = (self.with_keys, self.clock.unix_ms());
+        let with_keys = self.with_keys;
+        let now_unix_ms = self.clock.unix_ms();
         let upload = if self.is_dry_run {
             files::dry_run()
         } else {
@@ -380,7 +382,9 @@ fn read(
     keys_at_unix_ms: Option<u64>,
     mut feeder: Feeder,
 ) -> Result<Found, Failure> {
-    let (mut keys, mut unread_files, mut result) = (KeySet::default(), Vec::new(), Ok(()));
+    let mut keys = KeySet::default();
+    let mut unread_files = Vec::new();
+    let mut result = Ok(());
     let mut unread = checked.read(&mut |item| {
         if let Some(now_unix_ms) = keys_at_unix_ms {
             match &item {

@@ -51,7 +51,8 @@ impl Opened {
 
 /// A client with a call in progress, so that its further requests take a stream.
 async fn busy_client() -> (Client, mpsc::UnboundedReceiver<Opened>) {
-    let (trust, (opening, opened)) = (Trust::new(), mpsc::unbounded_channel());
+    let trust = Trust::new();
+    let (opening, opened) = mpsc::unbounded_channel();
     let routes = Routes::new(RecordsServer::new(Node::default()))
         .add_service(MultiplexerServer::new(Puppet(opening)));
     let address = serve_routes(&trust, routes).await;
@@ -185,8 +186,10 @@ fn only_a_get_that_is_given_up_closes_a_stream_and_not_a_new_one() {
         drop(given_up);
         stream.state.lock().is_closed
     };
-    let (old, new) = (Instant::now() - STREAM_LIFE_MIN, Instant::now() + STREAM_LIFE);
-    let (get, batch) = (Body::Get(Default::default()), Body::Batch(Default::default()));
+    let old = Instant::now() - STREAM_LIFE_MIN;
+    let new = Instant::now() + STREAM_LIFE;
+    let get = Body::Get(Default::default());
+    let batch = Body::Batch(Default::default());
     assert!(closes(old, get.clone()));
     assert!(!closes(new, get));
     assert!(!closes(old, batch));

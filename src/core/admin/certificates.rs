@@ -67,7 +67,8 @@ impl<T: Clone> CertificateCache<T> {
         issue: impl FnOnce(&Keyring, u64) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut cached = self.0.lock();
-        let (register, now_unix_ms) = (host.live().register(), issuing_unix_ms(host));
+        let register = host.live().register();
+        let now_unix_ms = issuing_unix_ms(host);
         if let Some((issued, certificate)) = &*cached
             && issued.validity(&register.keyring, now_unix_ms) == Validity::Valid
         {

@@ -68,7 +68,8 @@ pub async fn readmit(
     secret_hash: [u8; 32],
 ) -> Result<TokenFacts, Failure> {
     let view = host.view(Consistency::Linearizable).await?.view;
-    let (nodes, voters) = (read::nodes(&*view)?, read::conf_state(&*view)?.voters);
+    let nodes = read::nodes(&*view)?;
+    let voters = read::conf_state(&*view)?.voters;
     drop(view);
     let mut learner = false;
     for old in nodes.iter().filter(|node| node.addresses.api == api_address) {

@@ -49,7 +49,8 @@ fn join(cluster: &Cluster, secret_hash: [u8; 32], host: &str) -> Result<Enrolled
         levels: crate::types::Release::THIS.levels,
     };
     cluster.machine.run(enroll(&cluster.host(), enrollment, |keyring| {
-        let (rotations, key) = (keyring.rotations, KEY.to_vec().into());
+        let rotations = keyring.rotations;
+        let key = KEY.to_vec().into();
         Ok(JoinKeys { sponsor: 1, rotations, key, ..JoinKeys::default() })
     }))
 }
@@ -86,7 +87,8 @@ fn a_machine_without_data_gets_a_token_unless_a_running_node_has_its_address() {
 
 #[test]
 fn a_local_administrator_takes_its_name_back() {
-    let (cluster, name) = (Cluster::of(1), Name::of_local_administrator(NodeId(1)));
+    let cluster = Cluster::of(1);
+    let name = Name::of_local_administrator(NodeId(1));
     cluster.run(Command::create_client(name.clone(), [1; 32], Grants::default())).unwrap();
     disable(&cluster, &name);
     let client = register(&cluster, &name, KEY);
@@ -95,7 +97,8 @@ fn a_local_administrator_takes_its_name_back() {
 
 #[test]
 fn an_administrator_that_waits_for_its_registration_may_try_again() {
-    let (cluster, name) = (Cluster::of(1), Name::of_local_administrator(NodeId(1)));
+    let cluster = Cluster::of(1);
+    let name = Name::of_local_administrator(NodeId(1));
     let credentials = Credentials { name: &name, key_hash: &KEY, validity: Validity::Valid };
     let code = |is_waiting| {
         let host = cluster.host();
@@ -108,7 +111,8 @@ fn an_administrator_that_waits_for_its_registration_may_try_again() {
 fn an_outdated_certificate_with_an_unknown_key_reveals_no_name() {
     let cluster = Cluster::of(1);
     let message = |name: &str| {
-        let (host, name) = (cluster.host(), Name::parse("client", name).unwrap());
+        let host = cluster.host();
+        let name = Name::parse("client", name).unwrap();
         let credentials = Credentials { name: &name, key_hash: &KEY, validity: Validity::Outdated };
         let refused = cluster.machine.run(authenticate(&host, credentials, || false));
         refused.unwrap_err().message.replace(name.as_str(), "NAME")
@@ -128,10 +132,12 @@ fn a_denial_stands_only_if_the_grants_are_still_the_same() {
 
 #[test]
 fn a_client_that_was_disabled_after_its_authentication_changes_no_membership() {
-    let (cluster, name) = (Cluster::of(2), Name::parse("client", "former").unwrap());
+    let cluster = Cluster::of(2);
+    let name = Name::parse("client", "former").unwrap();
     let client = register(&cluster, &name, KEY);
     disable(&cluster, &name);
-    let (host, change) = (cluster.host(), MembershipChange::Remove(NodeId(2)));
+    let host = cluster.host();
+    let change = MembershipChange::Remove(NodeId(2));
     let refused = cluster.machine.run(change_membership(&host, &client, change));
     assert_eq!(refused.unwrap_err().code, Code::Unauthenticated);
 }
@@ -139,7 +145,8 @@ fn a_client_that_was_disabled_after_its_authentication_changes_no_membership() {
 #[test]
 fn the_successor_of_a_leader_is_the_other_voter_with_the_longest_log() {
     let conf_state = ConfState { voters: vec![1, 2, 3], learners: vec![4], ..ConfState::default() };
-    let (node, role) = (NodeId(1), Role::Leader);
+    let node = NodeId(1);
+    let role = Role::Leader;
     let leading = RaftStatus { role, term: 1, leader: Some(node), conf_state, elections: 1 };
     let matched = [(1, 9), (2, 8), (3, 7), (4, 9)].map(|(id, index)| (NodeId(id), index));
     assert_eq!(successor(node, &leading, &matched), Some(NodeId(2)));
@@ -150,7 +157,8 @@ fn the_successor_of_a_leader_is_the_other_voter_with_the_longest_log() {
 #[test]
 fn work_is_given_up_at_its_time_limit() {
     let cluster = Cluster::of(1);
-    let (host, began_ms) = (cluster.host(), cluster.host().elapsed_ms());
+    let host = cluster.host();
+    let began_ms = cluster.host().elapsed_ms();
     assert_eq!(cluster.machine.run(within(&host, 70, pending::<()>())), None);
     assert_eq!(host.elapsed_ms() - began_ms, 70);
 }
@@ -170,7 +178,8 @@ fn a_renewal_is_due_after_30_days_a_rotation_or_a_wrong_clock() {
 
 #[test]
 fn a_node_keeps_its_certificate_until_the_renewal_is_due() {
-    let (cluster, cache) = (Cluster::of(1), CertificateCache::default());
+    let cluster = Cluster::of(1);
+    let cache = CertificateCache::default();
     let host = cluster.host();
     let current = |next: u8| cache.current(&host, |_, _| Ok(next)).unwrap();
     assert_eq!([current(1), current(2)], [1, 1]);

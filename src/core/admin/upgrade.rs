@@ -50,7 +50,8 @@ pub async fn finalize_upgrade(
 
 pub(super) async fn ask_release(host: &Arc<dyn Host>, node: NodeId) -> Result<Running, Failure> {
     if node == host.id() {
-        let (own, is_damaged) = (host.live().release(), host.live().health().mark().is_none());
+        let own = host.live().release();
+        let is_damaged = host.live().health().mark().is_none();
         return Ok(Running { version: own.version.to_owned(), levels: own.levels, is_damaged });
     }
     let call = ScrubCall { kind: Some(scrub_call::Kind::Release(true)), ..ScrubCall::default() };

@@ -44,8 +44,8 @@ pub(super) fn next_to_read(mut objects: Vec<ObjectRef>, last: &str) -> Vec<Objec
 impl Writer {
     /// Moves objects to the front of `unread`. Returns whether some were waiting there already.
     pub fn read_first(&mut self, objects: Vec<ObjectRef>) -> bool {
-        let (ids, waiting) =
-            (BTreeSet::from_iter(objects.iter().map(ObjectRef::id)), self.unread.len());
+        let ids = BTreeSet::from_iter(objects.iter().map(ObjectRef::id));
+        let waiting = self.unread.len();
         self.unread.retain(|object| !ids.contains(&object.id()));
         let were_waiting = self.unread.len() < waiting;
         self.unread.splice(..0, objects);
@@ -58,7 +58,9 @@ impl Writer {
         let store = &self.uploader.store;
         let check = |object: ObjectRef| async move { (store.is_lost(&object).await, object) };
         let results = self.uploader.for_one_round(self.unread.clone(), check).await;
-        let (read_count, mut suspects, mut failures) = (results.len(), Vec::new(), Vec::new());
+        let read_count = results.len();
+        let mut suspects = Vec::new();
+        let mut failures = Vec::new();
         for (is_lost, object) in results {
             match is_lost {
                 Ok(true) => suspects.push(object),

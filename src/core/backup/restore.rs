@@ -83,7 +83,9 @@ impl Restore {
         let subject = format!("the restore point at index {}", wanted.index);
         Release::THIS.require(subject, wanted.feature_level)?;
         let (timeline, lost) = store.load(manifest.points[..=position].to_vec()).await?;
-        let (point, wanted, store) = (wanted.clone(), wanted.clone(), store.clone());
+        let point = wanted.clone();
+        let wanted = wanted.clone();
+        let store = store.clone();
         let mut plan = Restore { point, wanted, store, timeline, lost: lost.into() };
         plan.choose_point().map(|()| plan)
     }
@@ -108,7 +110,8 @@ impl Restore {
 
     /// Plans again without the objects that reads have found lost. Returns false if the plan has used none.
     pub fn avoid_losses(&mut self) -> Result<bool, Failure> {
-        let (used, mut lost) = (self.timeline.objects(), self.lost.lock().clone());
+        let used = self.timeline.objects();
+        let mut lost = self.lost.lock().clone();
         lost.retain(|object| used.contains(object));
         lost.iter().for_each(|object| self.timeline.replace(object, None));
         self.choose_point().map(|()| !lost.is_empty())
@@ -124,7 +127,8 @@ impl Restore {
         if self.point.index == self.wanted.index {
             return Ok(());
         }
-        let (lost, index) = (self.lost_objects().join(", "), self.point.index);
+        let lost = self.lost_objects().join(", ");
+        let index = self.point.index;
         Err(damaged(format!("without {lost}, it reaches only index {index}")))
     }
 
@@ -182,7 +186,8 @@ impl Restore {
     }
 
     pub fn packs(&self, view: &dyn View) -> Result<RestoredPacks, Failure> {
-        let (mut objects, mut packs) = (self.timeline.packs(), RestoredPacks::default());
+        let mut objects = self.timeline.packs();
+        let mut packs = RestoredPacks::default();
         for (id, row) in files::packs(view, |_, _| true)? {
             match objects.remove(&id.to_bytes()) {
                 Some(object) => packs.stored.push((id, row, object)),

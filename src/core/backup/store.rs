@@ -190,7 +190,8 @@ impl ObjectSnapshotStore {
             numbers.insert(next);
             next += 1;
         }
-        let (mut found, mut first_failure) = (Manifests::default(), None);
+        let mut found = Manifests::default();
+        let mut first_failure = None;
         for number in numbers.into_iter().rev() {
             match self.expected_manifest(number).await {
                 Ok(None) => continue,

@@ -20,7 +20,8 @@ pub(super) const URL: &str = "file:///backups";
 pub(super) const HOUR_MS: u64 = 3_600_000;
 
 pub(super) fn request(action: BackupAction) -> SetBackupRequest {
-    let (url, key) = (URL.to_owned(), vec![1; 32].into());
+    let url = URL.to_owned();
+    let key = vec![1; 32].into();
     SetBackupRequest { url, key, action: action.into(), ..SetBackupRequest::default() }
 }
 
@@ -47,7 +48,8 @@ impl Cluster {
     }
 
     pub(crate) fn schedule(&self, every_ms: u64, keep_ms: u64) {
-        let (every_ms, keep_ms) = (Some(every_ms), Some(keep_ms));
+        let every_ms = Some(every_ms);
+        let keep_ms = Some(keep_ms);
         self.serve(SetBackupRequest { every_ms, keep_ms, ..request(BackupAction::Create) })
             .unwrap();
     }
@@ -120,7 +122,8 @@ fn an_idle_cluster_notices_that_its_store_is_gone_and_that_it_is_back() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.schedule(1_000, HOUR_MS);
     cluster.machine.pass(30_000);
-    let (before, objects) = (cluster.progress(), std::mem::take(&mut *cluster.volume().content()));
+    let before = cluster.progress();
+    let objects = std::mem::take(&mut *cluster.volume().content());
     assert!(cluster.until(|| cluster.progress().failure.is_some()) <= 60_000);
     assert_eq!(cluster.progress().current_ms, before.current_ms);
     *cluster.volume().content() = objects;
@@ -212,7 +215,8 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     let source = cluster.neighbour();
     source.run(Command::create_collection(collection("m"))).unwrap();
     cluster.connect("source", &source);
-    let (scope, remote) = ("default/m".to_owned(), "source".to_owned());
+    let scope = "default/m".to_owned();
+    let remote = "source".to_owned();
     let mirror = crate::proto::v1::StartLinkRequest {
         source: scope.clone(),
         scope,

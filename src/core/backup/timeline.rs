@@ -79,8 +79,13 @@ fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64)
 impl Point {
     /// A point whose contents are lost.
     pub fn emptied(summary: BackupPoint) -> Point {
-        let (has_log, has_snapshot, has_packs) = (false, false, false);
-        let summary = BackupPoint { contents: None, has_log, has_snapshot, has_packs, ..summary };
+        let summary = BackupPoint {
+            contents: None,
+            has_log: false,
+            has_snapshot: false,
+            has_packs: false,
+            ..summary
+        };
         Point { summary, contents: PointContents::default() }
     }
 

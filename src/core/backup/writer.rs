@@ -282,8 +282,8 @@ impl Writer {
         session: Index,
     ) -> Result<Writer, BackupError> {
         let (cluster, keyring) = read::cluster(&*host.state()?)?;
-        let (cluster, progress) =
-            (Bytes::copy_from_slice(&cluster.0), backup.progress.clone().unwrap_or_default());
+        let cluster = Bytes::copy_from_slice(&cluster.0);
+        let progress = backup.progress.clone().unwrap_or_default();
         // The number of the last manifest that the cluster has recorded; 0 if there is none.
         let known = progress.manifest;
         let Manifests { newest, last_number, .. } = store.manifests(known).await?;

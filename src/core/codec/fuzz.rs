@@ -176,13 +176,14 @@ fn envelopes() {
         parts: vec![Bytes::from_static(b"part"), Bytes::new()],
     };
     let example = |body, embedded| {
-        let (sent_unix_ms, spare_disk_bytes, mark) = (7, 9, None);
+        let sent_unix_ms = 7;
+        let spare_disk_bytes = 9;
         encode_envelope(&wire::Envelope {
             body,
             embedded,
             sent_unix_ms,
             spare_disk_bytes,
-            mark,
+            mark: None,
             sync_ms: None,
         })
         .to_vec()
@@ -295,7 +296,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         write("b", Condition::Absent, Action::Delete),
         write("c", Condition::Version(300), Action::Check),
     ];
-    let (secret_hash, node) = ([3; 32], NodeId(2));
+    let secret_hash = [3; 32];
+    let node = NodeId(2);
     vec![
         ("create-namespace", Command::create_namespace(namespace.clone())),
         ("drop-namespace", Command::drop_namespace(namespace)),
@@ -530,7 +532,8 @@ fn pull_records() {
     };
     let mut failed = pulling.clone();
     failed.state = TransferState::Failed("x".to_owned());
-    (failed.incomplete, failed.partial) = (vec![], vec![]);
+    failed.incomplete = vec![];
+    failed.partial = vec![];
     let examples = vec![
         ("pulling", encode_pull_record(&pulling).to_vec()),
         ("failed", encode_pull_record(&failed).to_vec()),

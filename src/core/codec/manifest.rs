@@ -147,7 +147,8 @@ pub fn encode_reference(reference: &SnapshotReference) -> Result<Bytes, Manifest
 /// Decodes and validates the data of a MsgSnapshot.
 pub fn decode_reference(bytes: &[u8]) -> Result<SnapshotReference, ManifestError> {
     if bytes.len() > SNAPSHOT_REFERENCE_BYTES_MAX {
-        let (found, limit) = (bytes.len() as u64, SNAPSHOT_REFERENCE_BYTES_MAX as u64);
+        let found = bytes.len() as u64;
+        let limit = SNAPSHOT_REFERENCE_BYTES_MAX as u64;
         return Err(ManifestError::TooLarge { what: "encoded reference", found, limit });
     }
     let message = wire::SnapshotReference::decode(bytes).map_err(malformed)?;

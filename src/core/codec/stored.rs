@@ -353,9 +353,15 @@ impl Copies {
 
 impl Default for Copies {
     fn default() -> Self {
-        let (wanted, complete) = (false, false);
-        let (last_from, next_key) = (Vec::new(), Some(Vec::new()));
-        Copies { wanted, complete, last_from, next_key, records: 0, bytes: 0 }
+        let next_key = Some(Vec::new());
+        Copies {
+            wanted: false,
+            complete: false,
+            last_from: Vec::new(),
+            next_key,
+            records: 0,
+            bytes: 0,
+        }
     }
 }
 

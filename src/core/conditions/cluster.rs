@@ -171,7 +171,9 @@ fn follower_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Optio
         None => "has no content yet".to_owned(),
     };
     let effect = if stops_writes { ", so writes are refused" } else { "" };
-    let (client, scope, reported) = (&slot.client, &slot.scope, seconds(mirror.report_age_ms));
+    let client = &slot.client;
+    let scope = &slot.scope;
+    let reported = seconds(mirror.report_age_ms);
     let message = format!(
         "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the slot {name}"
     );

@@ -56,8 +56,8 @@ impl Node<'_> {
             let message = format!("node {silent} is unreachable: the leader does not hear from it");
             self.found.push(Finding::new(Code::NodeUnreachable, node_name(*silent), message));
         }
-        let (all, heard) =
-            (voters.len(), voters.iter().filter(|voter| !silent_members.contains(voter)).count());
+        let all = voters.len();
+        let heard = voters.iter().filter(|voter| !silent_members.contains(voter)).count();
         if let count @ (1 | 2) = all {
             let voters = if count == 1 { "one voter" } else { "two voters" };
             let message =
@@ -85,7 +85,8 @@ impl Node<'_> {
 
     fn channels(&mut self) {
         for channel in &self.status.channels {
-            let (name, peer) = (&self.name, channel.peer);
+            let name = &self.name;
+            let peer = channel.peer;
             let subject = || format!("{name} to node {peer}");
             self.found.push(match (channel.state(), channel.kind()) {
                 (State::Blocked, _) => Finding::new(
@@ -115,8 +116,8 @@ impl Node<'_> {
 
     fn disk_and_memory(&mut self) {
         let status = self.status;
-        let (spare, data) =
-            (status.spare_disk_bytes, status.state_bytes + status.log_bytes + status.pack_bytes);
+        let spare = status.spare_disk_bytes;
+        let data = status.state_bytes + status.log_bytes + status.pack_bytes;
         let reserve = status.free_bytes.saturating_sub(spare);
         if spare == 0 {
             let refused = if status.voters.contains(&status.id) {
@@ -299,8 +300,8 @@ impl Node<'_> {
         let failing = self.status.jobs.iter().filter(|job| job.state() == v1::job::State::Failing);
         for job in failing.filter(|job| !JOBS_WITH_CONDITIONS.contains(&&*job.name)) {
             let subject = format!("{}: the job {} {}", self.name, job.name, job.subject);
-            let (subject, failure) =
-                (subject.trim_end(), job.failure.as_ref().map_or("", |failure| &failure.message));
+            let subject = subject.trim_end();
+            let failure = job.failure.as_ref().map_or("", |failure| &failure.message);
             let message =
                 format!("{subject} has been failing for {}: {failure}", seconds(job.state_ms));
             self.found.push(Finding::new(Code::JobFailing, subject, message).aged(job.state_ms));
@@ -338,7 +339,8 @@ mod tests {
         assert_eq!(codes(|_| {}), []);
         let without = |voters: u64, silent: &[u64]| {
             codes(|status| {
-                (status.voters, status.silent_members) = ((1..=voters).collect(), silent.to_vec())
+                status.voters = (1..=voters).collect();
+                status.silent_members = silent.to_vec();
             })
         };
         assert_eq!(without(3, &[3]), [Code::NodeUnreachable, Code::MajorityAtRisk]);
@@ -358,7 +360,8 @@ mod tests {
     fn a_site_that_was_off_for_a_night_gets_no_warning_about_its_clock() {
         let night_ms = DAY_MS / 2;
         let starting = codes(|status| {
-            (status.data_age_ms, status.clock_ahead_ms) = (Some(night_ms), night_ms.cast_signed())
+            status.data_age_ms = Some(night_ms);
+            status.clock_ahead_ms = night_ms.cast_signed();
         });
         assert_eq!(starting, [Code::DataOld]);
         assert_eq!(

@@ -156,7 +156,8 @@ impl Packs {
         let view = self.host.state()?;
         let mut add = AddChunks::default();
         let mut new = Vec::new();
-        let (store, level) = (user.store(&*view)?, read::feature_level(&*view)?);
+        let store = user.store(&*view)?;
+        let level = read::feature_level(&*view)?;
         for chunk in chunks {
             match reusable(&*view, &chunk.reference, &store)? {
                 Some(row) if user.can_see(&row) && !self.is_expiring(&row) => {}

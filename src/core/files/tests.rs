@@ -127,7 +127,8 @@ fn an_upload_without_a_record_is_kept_for_its_time_and_no_longer() {
 
 #[test]
 fn a_sparse_pack_is_rewritten_with_its_live_chunks() {
-    let (cluster, content) = (Cluster::of(1).with_jobs(), noise(1, 8_000));
+    let cluster = Cluster::of(1).with_jobs();
+    let content = noise(1, 8_000);
     let stored = || cluster.nodes[0].packs.content().values().map(|pack| pack.len()).sum::<usize>();
     cluster.write_file("a", &content);
     cluster.write_file("a", &content[..2_000]);
@@ -139,7 +140,8 @@ fn a_sparse_pack_is_rewritten_with_its_live_chunks() {
 #[test]
 fn a_pack_that_no_entry_names_stays_until_its_deadline_and_while_the_state_is_doubted() {
     let cluster = Cluster::of(1).with_jobs();
-    let (host, disk) = (cluster.host(), &cluster.nodes[0].packs);
+    let host = cluster.host();
+    let disk = &cluster.nodes[0].packs;
     let orphan = Pack::new(host.now().monotonic_ms + 100_000, Vec::new()).id.to_string();
     for name in [&orphan, "notes.txt"] {
         disk.content().insert(name.to_owned(), "content".into());

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn marks_are_compared_only_at_their_own_index() {
-        let (mut own, mark) = (Chain::default(), |index, chain| ChainMark { index, chain });
+        let mut own = Chain::default();
+        let mark = |index, chain| ChainMark { index, chain };
         own.extend(&[mark(5, 50), mark(6, 60)]);
         for other in [mark(4, 1), mark(5, 50), mark(7, 1), mark(99, 1)] {
             own.compare(NodeId(2), other);

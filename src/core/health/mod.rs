@@ -132,7 +132,8 @@ impl Health {
         self.update(|findings| {
             if findings.damage.as_ref().is_none_or(|known| known.cause() < cause) {
                 let damage = findings.damage.get_or_insert_default();
-                (damage.cause, damage.reason) = (cause.into(), reason.to_string());
+                damage.cause = cause.into();
+                damage.reason = reason.to_string();
             }
         });
     }

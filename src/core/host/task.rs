@@ -67,7 +67,8 @@ mod tests {
         let machine = Machine::default();
         let host = machine.found(1).host();
         let sleeper = |ms| {
-            let (own, (woken, has_woken)) = (host.clone(), oneshot::channel());
+            let own = host.clone();
+            let (woken, has_woken) = oneshot::channel();
             let work = async move {
                 own.sleep(ms).await;
                 Ok(woken.send(own.elapsed_ms()))

@@ -94,7 +94,8 @@ pub fn open_state<D: Storage>(
     health.note_applied(state.as_ref().map(State::mark).as_slice());
     let trusted_keys = state.as_ref().map_or(seed_keys, State::register).clone();
     let mut live = Live::new(database, trusted_keys);
-    (live.health, live.release) = (health, release);
+    live.health = health;
+    live.release = release;
     let applied = state.as_ref().map_or(*logged.start(), State::applied);
     Ok(OpenedState {
         live: live.into(),

@@ -163,7 +163,8 @@ impl ChainVote {
     /// Collects the voters' chains until a majority agrees. Quarantines this node if that differs
     /// from it.
     async fn vote(&mut self, index: Index) -> Result<Vote, Failure> {
-        let (host, health) = (&self.host, self.host.live().health());
+        let host = &self.host;
+        let health = self.host.live().health();
         let voters = read::conf_state(&*own_view(host)?)?.voters;
         let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
         let history = async |node| (node, ask(host, node, &call, VOTE_MS).await);
@@ -230,7 +231,8 @@ impl ChainVote {
     }
 
     fn set_alarm(&self, alarm: String) {
-        let (logger, health) = (self.host.logger(), self.host.live().health());
+        let logger = self.host.logger();
+        let health = self.host.live().health();
         let before = std::mem::replace(&mut health.lock().alarm, alarm.clone());
         match (before.is_empty(), alarm.is_empty()) {
             (true, false) => error!(logger, "replicas differ"; "alarm" => alarm),

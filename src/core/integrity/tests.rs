@@ -223,7 +223,8 @@ fn a_difference_that_a_silent_voter_keeps_open_raises_an_alarm_that_names_it() {
     for values in [[7, 7, 8, 7], [7, 7, 7, 8]] {
         let cluster = Cluster::of(4);
         fork(&cluster, &values);
-        let (host, silent) = (cluster.host(), if values[2] == 8 { 3..4 } else { 2..4 });
+        let host = cluster.host();
+        let silent = if values[2] == 8 { 3..4 } else { 2..4 };
         let alarm = || host.live().health().status().alarm;
         let mut job = ChainVote::new(host.clone());
         let mut vote_until = |holds: &dyn Fn() -> bool| {

@@ -14,7 +14,8 @@ fn names(cluster: &Cluster) -> String {
 }
 
 fn set_backup(action: BackupAction) -> Command {
-    let (url, key) = ("file:///b".to_owned(), vec![1; 32].into());
+    let url = "file:///b".to_owned();
+    let key = vec![1; 32].into();
     let set = SetBackupRequest { url, key, action: action.into(), ..Default::default() };
     Command::from(BackupCommand::Set(set))
 }

@@ -154,7 +154,8 @@ impl Remote for Direct {
     }
 
     async fn drop_slot(&self, namespace: &Name, slot: &Name) -> Result<(), Failure> {
-        let (namespace, name) = (namespace.clone(), slot.clone());
+        let namespace = namespace.clone();
+        let name = slot.clone();
         self.execute(Command::drop_slot(namespace, name)).await
     }
 
@@ -221,7 +222,8 @@ impl PageStream for Direct {
 #[async_trait]
 impl ChunkSource for DirectChunks {
     async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
-        let (user, wanted) = (self.user.clone(), wanted.to_vec());
+        let user = self.user.clone();
+        let wanted = wanted.to_vec();
         let reading = |host| async move { Packs::new(host).read_for(&user, &wanted).await };
         let chunks = self.remote.call(reading).await?;
         self.meter.count(chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum());
@@ -232,12 +234,14 @@ impl ChunkSource for DirectChunks {
 #[async_trait]
 impl ChunkSink for DirectChunks {
     async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        let (user, chunks) = (self.user.clone(), chunks.to_vec());
+        let user = self.user.clone();
+        let chunks = chunks.to_vec();
         self.remote.call(|host| async move { Packs::new(host).missing(&user, &chunks).await }).await
     }
 
     fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
-        let (user, meter) = (self.user.clone(), self.meter.clone());
+        let user = self.user.clone();
+        let meter = self.meter.clone();
         self.remote.call(|host| async move {
             let bytes = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
             Packs::new(host).store(&user, chunks).await.inspect(|()| meter.count(bytes))

@@ -104,7 +104,8 @@ impl LinkPacer {
                 Setback::Failed(Failure::new(Code::Unavailable, short(&failure.message)))
             }
             _ => {
-                let (message, hint) = (short(&failure.message), short(&failure.hint));
+                let message = short(&failure.message);
+                let hint = short(&failure.hint);
                 Setback::Failed(Failure { message, hint, ..*failure })
             }
         }
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_page_that_is_too_large_is_a_failure_only_at_the_smallest_size() {
-        let (mut pacer, large) = (LinkPacer::default(), Failure::new(Code::BatchTooLarge, ""));
+        let mut pacer = LinkPacer::default();
+        let large = Failure::new(Code::BatchTooLarge, "");
         while pacer.failed(&large) != Setback::Failed(large.clone()) {}
         assert_eq!(sizes(&pacer, 0).0, PAGE_BYTES_MIN);
     }

@@ -58,7 +58,9 @@ mod tests {
 
     /// The times of the reports while one byte arrives in each of five seconds.
     fn reported_ms(awaited: Awaited) -> Vec<u64> {
-        let (machine, meter, times) = (Machine::default(), Meter::default(), Mutex::new(vec![]));
+        let machine = Machine::default();
+        let meter = Meter::default();
+        let times = Mutex::new(vec![]);
         let host = machine.found(1).host();
         meter.begin(awaited);
         let work = async {

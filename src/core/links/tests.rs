@@ -25,7 +25,9 @@ fn pair() -> (Cluster, Cluster) {
 }
 
 fn options(remote: &str) -> v1::StartLinkRequest {
-    let (scope, source, remote) = (SCOPE.into(), SCOPE.into(), remote.into());
+    let scope = SCOPE.into();
+    let source = SCOPE.into();
+    let remote = remote.into();
     v1::StartLinkRequest { scope, source, remote, ..Default::default() }
 }
 
@@ -159,7 +161,8 @@ fn a_row_that_the_source_cannot_read_does_not_end_a_mirror() {
     let (mut source, receiver) = pair();
     source.stop_jobs();
     let (key, _) = rows_of(&*source.view(), Family::Records).pop_first().unwrap();
-    let (db, mut batch) = (&source.nodes[0].db, crate::kv::Batch::default());
+    let db = &source.nodes[0].db;
+    let mut batch = crate::kv::Batch::default();
     batch.put(
         Family::Records,
         key.clone(),

@@ -21,7 +21,8 @@ impl Command {
     }
 
     pub fn purge_collection(name: CollectionName) -> Command {
-        let (collection, dependants) = (field(name), Dependants::Detach.into());
+        let collection = field(name);
+        let dependants = Dependants::Detach.into();
         v1::DropCollectionRequest { collection, dependants, purge: true, session: None }.into()
     }
 
@@ -30,7 +31,8 @@ impl Command {
     }
 
     pub fn clone_namespace(source: Name, target: Name, moment: Moment) -> Command {
-        let (source, target) = (source.to_string(), target.to_string());
+        let source = source.to_string();
+        let target = target.to_string();
         v1::CloneNamespaceRequest { source, target, moment: (&moment).into(), ..Default::default() }
             .into()
     }
@@ -40,7 +42,8 @@ impl Command {
     }
 
     pub fn configure_collection(name: CollectionName, settings: SettingsChange) -> Command {
-        let (collection, settings) = (field(name), Some(settings));
+        let collection = field(name);
+        let settings = Some(settings);
         v1::ConfigureCollectionRequest { collection, settings, session: None }.into()
     }
 
@@ -53,12 +56,14 @@ impl Command {
     }
 
     pub fn drop_collection_with(name: CollectionName, dependants: Dependants) -> Command {
-        let (collection, dependants) = (field(name), dependants.into());
+        let collection = field(name);
+        let dependants = dependants.into();
         v1::DropCollectionRequest { collection, dependants, ..Default::default() }.into()
     }
 
     pub fn undrop_collection(name: CollectionName, id: Option<CollectionId>) -> Command {
-        let (collection, collection_id) = (field(name), id.unwrap_or(0));
+        let collection = field(name);
+        let collection_id = id.unwrap_or(0);
         v1::UndropCollectionRequest { collection, collection_id, session: None }.into()
     }
 
@@ -71,7 +76,8 @@ impl Command {
     }
 
     pub fn materialize_collection(name: CollectionName, wanted: bool) -> Command {
-        let (collection, cancel) = (field(name), !wanted);
+        let collection = field(name);
+        let cancel = !wanted;
         v1::MaterializeCollectionRequest { collection, cancel, session: None }.into()
     }
 
@@ -80,7 +86,8 @@ impl Command {
     }
 
     pub fn drop_tag(collection: CollectionName, tag: Name) -> Command {
-        let (collection, tag) = (field(collection), tag.to_string());
+        let collection = field(collection);
+        let tag = tag.to_string();
         v1::DropTagRequest { collection, tag, ..Default::default() }.into()
     }
 
@@ -101,7 +108,8 @@ impl Command {
     }
 
     pub fn reset(collection: CollectionName, moment: Moment, step_rows: u32) -> Command {
-        let (collection, moment) = (field(collection), (&moment).into());
+        let collection = field(collection);
+        let moment = (&moment).into();
         v1::ResetRequest { collection, moment, step_rows, ..Default::default() }.into()
     }
 

@@ -140,7 +140,8 @@ pub(super) struct Parts {
 impl Machine {
     /// Runs all tasks until `work` has ended. Panics if it waits for something that never happens.
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        let (executor, mut work) = (&self.0.executor, std::pin::pin!(work));
+        let executor = &self.0.executor;
+        let mut work = std::pin::pin!(work);
         let woken = Arc::new(Mutex::new(VecDeque::new()));
         let waker = Waker::from(Arc::new(TaskWaker(0, woken.clone())));
         loop {

@@ -106,9 +106,16 @@ impl Machine {
     pub fn refound(db: &MemoryState, cluster: u8) -> Result<(), Failure> {
         let Genesis { cluster, node, keyring, client, .. } = Machine::genesis(cluster);
         let identity = ClusterIdentity::New { cluster, administrator: client, keeps_stores: false };
-        let (view, tail, lost_packs) = (db.view(), Tail::default(), BTreeSet::new());
+        let view = db.view();
         let epoch = epochs::first_index(read::applied(&*view)?, read::time(&*view)?.unix_ms);
-        let new = NewEpoch { epoch, node, keyring, identity, tail, lost_packs };
+        let new = NewEpoch {
+            epoch,
+            node,
+            keyring,
+            identity,
+            tail: Tail::default(),
+            lost_packs: BTreeSet::new(),
+        };
         Ok(db.write(&epochs::begin(&*view, &new)?)?)
     }
 
@@ -204,7 +211,8 @@ impl MemoryHost {
 
     fn apply(&self, entry: Bytes) -> Result<Answer, Failure> {
         let mut state = self.state.lock();
-        let (index, term) = (state.applied() + 1, state.applied_term());
+        let index = state.applied() + 1;
+        let term = state.applied_term();
         let write = LogWrite { entries: vec![normal_entry(index, term, &entry)], hard_state: None };
         self.storage.log().write(&[write]).map_err(KvError::from)?;
         let committed = Committed { index, term, payload: Payload::Command(entry) };
@@ -223,7 +231,8 @@ impl MemoryHost {
     }
 
     fn build_snapshot(&self) -> Result<Answer, Failure> {
-        let (state, mut states) = (self.state.lock(), self.snapshot_states.lock());
+        let state = self.state.lock();
+        let mut states = self.snapshot_states.lock();
         let content = Bytes::from(states.len().to_be_bytes().to_vec());
         states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
         let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, CHUNK_BYTES_MIN);

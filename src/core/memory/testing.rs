@@ -76,7 +76,8 @@ impl Cluster {
         let state = State::load(&*store.view()).unwrap();
         let mut founder = Replica { store, state, clock_ms: 0, ..Replica::new() };
         for number in 2..=voters {
-            let (node, earlier) = (founder.enrol(&format!("n{number}")), Vec::from_iter(1..number));
+            let node = founder.enrol(&format!("n{number}"));
+            let earlier = Vec::from_iter(1..number);
             founder.conf_change(Command::add_learner(node), members(&earlier, &[number]));
             let all = members(&Vec::from_iter(1..=number), &[]);
             founder.conf_change(Command::promote_node(node), all).reply.unwrap();
@@ -176,7 +177,8 @@ impl Cluster {
         let record = read::get(view, &collection("c"), key.as_bytes(), &Moment::Now)?;
         let file = record.unwrap().file().unwrap();
         self.machine.run(async {
-            let (mut reader, mut content) = (FileReader::new(&file, 0..file.size), Vec::new());
+            let mut reader = FileReader::new(&file, 0..file.size);
+            let mut content = Vec::new();
             while let Some(data) = reader.next(chunks).await? {
                 content.extend(data);
             }

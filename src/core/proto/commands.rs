@@ -20,7 +20,8 @@ impl Command {
     }
 
     pub fn create_access_token(token: &BearerToken, ttl_ms: u64) -> Command {
-        let (client, secret_hash) = (token.client.to_string(), token.hash().to_vec().into());
+        let client = token.client.to_string();
+        let secret_hash = token.hash().to_vec().into();
         Command::CreateAccessToken(internal::CreateAccessToken { client, secret_hash, ttl_ms })
     }
 
@@ -39,13 +40,15 @@ impl Command {
 
     pub fn set_slot(slot: SetSlot) -> Command {
         let SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror } = slot;
-        let (scope, name) = (scope.to_string(), name.to_string());
+        let scope = scope.to_string();
+        let name = name.to_string();
         let slot = Some(v1::SetSlotRequest { scope, name, index, bytes_max });
         Command::SetSlot(internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror })
     }
 
     pub fn drop_slot(namespace: Name, name: Name) -> Command {
-        let (namespace, name) = (namespace.to_string(), name.to_string());
+        let namespace = namespace.to_string();
+        let name = name.to_string();
         Command::DropSlot(v1::DropSlotRequest { namespace, name, session: None })
     }
 
@@ -55,12 +58,14 @@ impl Command {
     }
 
     pub fn change_link(scope: &Scope, action: LinkAction) -> Command {
-        let (scope, action) = (scope.to_string(), action.into());
+        let scope = scope.to_string();
+        let action = action.into();
         Command::ChangeLink(v1::ChangeLinkRequest { scope, action, session: None })
     }
 
     pub fn report_link_failure(scope: &Scope, step: Index, failure: &Failure) -> Command {
-        let (scope, failure) = (scope.to_string(), Some(failure_to_proto(failure)));
+        let scope = scope.to_string();
+        let failure = Some(failure_to_proto(failure));
         Command::ReportLinkFailure(internal::ReportLinkFailure { scope, step, failure })
     }
 
@@ -124,7 +129,8 @@ impl Command {
     }
 
     pub fn set_node_addresses(node: NodeId, addresses: Addresses) -> Command {
-        let (node, addresses) = (node.0, Some(addresses));
+        let node = node.0;
+        let addresses = Some(addresses);
         Command::SetNodeAddresses(internal::SetNodeAddresses { node, addresses })
     }
 

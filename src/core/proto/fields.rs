@@ -113,7 +113,8 @@ mod tests {
     fn the_shortcut_for_short_fields_changes_no_result() {
         for start in 0..=u16::MAX {
             let bytes = [&start.to_be_bytes()[..], &[1; 100]].concat();
-            let (mut short, mut general) = (Fields::of(&bytes), Fields::of(&bytes));
+            let mut short = Fields::of(&bytes);
+            let mut general = Fields::of(&bytes);
             if let Some(field) = short.read_short() {
                 assert_eq!(general.read(), Ok(field));
             }

@@ -13,7 +13,8 @@ pub fn client_from(text: &str) -> Result<Name, Failure> {
 
 impl From<&RegisteredClient> for v1::Client {
     fn from(client: &RegisteredClient) -> Self {
-        let (name, grants) = (client.name.to_string(), client.grants.to_texts());
+        let name = client.name.to_string();
+        let grants = client.grants.to_texts();
         v1::Client { name, grants, disabled: client.disabled }
     }
 }

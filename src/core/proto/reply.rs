@@ -12,7 +12,8 @@ impl From<&Reply> for wire::Reply {
             Reply::Done => wire::reply::Body::Done(wire::Done {}),
             Reply::Started => wire::reply::Body::Started(wire::Done {}),
             Reply::Written { existed, sums } => {
-                let (existed, sums) = (existed.clone(), sums.clone());
+                let existed = existed.clone();
+                let sums = sums.clone();
                 wire::reply::Body::Written(wire::Written { existed, sums })
             }
             Reply::Session(session) => wire::reply::Body::Session(*session),
@@ -24,16 +25,21 @@ impl From<&Reply> for wire::Reply {
                 })
             }
             Reply::Collections { count, index } => {
-                let (count, index) = (*count, *index);
+                let count = *count;
+                let index = *index;
                 wire::reply::Body::CollectionsChanged(wire::CollectionsChanged { count, index })
             }
             Reply::Moment { lease, index, time_unix_ms } => {
-                let (lease, index, time_unix_ms) = (*lease, *index, *time_unix_ms);
+                let lease = *lease;
+                let index = *index;
+                let time_unix_ms = *time_unix_ms;
                 wire::reply::Body::MomentKept(wire::MomentKept { lease, index, time_unix_ms })
             }
             Reply::ClockConfirmed(ahead_ms) => wire::reply::Body::ClockConfirmedMs(*ahead_ms),
             Reply::Purged { rows, bytes, done } => {
-                let (rows, bytes, done) = (*rows, *bytes, *done);
+                let rows = *rows;
+                let bytes = *bytes;
+                let done = *done;
                 wire::reply::Body::Purged(wire::Purged { rows, bytes, done })
             }
         };

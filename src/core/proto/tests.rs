@@ -21,7 +21,8 @@ fn put(key: &[u8], value: Vec<u8>) -> v1::Write {
 }
 
 fn put_with(key: &[u8], put: v1::PutAction) -> v1::Write {
-    let (key, action) = (Bytes::copy_from_slice(key), Some(v1::write::Action::Put(put)));
+    let key = Bytes::copy_from_slice(key);
+    let action = Some(v1::write::Action::Put(put));
     v1::Write { collection: users(), key, condition: None, action }
 }
 
@@ -161,7 +162,8 @@ fn the_limits_of_leases_are_checked() {
 #[test]
 fn empty_ranges_are_refused() {
     let range = |start: &'static str, end: &'static str| {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         let request = v1::DeleteRangeRequest { collection: users(), start, end, session: None };
         DeleteRange::try_from(request)
     };

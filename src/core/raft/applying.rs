@@ -23,8 +23,14 @@ pub(super) struct Applying {
 
 impl Applying {
     pub fn new(generation: u64, applied: Index, committed: (Index, Term)) -> Self {
-        let batches = VecDeque::new();
-        Applying { generation, last: applied, committed, batches, bytes: 0, since_ms: 0 }
+        Applying {
+            generation,
+            last: applied,
+            committed,
+            batches: VecDeque::new(),
+            bytes: 0,
+            since_ms: 0,
+        }
     }
 
     /// Whether to send no more entries for now.

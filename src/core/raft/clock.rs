@@ -89,7 +89,8 @@ impl Core {
         // All nodes were off, and the log contains nothing since.
         let has_time = term.has_time;
         let were_all_off = !has_time && term.first_index == cx.clock.started_after + 1;
-        let (applied, entry_ms) = (cx.clock.applied, cx.clock.now_ms(cx.now));
+        let applied = cx.clock.applied;
+        let entry_ms = cx.clock.now_ms(cx.now);
         let shown = applied.after(entry_ms.saturating_sub(applied.monotonic_ms));
         let unix_ms = self.membership.time_of_day(cx, shown.unix_ms);
         let by_ms = unix_ms.wrapping_sub(shown.unix_ms).cast_signed();
@@ -111,7 +112,10 @@ impl Core {
         let Some(term) = &mut cx.leadership else { return };
         match proposed {
             None => term.has_time = true,
-            Some(Ok(index)) => (term.has_time, term.clock_set_at) = (true, index),
+            Some(Ok(index)) => {
+                term.has_time = true;
+                term.clock_set_at = index;
+            }
             // The next tick tries again.
             Some(Err(failure)) => {
                 slog::debug!(cx.logger, "the time was not proposed"; "error" => %failure);

@@ -32,7 +32,8 @@ impl CommitNotice {
         if committed <= self.committed {
             return;
         }
-        (self.committed, self.committed_ms) = (committed, Some(now_ms));
+        self.committed = committed;
+        self.committed_ms = Some(now_ms);
         if self.is_deferred {
             self.due_ms.get_or_insert(now_ms + DELAY_MS);
         }

@@ -95,7 +95,8 @@ impl Compaction {
     pub fn note_installed(&mut self, index: Index) {
         self.flushed = index;
         self.unflushed.clear();
-        (self.log_bytes, self.running) = (0, 0);
+        self.log_bytes = 0;
+        self.running = 0;
     }
 
     pub fn note_compacted(&mut self, log_bytes: u64) {
@@ -148,7 +149,9 @@ impl Compaction {
 
     /// The last entry that may be deleted; None: there is nothing to delete.
     fn limit(&self, cx: &Context, is_requested: bool, needed: &Needed) -> Option<Index> {
-        let (start, applied, config) = (cx.log_start(), cx.applied(), &cx.config);
+        let start = cx.log_start();
+        let applied = cx.applied();
+        let config = &cx.config;
         let mut limit = self.flushed.min(applied).min(needed.by_snapshots);
         if !is_requested {
             if self.log_bytes <= config.log_bytes_soft {

@@ -108,7 +108,8 @@ pub(super) fn raft_error(attempted: &str, cause: raft::Error) -> Halt {
 /// Checks that the log and the state fit together. They are written separately, but even after a
 /// crash these conditions hold.
 pub(super) fn check_boot(boot: &Boot, store: &dyn LogStore) -> Result<HardState, Halt> {
-    let (start, last) = (store.start(), store.last_index());
+    let start = store.start();
+    let last = store.last_index();
     if boot.applied < start.index || boot.applied > last {
         return Err(Halt::Boot(format!(
             "the state is at index {}, but the log contains {}..={last}",

@@ -184,7 +184,8 @@ impl Context {
     }
 
     pub fn step(&mut self, message: Message) {
-        let (from, kind) = (message.from, message.get_msg_type());
+        let from = message.from;
+        let kind = message.get_msg_type();
         if let Err(error) = self.raw.step(message) {
             slog::debug!(self.logger, "raft dropped a message"; "peer" => from, "kind" => ?kind,
                 "error" => %error);

@@ -77,7 +77,7 @@ impl Core {
             RawNode::new(&raft_config, view, logger).map_err(|e| raft_error("starting", e))
         })?;
         let committed = unless_the_log_fails(|| Ok::<_, Halt>(raw.raft.raft_log.commit_info()))?;
-        let (logger, outputs) = (logger.clone(), VecDeque::new());
+        let logger = logger.clone();
         let clock = StateClock::new(boot.time, now, raw.store().last());
         let condition = boot.condition;
         let cx = Context {
@@ -86,7 +86,7 @@ impl Core {
             raw,
             now,
             clock,
-            outputs,
+            outputs: VecDeque::new(),
             leadership: None,
             condition,
             pacing: Pacing::default(),
@@ -521,7 +521,8 @@ impl Core {
     /// cannot be a leader, its heartbeat proves nothing: the result is false, and the caller drops
     /// the heartbeat.
     fn has_promised_entries(&self, from: NodeId, heartbeat: &Message) -> Result<bool, Halt> {
-        let (commit, last) = (heartbeat.commit, self.cx.raw.raft.raft_log.last_index());
+        let commit = heartbeat.commit;
+        let last = self.cx.raw.raft.raft_log.last_index();
         if heartbeat.term < self.cx.raw.raft.term || commit <= last {
             return Ok(true);
         }

@@ -50,7 +50,8 @@ struct Append {
 impl FlowControl {
     /// Counts a message that raft-rs has produced. Returns false if it must not be sent.
     pub fn admit(&mut self, cx: &mut Context, message: &mut Message) -> bool {
-        let (window_bytes, now_ms) = (cx.config.append_window_bytes, cx.now.monotonic_ms);
+        let window_bytes = cx.config.append_window_bytes;
+        let now_ms = cx.now.monotonic_ms;
         let (MessageType::MsgAppend, Some(progress)) =
             (message.get_msg_type(), cx.raw.raft.mut_prs().get_mut(message.to))
         else {
@@ -86,7 +87,9 @@ impl FlowControl {
 
     /// Passes a follower's answer to an append or a heartbeat to raft-rs.
     pub fn handle_response(&self, cx: &mut Context, response: Message) {
-        let (from, kind, term) = (NodeId(response.from), response.get_msg_type(), response.term);
+        let from = NodeId(response.from);
+        let kind = response.get_msg_type();
+        let term = response.term;
         let accepted = Some(response.index).filter(|_| !response.reject);
         cx.step(response);
         if !cx.leads() || term != cx.raw.raft.term {
@@ -105,12 +108,14 @@ impl FlowControl {
         if !cx.leads() {
             return self.windows.clear();
         }
-        let (window_bytes, raft) = (cx.config.append_window_bytes, &mut cx.raw.raft);
+        let window_bytes = cx.config.append_window_bytes;
+        let raft = &mut cx.raw.raft;
         self.windows.retain(|follower, window| match raft.prs().get(follower.0) {
             Some(progress) => window.follow(progress),
             None => false,
         });
-        let (last_index, mut resumed) = (raft.raft_log.last_index(), Vec::new());
+        let last_index = raft.raft_log.last_index();
+        let mut resumed = Vec::new();
         for (follower, progress) in raft.mut_prs().iter_mut() {
             let was_paused = progress.is_paused();
             let credit = match self.windows.get(&NodeId(*follower)) {
@@ -139,8 +144,11 @@ impl FlowControl {
         let raft = &mut cx.raw.raft;
         let mut append = Message::default();
         append.set_msg_type(MessageType::MsgAppend);
-        (append.from, append.to, append.term) = (raft.id, follower.0, raft.term);
-        (append.index, append.log_term) = (last.last_index, last.last_term);
+        append.from = raft.id;
+        append.to = follower.0;
+        append.term = raft.term;
+        append.index = last.last_index;
+        append.log_term = last.last_term;
         append.commit = raft.raft_log.committed;
         raft.msgs.push(append);
     }

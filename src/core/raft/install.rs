@@ -73,7 +73,9 @@ impl Install {
         // raft-rs must hear from the leader, but not about the snapshot: a heartbeat does that.
         let mut heartbeat = Message::default();
         heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-        (heartbeat.from, heartbeat.to, heartbeat.term) = (message.from, message.to, message.term);
+        heartbeat.from = message.from;
+        heartbeat.to = message.to;
+        heartbeat.term = message.term;
         cx.step(heartbeat);
         match codec::manifest::decode_reference(&message.get_snapshot().data) {
             Ok(reference) => {
@@ -160,7 +162,8 @@ impl Install {
             self.unreported = Some((id, index, outcome));
             return;
         };
-        let (ok, reason) = (outcome.is_ok(), outcome.err().unwrap_or_default());
+        let ok = outcome.is_ok();
+        let reason = outcome.err().unwrap_or_default();
         cx.outputs.push_back(Output::SendReport { to, index, id, ok, reason });
     }
 
@@ -174,7 +177,8 @@ impl Install {
         let Some((meta, step)) = &mut self.current else { return };
         let Step::Prepared(generation) = *step else { return };
         if meta.index <= cx.committed() {
-            let (id, index) = (meta.id, meta.index);
+            let id = meta.id;
+            let index = meta.index;
             self.current = None;
             self.discard(cx, id, index, "the log has caught up");
         } else if cx.raw.raft.state == StateRole::Follower && cx.raw.raft.leader_id != 0 {
@@ -190,11 +194,13 @@ impl Install {
         };
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (meta.index, meta.term);
+        metadata.index = meta.index;
+        metadata.term = meta.term;
         metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
-        (message.from, message.to) = (cx.raw.raft.leader_id, cx.config.node.0);
+        message.from = cx.raw.raft.leader_id;
+        message.to = cx.config.node.0;
         message.term = cx.raw.raft.term;
         message.set_snapshot(snapshot);
         cx.step(message);

@@ -12,7 +12,8 @@ impl Core {
     /// would use a global random generator.
     pub(super) fn draw_election_timeout(&mut self) {
         let may_campaign = self.may_campaign();
-        let (config, raft) = (&self.cx.config, &mut self.cx.raw.raft);
+        let config = &self.cx.config;
+        let raft = &mut self.cx.raw.raft;
         let mut mixed = config.seed ^ config.node.0.rotate_left(32) ^ raft.term;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -43,7 +44,8 @@ impl Core {
 
     /// See `disk_speed.rs`.
     pub(super) fn hand_over_if_slow(&mut self) {
-        let (cx, speed) = (&mut self.cx, &mut self.writes.speed);
+        let cx = &mut self.cx;
+        let speed = &mut self.writes.speed;
         if !cx.leads() || cx.raw.raft.lead_transferee.is_some() {
             return;
         }
@@ -58,7 +60,8 @@ impl Core {
 
     /// Reports changes of role, term, leader and membership, and acts on them.
     pub(super) fn update_status(&mut self) {
-        let (raft, node) = (&self.cx.raw.raft, self.cx.config.node);
+        let raft = &self.cx.raw.raft;
+        let node = self.cx.config.node;
         let role = match raft.state {
             StateRole::Leader => Role::Leader,
             StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,

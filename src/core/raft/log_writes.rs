@@ -103,7 +103,8 @@ impl LogWrites {
             }
         }
         self.newest += 1;
-        let (number, requested_ms) = (self.newest, cx.now.monotonic_ms);
+        let number = self.newest;
+        let requested_ms = cx.now.monotonic_ms;
         let last = entries.last().map_or(0, |entry| entry.index);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         self.writes.push_back(Write { number, ready, last, requested_ms, bytes });

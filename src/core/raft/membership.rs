@@ -105,14 +105,16 @@ impl Membership {
             is_intact,
         };
         let contact = self.contacts.entry(from).or_insert(measured);
-        (contact.tick, contact.spare_disk_bytes, contact.is_intact) =
-            (tick, spare_disk_bytes, is_intact);
+        contact.tick = tick;
+        contact.spare_disk_bytes = spare_disk_bytes;
+        contact.is_intact = is_intact;
         contact.sync_ms = sync_ms;
         // A delay lets the member's clock seem slow, so the fastest message is the best measurement.
         if clock_offset_ms >= contact.clock_offset_ms
             || contact.clock_tick + (cx.config.election_ticks as u64) < tick
         {
-            (contact.clock_offset_ms, contact.clock_tick) = (clock_offset_ms, tick);
+            contact.clock_offset_ms = clock_offset_ms;
+            contact.clock_tick = tick;
         }
     }
 

@@ -56,7 +56,8 @@ pub fn validate(message: &Message, from: NodeId, local: LocalState) -> Result<()
 
 /// Checks that entries are consecutive and fit into the log.
 fn validate_append(message: &Message) -> Result<(), String> {
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     validate_position(index, term)?;
     if index == Index::MAX {
         return Err("no entry can follow the highest possible index".to_owned());
@@ -72,7 +73,8 @@ fn validate_append(message: &Message) -> Result<(), String> {
         if entry.compute_size() as usize > ENTRY_BYTES_MAX {
             return Err(format!("entry {} has {} bytes", entry.index, entry.compute_size()));
         }
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
     }
     Ok(())
 }

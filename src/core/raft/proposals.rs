@@ -174,7 +174,8 @@ impl Proposals {
 
     /// Answers the request once the entry at `index`, which was just proposed, is applied.
     pub fn await_applied(&mut self, cx: &mut Context, request_id: RequestId, index: Index) {
-        let (term, deadline_ms) = (cx.raw.raft.term, cx.request_deadline_ms());
+        let term = cx.raw.raft.term;
+        let deadline_ms = cx.request_deadline_ms();
         let proposed = Proposed { term, request_id, deadline_ms };
         // If there is a previous proposal at this index, this node proposed it in an earlier term
         // and then lost leadership. Another node may still commit that entry.
@@ -200,7 +201,8 @@ impl Proposals {
         };
         self.forwarded.insert(request_id, Forwarded { to, successor, bytes, deadline_ms });
         self.waiting_bytes += bytes;
-        (self.last_forwarded, self.sent_ms) = (request_id, cx.now.monotonic_ms);
+        self.last_forwarded = request_id;
+        self.sent_ms = cx.now.monotonic_ms;
         match cx.outputs.back_mut() {
             Some(Output::Forward { to: leader, requests })
                 if *leader == to && may_join(requests, &request) =>

@@ -101,8 +101,9 @@ impl Reads {
         self.next_probe_ms = now_ms + PROBE_MS;
         let reads = std::mem::take(&mut self.queued);
         let probe_ends_ms = if reads.is_empty() { cx.refusal_deadline_ms() } else { 0 };
-        let (begun_ms, attempts) = (now_ms, Vec::new());
-        let mut batch = Batch { reads, begun_ms, probe_ends_ms, attempts, retry_at_ms: 0 };
+        let begun_ms = now_ms;
+        let mut batch =
+            Batch { reads, begun_ms, probe_ends_ms, attempts: Vec::new(), retry_at_ms: 0 };
         self.attempt(cx, &mut batch);
         self.issued.push(batch);
     }

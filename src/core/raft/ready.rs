@@ -75,7 +75,8 @@ impl Core {
             }
             let urgent = !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
             let bytes = encode_message(&message);
-            let (spare_disk_bytes, sync_ms) = (self.disk.spare_bytes, self.sync_ms());
+            let spare_disk_bytes = self.disk.spare_bytes;
+            let sync_ms = self.sync_ms();
             let output = Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms };
             self.cx.outputs.push_back(output);
         }
@@ -90,7 +91,8 @@ impl Core {
         let mut last_change = None;
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (index, term) = (entry.index, entry.term);
+            let index = entry.index;
+            let term = entry.term;
             let payload = match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => Payload::Empty,
                 EntryType::EntryNormal => Payload::Command(entry.data),

@@ -26,7 +26,8 @@ impl SnapshotBuild {
     /// Resets the state that only a leader needs. A running build continues, and its clients are
     /// answered.
     pub fn cease_to_lead(&mut self) {
-        (self.is_needed, self.kept) = (false, None);
+        self.is_needed = false;
+        self.kept = None;
     }
 
     pub fn request(&mut self, cx: &mut Context, request_id: RequestId) {
@@ -91,7 +92,8 @@ impl SnapshotBuild {
     }
 
     pub fn note_failed(&mut self, cx: &mut Context, reason: &str) {
-        (self.is_running, self.kept) = (false, None);
+        self.is_running = false;
+        self.kept = None;
         self.retry_ms = cx.now.monotonic_ms + BUILD_RETRY_MS;
         slog::error!(cx.logger, "no snapshot could be built"; "error" => reason);
         for request_id in std::mem::take(&mut self.requests) {

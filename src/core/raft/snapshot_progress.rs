@@ -117,7 +117,8 @@ impl SnapshotProgress {
             return self.end_offer(cx, from, SnapshotStatus::Failure);
         }
         let receiver = self.receivers.entry(from).or_default();
-        (receiver.heard_ms, receiver.is_pulling) = (Some(cx.now.monotonic_ms), true);
+        receiver.heard_ms = Some(cx.now.monotonic_ms);
+        receiver.is_pulling = true;
         self.update_offers(cx);
         self.set_pin(cx, from, index, (id, source));
     }
@@ -128,7 +129,8 @@ impl SnapshotProgress {
             "index" => index, "installed" => is_installed);
         let receiver = self.receivers.entry(from).or_default();
         if is_installed {
-            (receiver.pause_ms, receiver.paused_until_ms) = (0, 0);
+            receiver.pause_ms = 0;
+            receiver.paused_until_ms = 0;
         } else {
             // The cause of the failure probably persists, so pauses grow.
             receiver.pause_ms =
@@ -162,7 +164,8 @@ impl SnapshotProgress {
 
     fn end_offer(&mut self, cx: &mut Context, peer: NodeId, status: SnapshotStatus) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
-            (receiver.heard_ms, receiver.is_pulling) = (None, false);
+            receiver.heard_ms = None;
+            receiver.is_pulling = false;
         }
         self.update_offers(cx);
         if cx.awaits_snapshot(peer) {

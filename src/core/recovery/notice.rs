@@ -40,8 +40,8 @@ pub fn take_over(epoch: Index, now_unix_ms: u64, authorities: &[Authority]) -> T
     for Authority { keyring, secret, endpoints } in authorities {
         let Keyring { ca_certificate, take_over, .. } = keyring.clone().unwrap_or_default();
         let proof = proof(secret, epoch).as_bytes().to_vec().into();
-        let (own, earlier) =
-            (TakeOverNotice { epoch, proof, ca_certificate }, take_over.unwrap_or_default());
+        let own = TakeOverNotice { epoch, proof, ca_certificate };
+        let earlier = take_over.unwrap_or_default();
         add_new(&mut new.notices, [own].into_iter().chain(earlier.notices), NOTICES_MAX);
         add_new(&mut new.endpoints, endpoints.iter().cloned().chain(earlier.endpoints), NODES_MAX);
     }

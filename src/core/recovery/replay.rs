@@ -26,7 +26,8 @@ impl Survivor {
     /// A node that has only its state, because its log cannot be opened.
     pub fn without_log(view: &dyn View, damage: String) -> Result<Survivor, Failure> {
         let state = State::load(view)?;
-        let (term, index) = (state.applied_term(), state.applied());
+        let term = state.applied_term();
+        let index = state.applied();
         Ok(Survivor { term, index, tail: Tail::default(), damage: Some(damage) })
     }
 }
@@ -40,7 +41,9 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
         return Err(Failure::new(Code::Corrupt, message).hint("use another survivor, or a backup"));
     }
     let committed = log.hard_state().commit.max(state.applied());
-    let (mut tail, mut damage, mut read_bytes) = (Tail::default(), None, READ_BYTES);
+    let mut tail = Tail::default();
+    let mut damage = None;
+    let mut read_bytes = READ_BYTES;
     while state.applied() < log.last_index() && damage.is_none() {
         let is_tail = state.applied() >= committed;
         let last = if is_tail { log.last_index() } else { committed.min(log.last_index()) };

@@ -22,7 +22,8 @@ impl Disk {
     /// `tail`: entries in its log that it does not know to be committed.
     fn of(cluster: &Cluster, tail: &[Command]) -> Disk {
         let db = MemoryState::from_checkpoint(&cluster.nodes[0].db.checkpoint().unwrap());
-        let (index, term) = (read::applied(&*db.view()).unwrap(), 1);
+        let index = read::applied(&*db.view()).unwrap();
+        let term = 1;
         let hard_state = HardState { term, vote: 0, commit: index };
         let storage = MemoryStorage::create(LogStart { index, term }, hard_state);
         let entry = |(command, index): (&Command, Index)| {
@@ -36,7 +37,8 @@ impl Disk {
 
     fn take_over(self, old: &Cluster) -> Cluster {
         let survivor = replay_log(&self.db, self.storage.log()).unwrap();
-        let (view, now_unix_ms) = (self.db.view(), old.host().now().unix_ms);
+        let view = self.db.view();
+        let now_unix_ms = old.host().now().unix_ms;
         let epoch = epochs::first_index(survivor.index, now_unix_ms);
         let id = epochs::first_node(read::cluster(&*view).unwrap().1.last_node);
         let take_over = take_over(epoch, now_unix_ms, &[authority_of(&old.host()).unwrap()]);
@@ -79,7 +81,8 @@ fn the_whole_log_is_applied_and_no_version_of_the_old_cluster_is_used_again() {
 
 #[test]
 fn reads_and_watches_from_the_lost_past_fail_and_earlier_ones_continue() {
-    let (old, scope) = (Cluster::of(1), "default/c".parse().unwrap());
+    let old = Cluster::of(1);
+    let scope = "default/c".parse().unwrap();
     let kept = old.run(put_to("c", "a", "1")).unwrap();
     let disk = Disk::of(&old, &[put_to("c", "tail", "1")]);
     let [rival, lost] = ["b", "c"].map(|key| old.run(put_to("c", key, "1")).unwrap());
@@ -130,7 +133,8 @@ fn a_mirror_follows_the_new_source_and_keeps_what_that_has_lost_in_a_clone() {
         old.edit("a=1 b=1");
         let mut site = old.neighbour().with_jobs();
         site.connect("centre", &old);
-        let (scope, remote) = ("default/c".to_owned(), "centre".to_owned());
+        let scope = "default/c".to_owned();
+        let remote = "centre".to_owned();
         let source = scope.clone();
         site.run(StartLinkRequest { source, scope, remote, mirror: true, ..Default::default() })
             .unwrap();
@@ -163,7 +167,9 @@ fn a_mirror_also_keeps_a_clone_if_its_source_has_lost_only_a_change_of_collectio
         read::describe(&*site.view(), &named(namespace, name)).is_ok()
     };
     site.run(Command::create_namespace(named("copy", "c").namespace)).unwrap();
-    let (source, scope, remote) = ("default".to_owned(), "copy".to_owned(), "centre".to_owned());
+    let source = "default".to_owned();
+    let scope = "copy".to_owned();
+    let remote = "centre".to_owned();
     let start = StartLinkRequest { source, scope, remote, mirror: true, ..Default::default() };
     site.run(start).unwrap();
     site.until(|| has(&site, "copy", "c"));

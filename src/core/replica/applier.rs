@@ -103,8 +103,10 @@ impl<S: Storage> Applier<S> {
         let mut view = self.cache.view(&latest);
         let mut batch = Batch::default();
         let mut replies = Vec::with_capacity(entries.len());
-        let (mut digests, mut marks) = (Vec::new(), Vec::with_capacity(entries.len()));
-        let (mut pins, mut nodes) = (false, false);
+        let mut digests = Vec::new();
+        let mut marks = Vec::with_capacity(entries.len());
+        let mut pins = false;
+        let mut nodes = false;
         let mut written_versions = 0;
         for entry in entries {
             let level = state.feature_level();
@@ -243,7 +245,8 @@ mod tests {
 
     /// The indexes of each group, with a limit of 100 bytes.
     fn groups(jobs: impl IntoIterator<Item = ApplyJob>) -> Vec<Vec<Index>> {
-        let (mut jobs, mut groups) = (VecDeque::from_iter(jobs), Vec::new());
+        let mut jobs = VecDeque::from_iter(jobs);
+        let mut groups = Vec::new();
         while let Some(ApplyJob::Apply(generation, first)) = jobs.pop_front() {
             let group = take_group(generation, first, &mut jobs, 100);
             groups.push(group.iter().map(|entry| entry.index).collect());

@@ -217,7 +217,8 @@ impl Forwarding {
 
     /// Takes the end of the call. Returns `Input::Forwarded` for each request.
     pub fn finish(self, response: Result<Option<peer_response::Body>, Failure>) -> Vec<Input> {
-        let (leader, count) = (self.leader, self.requests.len());
+        let leader = self.leader;
+        let count = self.requests.len();
         let responses = match response {
             response if count == 1 => vec![response],
             Ok(Some(peer_response::Body::ProposeGroup(group)))

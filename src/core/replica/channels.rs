@@ -248,7 +248,8 @@ mod tests {
         for step in 1..=40 {
             // One lost much long ago. The other is replaced in each step, and loses 4 %.
             let connections = vec![connection(0, step, 90), connection(step, 1, 4)];
-            let (raft, bulk) = (sample(true, Vec::new()), sample(true, connections));
+            let raft = sample(true, Vec::new());
+            let bulk = sample(true, connections);
             channels.handle_samples(step * SAMPLE_MS, raft, bulk);
         }
         let [raft, bulk] = channels.status();

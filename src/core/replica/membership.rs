@@ -83,7 +83,8 @@ impl MembershipWatch {
             return Some(Question::Request(None, ClientRequest::Propose(request)));
         }
         let count = others.len().max(1);
-        let (round, position) = (self.attempts / count, self.attempts % count);
+        let round = self.attempts / count;
+        let position = self.attempts % count;
         let to = others.get(position)?.0;
         self.attempts += 1;
         // Every other round is about addresses: the leader may be a node that this one does not know.
@@ -176,7 +177,8 @@ mod tests {
     #[test]
     fn a_leader_whose_learners_are_dead_replicates_its_addresses() {
         let (mut watch, mut status, nodes) = moved();
-        (status.role, status.leader) = (Role::Leader, Some(OWN));
+        status.role = Role::Leader;
+        status.leader = Some(OWN);
         for _ in 0..2 {
             assert!(matches!(
                 watch.next(0, &status, &nodes, Condition::Intact),

@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn the_cache_follows_written_batches() {
-        let (store, cache) = (MemoryState::new(), MetaCache::default());
+        let store = MemoryState::new();
+        let cache = MetaCache::default();
         let get = || cache.view(&store.latest()).get(Family::Meta, b"a").unwrap();
         let write = |change: &dyn Fn(&mut Batch)| {
             let mut batch = Batch::default();

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_pipeline_needs_a_recent_trial_in_which_all_voters_kept_up() {
-        let (pipeline, [two, three, four]) = (Pipeline::default(), [2, 3, 4].map(NodeId));
+        let pipeline = Pipeline::default();
+        let [two, three, four] = [2, 3, 4].map(NodeId);
         assert_eq!(pipeline.route(&[two, three], 100, 0), PackRoute::Trial);
         assert_eq!(pipeline.route(&[two, three], 100, 1), PackRoute::Direct, "one trial at a time");
         pipeline.record(vec![three, two], 100, 1_000, 1_000);

@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn the_other_nodes_are_due_until_they_are_saved_and_again_when_they_change() {
         let cluster = Cluster::of(3);
-        let (host, nodes) = (cluster.host(), read::nodes(&*cluster.view()).unwrap());
+        let host = cluster.host();
+        let nodes = read::nodes(&*cluster.view()).unwrap();
         let mut keeper = SeedKeeper::new(NodeId(1), false);
         assert!(keeper.due(&nodes, host.live()).is_some());
         let seeds = keeper.due(&nodes, host.live()).unwrap();
@@ -67,7 +68,8 @@ mod tests {
     #[test]
     fn a_lone_node_saves_seeds_only_to_replace_earlier_ones() {
         let cluster = Cluster::of(1);
-        let (host, nodes) = (cluster.host(), read::nodes(&*cluster.view()).unwrap());
+        let host = cluster.host();
+        let nodes = read::nodes(&*cluster.view()).unwrap();
         assert!(SeedKeeper::new(NodeId(1), false).due(&nodes, host.live()).is_none());
         assert!(SeedKeeper::new(NodeId(1), true).due(&nodes, host.live()).is_some());
     }

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn only_a_small_snapshot_is_embedded() {
-        let (cluster, chunk_bytes) = (ClusterId([7; 16]), CHUNK_BYTES_MIN);
+        let cluster = ClusterId([7; 16]);
+        let chunk_bytes = CHUNK_BYTES_MIN;
         let storage = MemoryStorage::create(LogStart::default(), HardState::default());
         let store = Arc::new(MemorySnapshotStore::new(PinPolicy::default()));
         let snapshots = Snapshots::new(
@@ -204,7 +205,8 @@ mod tests {
         for (bytes, is_small) in [(EMBEDDED_BYTES_MAX - 1000, true), (EMBEDDED_BYTES_MAX, false)] {
             let content = Bytes::from(vec![7; bytes]);
             let Sums { digest, chunk_crc32c, .. } = sum_bytes(&content, chunk_bytes);
-            let (name, bytes) = ("000012.sst".to_owned(), bytes as u64);
+            let name = "000012.sst".to_owned();
+            let bytes = bytes as u64;
             let manifest = Manifest {
                 cluster,
                 index: bytes,

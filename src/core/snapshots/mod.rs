@@ -196,7 +196,9 @@ pub fn compare(part: &Part, sums: &Sums) -> Option<String> {
         .take(8)
         .map(|(chunk, _)| chunk.to_string())
         .collect();
-    let (name, found, expected) = (&part.name, sums.bytes, part.bytes);
+    let name = &part.name;
+    let found = sums.bytes;
+    let expected = part.bytes;
     Some(if found != expected {
         format!("part {name} has {found} bytes instead of {expected}")
     } else {

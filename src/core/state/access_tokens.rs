@@ -46,7 +46,8 @@ impl Execution<'_> {
         hash: [u8; 32],
         ttl_ms: u64,
     ) -> Result<Reply, RequestError> {
-        let (register, now) = (&self.state.register, self.time());
+        let register = &self.state.register;
+        let now = self.time();
         if !register.clients.contains_key(client) {
             return Err(client_not_found(client).into());
         }
@@ -64,7 +65,8 @@ impl Execution<'_> {
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
         }
         self.remove_access_tokens(client, is_over);
-        let (id, expires) = (TokenId::of(&hash), now.after(ttl_ms));
+        let id = TokenId::of(&hash);
+        let expires = now.after(ttl_ms);
         let row = stored::AccessToken { hash, expires };
         self.transaction.put(&Key::AccessToken(client.clone(), id), &row);
         self.access_tokens_mut().insert((client.clone(), id), row.into());

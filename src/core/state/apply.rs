@@ -183,7 +183,8 @@ impl<'a> Execution<'a> {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, RequestError>,
     ) -> Result<Result<T, Failure>, StateError> {
-        let (savepoint, counters) = (self.transaction.savepoint(), self.state.counters.clone());
+        let savepoint = self.transaction.savepoint();
+        let counters = self.state.counters.clone();
         match work(self) {
             Ok(done) => Ok(Ok(done)),
             Err(RequestError::State(error)) => Err(error),

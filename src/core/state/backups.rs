@@ -105,9 +105,8 @@ impl Execution<'_> {
 
     fn set_backup(&mut self, set: &SetBackupRequest) -> Result<(), RequestError> {
         validate_store_url(&set.url)?;
-        let (key, invalid) = (Key::Backup(set.url.clone()), |it: &str| {
-            Err(Failure::new(Code::InvalidArgument, it).into())
-        });
+        let key = Key::Backup(set.url.clone());
+        let invalid = |it: &str| Err(Failure::new(Code::InvalidArgument, it).into());
         let mut row = match destination(&self.transaction, &set.url) {
             Err(RequestError::Refused(_)) if !set.key.is_empty() => {
                 if rows::backups().rows(&self.transaction).count() >= BACKUPS_MAX {
@@ -129,7 +128,8 @@ impl Execution<'_> {
                     "this is not the key of the backups at this URL; a new key needs a new URL",
                 );
             }
-            (row.key, row.job) = (set.key.clone(), 0);
+            row.key = set.key.clone();
+            row.job = 0;
         }
         backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
         let keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
@@ -150,10 +150,12 @@ impl Execution<'_> {
             BackupAction::Unspecified => {}
             BackupAction::Create => backup.requested = self.index(),
             BackupAction::Prune => {
-                (backup.requested, row.prune_requested) = (self.index(), self.index())
+                backup.requested = self.index();
+                row.prune_requested = self.index();
             }
             BackupAction::Heal => {
-                (backup.requested, row.heal_requested) = (self.index(), self.index())
+                backup.requested = self.index();
+                row.heal_requested = self.index();
             }
             BackupAction::NoteVerified => backup.verified_unix_ms = self.time().unix_ms,
             BackupAction::Forget => {

@@ -134,7 +134,8 @@ pub fn oldest_groups(
     let start = row_of(id, *versions.start(), &[]);
     let range = KeyRange { start, ..rows_to(id, *versions.end()) };
     let mut rows = range.map(view, GroupSummary::decode);
-    let (mut groups, mut changes) = (Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut changes = 0;
     while changes < changes_max
         && let Some(group) = rows.next().transpose()?
     {
@@ -272,7 +273,8 @@ impl Execution<'_> {
     ) -> Result<Vec<&'k [u8]>, StateError> {
         let end = rows_to(id, version).end;
         let mut cursor = self.transaction.cursor_before(Family::Changes, &end);
-        let (mut keys, mut within) = (changes.iter().map(|(key, _)| *key).peekable(), Vec::new());
+        let mut keys = changes.iter().map(|(key, _)| *key).peekable();
+        let mut within = Vec::new();
         while let Some(key) = keys.peek() {
             cursor.seek(&row_of(id, version, key));
             let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
@@ -355,7 +357,8 @@ mod tests {
         }
 
         fn edit(&mut self, edit: impl FnOnce(&mut Execution<'_>, &mut Layer)) {
-            let (view, mut batch) = (self.store.latest(), Batch::default());
+            let view = self.store.latest();
+            let mut batch = Batch::default();
             let transaction = Transaction::new(&view, &mut batch);
             edit(&mut Execution::at(&mut self.state, transaction, 100), &mut self.layer);
             self.store.write(&batch).unwrap();
@@ -401,7 +404,8 @@ mod tests {
             steps in prop::collection::vec((1..3_u64, prop::collection::btree_set(30..70_u8, 0..20)), 1..8),
             from in (1..3_u64, 29..71_u8),
         ) {
-            let (mut log, mut model) = (Log::new(), BTreeMap::new());
+            let mut log = Log::new();
+            let mut model = BTreeMap::new();
             // A step removes those of its keys that the version has, and adds the others.
             for (version, numbers) in steps {
                 let (removed, added): (Vec<_>, Vec<_>) = keys(numbers, 1)
@@ -414,7 +418,8 @@ mod tests {
                 model.extend(added.iter().map(|key| ((version, key.clone()), change_of(key))));
             }
             prop_assert_eq!(log.layer.changes.bytes, model.len() as u64 * change_bytes(b"k"));
-            let (view, from) = (log.store.latest(), (from.0, Bytes::from(vec![from.1])));
+            let view = log.store.latest();
+            let from = (from.0, Bytes::from(vec![from.1]));
             let read = changes_from(&view, LAYER, from.0, from.1.clone()).map(Result::unwrap);
             let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));

@@ -62,7 +62,8 @@ pub fn may_have_committed(
     index: Index,
     monotonic_ms: u64,
 ) -> Result<bool, StateError> {
-    let (before, by) = (last_commit(view, monotonic_ms - 1)?, last_commit(view, monotonic_ms)?);
+    let before = last_commit(view, monotonic_ms - 1)?;
+    let by = last_commit(view, monotonic_ms)?;
     Ok(before.is_none_or(|it| it.index < index) && by.is_none_or(|it| it.index >= index))
 }
 
@@ -80,12 +81,17 @@ pub fn last_of_age(
     };
     // A clock step was confirmed after this commit, so the commit is not yet old enough by the
     // assumed clock. Find an older one by binary search: both clocks sort the rows in the same way.
-    let (mut low, mut high, mut last) = (0, commit.time.monotonic_ms, None);
+    let mut low = 0;
+    let mut high = commit.time.monotonic_ms;
+    let mut last = None;
     while low < high {
         let middle = low + (high - low) / 2;
         match last_commit(view, middle)? {
             Some(commit) if !is_old(&commit) => high = commit.time.monotonic_ms,
-            found => (low, last) = (middle + 1, found),
+            found => {
+                low = middle + 1;
+                last = found;
+            }
         }
     }
     Ok(last)
@@ -122,7 +128,8 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
         return Ok(applied.time);
     }
     // Binary search: rows that are sorted by time are also sorted by index.
-    let (mut low, mut high) = (0, applied.time.monotonic_ms);
+    let mut low = 0;
+    let mut high = applied.time.monotonic_ms;
     let mut cursor = view.cursor(Family::Times);
     let mut first_from = |time: u64| {
         cursor.seek(&Key::Time(time).encode());
@@ -145,7 +152,8 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
 pub fn index_at(view: &dyn View, unix_ms: u64) -> Result<Option<Index>, RequestError> {
     let now = rows::required::<Applied>(view, &Key::Applied)?.time;
     if unix_ms > now.unix_ms {
-        let (time, now) = (ShownTime(unix_ms), ShownTime(now.unix_ms));
+        let time = ShownTime(unix_ms);
+        let now = ShownTime(now.unix_ms);
         let message = format!("{time} is ahead of the cluster's time, {now}");
         return Err(Failure::new(Code::InvalidArgument, message)
             .hint("omit the time to read the current content")

@@ -158,8 +158,8 @@ fn replace_cluster(
     transaction: &mut Transaction<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
-    let (mut row, applied) =
-        (rows::required::<Cluster>(view, &Key::Cluster)?, read::applied(view)?);
+    let mut row = rows::required::<Cluster>(view, &Key::Cluster)?;
+    let applied = read::applied(view)?;
     assert!(new.epoch > applied, "an epoch begins after the state");
     row.gaps.push(Gap { committed: new.tail.after.unwrap_or(applied), applied, epoch: new.epoch });
     row.keyring = encode_keyring(&new.keyring);

@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn a_read_of_a_replaced_state_is_retryable() {
         let of = |fault| {
-            let (attempted, cause) = ("reading".to_owned(), "why".to_owned());
+            let attempted = "reading".to_owned();
+            let cause = "why".to_owned();
             Failure::from(StateError::from(KvError { attempted, cause, fault }))
         };
         let closed = of(StoreFault::Closed);

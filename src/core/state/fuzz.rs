@@ -30,7 +30,8 @@ fn cursors() {
     for key in ["a", "b", "c"] {
         replica.put(key, "v");
     }
-    let (view, index) = (replica.view(), replica.state.applied());
+    let view = replica.view();
+    let index = replica.state.applied();
     let page = |cursor: &[u8], prefix: &'static [u8]| {
         let options = ScanOptions {
             cursor: Bytes::copy_from_slice(cursor),

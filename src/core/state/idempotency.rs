@@ -33,7 +33,8 @@ impl Execution<'_> {
         plan: Plan,
         bytes: &[u8],
     ) -> Result<Executed, StateError> {
-        let (index, command) = (self.index(), fingerprint(bytes));
+        let index = self.index();
+        let command = fingerprint(bytes);
         let row = Key::KeyedAnswer(client.clone(), key);
         match self.find::<Session>(&row)?.and_then(|session| session.outcome) {
             Some(answer) if answer.command == command => {

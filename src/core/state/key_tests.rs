@@ -132,7 +132,9 @@ proptest! {
 /// One key of each kind, with its name and its encoding in hex.
 pub fn examples() -> Vec<(&'static str, Key, &'static str)> {
     let collection = CollectionName::parse("prod", "users").unwrap();
-    let (layer, index, key) = (6, 7, Bytes::from_static(b"a\x00b"));
+    let layer = 6;
+    let index = 7;
+    let key = Bytes::from_static(b"a\x00b");
     let tag = Name::parse("tag", "t").unwrap();
     let retention = |owner| Key::Retention { layer: 1, index: 2, owner };
     let by_tag = RetainedBy::Tag { collection_id: 2, name: tag.clone() };

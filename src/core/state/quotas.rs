@@ -131,8 +131,8 @@ impl Execution<'_> {
         if others >= NAMESPACES_MAX as u64 {
             return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
         }
-        let (used_bytes, counted_ms) =
-            (count_namespace(&self.transaction, namespace)?, self.time().monotonic_ms);
+        let used_bytes = count_namespace(&self.transaction, namespace)?;
+        let counted_ms = self.time().monotonic_ms;
         self.transaction
             .put(&key, &Quota { bytes_max, used_bytes, counted_ms, ..Quota::default() });
         self.state.counters.quotas = others + 1;

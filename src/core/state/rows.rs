@@ -77,7 +77,8 @@ impl KeyRange {
     ) -> impl Iterator<Item = Result<T, StateError>> + use<'a, T, F> {
         let mut cursor = view.cursor_before(self.family, &self.end);
         cursor.seek(&self.start);
-        let (end, mut has_failed) = (self.end.clone(), false);
+        let end = self.end.clone();
+        let mut has_failed = false;
         iter::from_fn(move || {
             let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end.as_slice()) else {
                 let error = cursor.status().err().filter(|_| !has_failed)?;
@@ -126,7 +127,8 @@ impl<K, V: OwnedRow> Table<K, V> {
         &self,
         view: &'a dyn View,
     ) -> impl Iterator<Item = Result<(K, V), StateError>> + use<'a, K, V> {
-        let (family, take) = (self.range.family, self.key);
+        let family = self.range.family;
+        let take = self.key;
         self.range.map(view, move |key, value| decode_row(family, take, key, value))
     }
 

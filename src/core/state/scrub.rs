@@ -76,7 +76,8 @@ impl Execution<'_> {
         if row.running.len() >= LISTED_MAX {
             return Err(limit_reached("running scrubs", LISTED_MAX as u64).into());
         }
-        let (index, started_unix_ms) = (self.index(), self.time().unix_ms);
+        let index = self.index();
+        let started_unix_ms = self.time().unix_ms;
         let scrub = Some(Scrub { index, collection, now, started_unix_ms, ..Scrub::default() });
         row.running.push(ScrubProgress { scrub, position: Some(ScrubPosition::default()) });
         Ok(true)
@@ -84,8 +85,8 @@ impl Execution<'_> {
 
     /// Ignores a scrub that has ended or was replaced.
     fn advance_scrub(&self, row: &mut ScrubRow, progress: &ScrubProgress) -> bool {
-        let (status, scrub) =
-            (row.status.get_or_insert_default(), progress.scrub.clone().unwrap_or_default());
+        let status = row.status.get_or_insert_default();
+        let scrub = progress.scrub.clone().unwrap_or_default();
         let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.index == scrub.index);
         let Some(at) = row.running.iter().position(is_same) else { return false };
         let is_cycle_end = progress.position.is_none() && scrub.collection.is_empty();
@@ -103,7 +104,8 @@ impl Execution<'_> {
         let scrub =
             Scrub { end_index: self.index(), finished_unix_ms: self.time().unix_ms, ..scrub };
         if is_cycle_end {
-            (status.last_cycle, row.cycle_ms) = (Some(scrub.clone()), self.time().monotonic_ms);
+            status.last_cycle = Some(scrub.clone());
+            row.cycle_ms = self.time().monotonic_ms;
             row.uncompared.retain(|_, index| *index > scrub.index || !scrub.is_conclusive());
         }
         push(&mut status.finished, scrub);
@@ -161,7 +163,8 @@ pub fn ranges(view: &dyn View, collection: &str) -> Result<Vec<RowRange>, Reques
     if collection.is_empty() {
         return Ok(Family::ALL.map(RowRange::whole).into());
     }
-    let (layers, mut ranges) = (layers(view, collection)?, vec![RowRange::whole(Family::Meta)]);
+    let layers = layers(view, collection)?;
+    let mut ranges = vec![RowRange::whole(Family::Meta)];
     let bound = |layer: LayerId| Bytes::copy_from_slice(&layer.to_be_bytes());
     for family in LAYER_FAMILIES.map(|it| it as u32) {
         ranges.extend(layers.iter().map(|id| RowRange {
@@ -181,7 +184,8 @@ pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestEr
             .map(|it| it.0)
             .collect());
     }
-    let (mut packs, mut lists) = (BTreeSet::new(), BTreeSet::new());
+    let mut packs = BTreeSet::new();
+    let mut lists = BTreeSet::new();
     for row in layers(view, collection)?.into_iter().flat_map(|it| rows::records(it).rows(view)) {
         let (_, value) = row?;
         let record = stored::decode(&value).map_err(|it| StateError::row(Family::Records, it))?;

@@ -34,7 +34,8 @@ impl stored::Session {
         if let stored::Outcome::Failed { message, hint, .. } =
             &mut session.outcome.as_mut()?.outcome
         {
-            (*message, *hint) = Default::default();
+            *message = Default::default();
+            *hint = Default::default();
         }
         Some(stored::encode(&session))
     }

@@ -93,7 +93,9 @@ fn describe(
         _ => None,
     };
     let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
-    let (name, lost, unix_ms) = (name.to_string(), index < slot.lost_to, slot.set_at.unix_ms);
+    let name = name.to_string();
+    let lost = index < slot.lost_to;
+    let unix_ms = slot.set_at.unix_ms;
     Ok(v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
 }
 
@@ -140,7 +142,8 @@ impl Execution<'_> {
         };
         slot.scope = set.scope.to_string();
         slot.index = slot.index.max(set.index);
-        (slot.set_at, slot.lag_ms_max) = (self.time(), set.lag_ms_max);
+        slot.set_at = self.time();
+        slot.lag_ms_max = set.lag_ms_max;
         let now_ms = self.time().monotonic_ms;
         slot.mirror =
             set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_ms, now_ms));
@@ -157,7 +160,8 @@ impl Execution<'_> {
                 let message = format!("{LAG_GUARDS_MAX} mirrors already have a maximum lag");
                 return Err(Failure::new(Code::LimitReached, message).into());
             }
-            let (namespace, slot) = (name.namespace.to_string(), name.name.to_string());
+            let namespace = name.namespace.to_string();
+            let slot = name.name.to_string();
             let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
             guards.push(LagGuard { namespace, slot, collection_id, until_ms });
         }

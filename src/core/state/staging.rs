@@ -289,7 +289,8 @@ mod tests {
         let (mut replica, began) = with_running_merge();
         let written = replica.put("x", "1");
         replica.finish_merge(began).unwrap();
-        let (view, id) = (replica.view(), replica.layer_of("c"));
+        let view = replica.view();
+        let id = replica.layer_of("c");
         let layer = catalog::layer(&view, id).unwrap();
         let window = window_at(&view, id, &layer, written).unwrap().unwrap();
         assert_eq!(

@@ -74,8 +74,13 @@ impl Replica {
         });
         store.write(&batch).unwrap();
         let state = State::load(&store.latest()).unwrap();
-        let (batch, planner) = (Batch::default(), Planner::default());
-        Replica { store, batch, state, clock_ms: FOUNDED_MS, planner }
+        Replica {
+            store,
+            batch: Batch::default(),
+            state,
+            clock_ms: FOUNDED_MS,
+            planner: Planner::default(),
+        }
     }
 
     /// The state after all entries, including those in the unwritten batch.
@@ -89,8 +94,13 @@ impl Replica {
     pub fn fork(&self) -> Replica {
         let store = MemoryState::from_checkpoint(&self.store.checkpoint().unwrap());
         store.write(&self.batch).unwrap();
-        let (batch, planner) = Default::default();
-        Replica { store, batch, state: self.state.clone(), clock_ms: self.clock_ms, planner }
+        Replica {
+            store,
+            batch: Default::default(),
+            state: self.state.clone(),
+            clock_ms: self.clock_ms,
+            planner: Default::default(),
+        }
     }
 
     pub fn rows(&self, family: Family) -> Rows {
@@ -452,7 +462,8 @@ pub fn patch_in(name: &str, key: &str, patch: &str) -> Command {
 }
 
 pub fn delete_range(name: &str, start: &'static str, end: &'static str) -> Command {
-    let (start, end) = (start.into(), end.into());
+    let start = start.into();
+    let end = end.into();
     Command::delete_range(DeleteRange { collection: collection(name), start, end })
 }
 
@@ -461,12 +472,14 @@ pub fn history(history_ms: u64) -> SettingsChange {
 }
 
 pub fn create_with_history(name: &str, history_ms: u64) -> Command {
-    let (name, settings) = (collection(name), history(history_ms));
+    let name = collection(name);
+    let settings = history(history_ms);
     Command::create_collection_with(name, settings)
 }
 
 pub fn set_history(name: &str, history_ms: u64) -> Command {
-    let (name, settings) = (collection(name), history(history_ms));
+    let name = collection(name);
+    let settings = history(history_ms);
     Command::configure_collection(name, settings)
 }
 
@@ -479,7 +492,8 @@ pub fn clone_now(source: &str, target: &str) -> Command {
 }
 
 pub fn clone_with(source: &str, target: &str, moment: Moment, settings: SettingsChange) -> Command {
-    let (source, target) = (collection(source), collection(target));
+    let source = collection(source);
+    let target = collection(target);
     Command::clone_collection(CloneCollection { source, moment, target, settings })
 }
 
@@ -500,7 +514,8 @@ pub fn rename(from: &str, to: &str) -> Command {
 }
 
 pub fn create_tag(of: &str, tag: &str, moment: Moment) -> Command {
-    let (collection, tag) = (collection(of), name(tag));
+    let collection = collection(of);
+    let tag = name(tag);
     Command::create_tag(CreateTag { collection, tag, moment })
 }
 
@@ -515,7 +530,8 @@ pub fn open_lease(of: &str, moment: Moment, ttl_ms: u64, bytes_max: u64) -> Comm
 
 /// One step of a pass over a range of keys; empty bounds mean the first and last key.
 pub fn purge(layer: LayerId, from: &'static str, to: &'static str) -> Command {
-    let (from, to) = (from.into(), to.into());
+    let from = from.into();
+    let to = to.into();
     Command::Purge(Purge { layer, from, to, to_above: 0 })
 }
 

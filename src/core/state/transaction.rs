@@ -97,7 +97,8 @@ impl<'a> Transaction<'a> {
 
     /// Deletes a row that may have been written more than once.
     pub fn delete(&mut self, key: &Key) {
-        let (family, key) = (key.family(), key.encode());
+        let family = key.family();
+        let key = key.encode();
         self.chain = chained(self.chain, family, &key, &[]);
         self.write(family, key, Batch::delete);
     }
@@ -310,11 +311,13 @@ mod tests {
 
     #[test]
     fn a_rollback_restores_the_batch_of_its_savepoint() {
-        let (view, mut batch) = (MemoryState::new().latest(), Batch::default());
+        let view = MemoryState::new().latest();
+        let mut batch = Batch::default();
         let mut transaction = Transaction::new(&view, &mut batch);
         transaction.put_bytes(Family::Changes, b"a".to_vec(), b"1".to_vec());
         transaction.single_delete(Family::Changes, b"bb".to_vec());
-        let (savepoint, expected) = (transaction.savepoint(), transaction.batch.clone());
+        let savepoint = transaction.savepoint();
+        let expected = transaction.batch.clone();
         for _ in 0..2 {
             transaction.single_delete(Family::Changes, b"a".to_vec());
             transaction.put_bytes(Family::Changes, b"bb".to_vec(), b"2".to_vec());
@@ -338,7 +341,8 @@ mod tests {
                 if number == flushed {
                     store.write(&std::mem::take(&mut batch)).unwrap();
                 }
-                let (key, value) = (vec![*key], vec![*value]);
+                let key = vec![*key];
+                let value = vec![*value];
                 match is_put {
                     true => {
                         batch.put(Family::Meta, key.clone(), value.clone());

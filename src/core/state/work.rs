@@ -29,7 +29,8 @@ impl Execution<'_> {
         if cost_ms == 0 || self.client.is_none() {
             return;
         }
-        let (client, now_ms) = (self.client_name().to_owned(), self.time().monotonic_ms);
+        let client = self.client_name().to_owned();
+        let now_ms = self.time().monotonic_ms;
         let until_ms = self.busy_until_ms().saturating_add(cost_ms);
         let busy = &mut self.state.counters.busy_until_ms;
         busy.retain(|(other, until_ms)| *other != client && *until_ms > now_ms);

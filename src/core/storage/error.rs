@@ -53,7 +53,8 @@ impl StorageError {
 
     /// Distinguishes a full disk from other errors.
     pub fn io(attempted: impl Into<String>, error: io::Error) -> Self {
-        let (attempted, cause) = (attempted.into(), error.to_string());
+        let attempted = attempted.into();
+        let cause = error.to_string();
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 StorageError::DiskFull { attempted, cause }

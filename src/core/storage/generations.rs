@@ -132,7 +132,8 @@ pub trait Generations {
             if needs_log_reset(plan, current) {
                 let attempted = "finishing the install of a snapshot at boot";
                 require_state(self, attempted, plan.generation)?;
-                let (start, hard_state) = (log.start(), log.hard_state());
+                let start = log.start();
+                let hard_state = log.hard_state();
                 if start.index > plan.start.index
                     || hard_state.term > plan.hard_state.term
                     || current.is_some_and(|current| current > plan.generation)

@@ -55,7 +55,8 @@ fn serve(machine: &mut sender::Sender, content: &Content) {
         let Some(output) = machine.poll_output() else { return };
         let input = match output {
             Output::Open { snapshot } if snapshot == content.id => {
-                let (manifest, encoded) = (content.manifest.clone(), content.encoded.clone());
+                let manifest = content.manifest.clone();
+                let encoded = content.encoded.clone();
                 let open = sender::OpenSnapshot { manifest, encoded };
                 Input::Opened { snapshot, result: Ok(Arc::new(open)) }
             }

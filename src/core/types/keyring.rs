@@ -122,8 +122,8 @@ impl Keyring {
     /// The keyring after a rotation, for which the caller still has to make the new authority. Until
     /// `grace_ends_unix_ms`, client certificates of the present authority need no renewal.
     pub fn rotated(&self, grace_ends_unix_ms: u64) -> Keyring {
-        let (rotations, previous_ca_certificate) =
-            (self.rotations + 1, self.ca_certificate.clone());
+        let rotations = self.rotations + 1;
+        let previous_ca_certificate = self.ca_certificate.clone();
         Keyring { rotations, previous_ca_certificate, grace_ends_unix_ms, ..self.clone() }
     }
 

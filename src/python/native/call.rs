@@ -99,8 +99,8 @@ impl Completions {
 
     /// Its outcome will be returned by `take` under `number`.
     fn start(&self, py: Python<'_>, call: &Call, number: u64) -> PyResult<Task> {
-        let (queue, work) =
-            (self.queue.get().map_err(|failure| exception(py, &failure))?.clone(), call.take()?);
+        let queue = self.queue.get().map_err(|failure| exception(py, &failure))?.clone();
+        let work = call.take()?;
         let task = runtime().spawn(async move {
             // Otherwise its caller would wait forever.
             let outcome = std::panic::AssertUnwindSafe(work).catch_unwind().await;

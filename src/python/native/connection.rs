@@ -34,7 +34,9 @@ struct Bounds(Vec<u8>, Vec<u8>, Vec<u8>);
 
 impl Bounds {
     fn options(self, moment: &MomentArgument) -> Result<ScanOptions, Failure> {
-        let (prefix, start, end) = (self.0.into(), self.1.into(), self.2.into());
+        let prefix = self.0.into();
+        let start = self.1.into();
+        let end = self.2.into();
         Ok(ScanOptions { prefix, start, end, moment: moment.parse()?, ..ScanOptions::default() })
     }
 }
@@ -194,7 +196,8 @@ impl Connection {
         with_previous: bool,
     ) -> Call {
         self.call_on(collection, move |client, name| async move {
-            let (from, prefix) = (from.parse()?, Bytes::from(prefix));
+            let from = from.parse()?;
+            let prefix = Bytes::from(prefix);
             let options = WatchOptions {
                 from,
                 prefix,
@@ -268,8 +271,9 @@ impl Connection {
         grants: Vec<String>,
     ) -> Call {
         self.call(move |client| async move {
-            let (source, target, ttl) =
-                (namespace(&source)?, namespace(&target)?, ttl_ms.map(Duration::from_millis));
+            let source = namespace(&source)?;
+            let target = namespace(&target)?;
+            let ttl = ttl_ms.map(Duration::from_millis);
             Ok(client
                 .clone_namespace_with(&source, &target, &at.parse()?, ttl, &grants)
                 .await?
@@ -314,8 +318,13 @@ impl Connection {
         ttl_ms: Option<u64>,
     ) -> Call {
         self.call_on(collection, move |client, source| async move {
-            let (moment, settings) = (at.parse()?, SettingsChange::default());
-            let clone = CloneCollection { source, moment, target: target.parse()?, settings };
+            let moment = at.parse()?;
+            let clone = CloneCollection {
+                source,
+                moment,
+                target: target.parse()?,
+                settings: SettingsChange::default(),
+            };
             client.clone_collection_with(&clone, ttl_ms.map(Duration::from_millis)).await.map(drop)
         })
     }
@@ -341,7 +350,8 @@ impl Connection {
     fn log(&self, scope: &str) -> Call {
         self.call_in(scope, move |client, scope| async move {
             Ok(Items::of_pages(stream::try_unfold(Some(0), move |before| {
-                let (client, scope) = (client.clone(), scope.clone());
+                let client = client.clone();
+                let scope = scope.clone();
                 async move {
                     let Some(before) = before else { return Ok(None) };
                     let page = client.log(&scope, before).await?;

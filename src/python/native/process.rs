@@ -13,7 +13,8 @@ use tokio::runtime::{Builder, Runtime};
 /// never copied while it is taken.
 pub fn runtime() -> &'static Runtime {
     static CURRENT: Mutex<Option<(u32, &'static Runtime)>> = Mutex::new(None);
-    let (mut current, process) = (CURRENT.lock(), std::process::id());
+    let mut current = CURRENT.lock();
+    let process = std::process::id();
     match *current {
         Some((owner, runtime)) if owner == process => runtime,
         _ => {

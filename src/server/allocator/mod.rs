@@ -163,7 +163,8 @@ unsafe impl GlobalAlloc for Recycling {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        let (class, bytes_max) = (size_class(layout), self.kept_bytes_max.load(Ordering::Relaxed));
+        let class = size_class(layout);
+        let bytes_max = self.kept_bytes_max.load(Ordering::Relaxed);
         let fits = class.size() <= KEPT_BLOCK_BYTES_MAX.min(bytes_max);
         let Some(Ok(mut stock)) = fits.then(|| self.stock.try_lock()) else {
             // SAFETY: it was allocated with this class.
@@ -333,13 +334,15 @@ mod tests {
 
     #[test]
     fn a_block_keeps_its_content_when_it_grows_shrinks_or_cannot_grow() {
-        let (mut bytes, too_many) = (SMALL_BYTES_MAX, isize::MAX.cast_unsigned());
+        let mut bytes = SMALL_BYTES_MAX;
+        let too_many = isize::MAX.cast_unsigned();
         // SAFETY: the block is used within its smallest size, and always passed with its current one.
         unsafe {
             let mut block = BySize.alloc(layout(bytes));
             block.write_bytes(7, bytes);
             for next in [bytes + 1, bytes + 2, 8 * MIB, MIB, bytes] {
-                (block, bytes) = (BySize.realloc(block, layout(bytes), next), next);
+                block = BySize.realloc(block, layout(bytes), next);
+                bytes = next;
                 assert!(
                     std::hint::black_box(BySize.realloc(block, layout(bytes), too_many)).is_null()
                 );
@@ -352,7 +355,8 @@ mod tests {
     #[test]
     fn the_stock_is_limited_in_bytes_and_in_blocks() {
         for (bytes_max, kept) in [(0, 0), (MIB, 16), (1_000 * MIB, KEPT_BLOCKS_MAX)] {
-            let (large, layout) = (Recycling::new(bytes_max), layout(MIB / 16));
+            let large = Recycling::new(bytes_max);
+            let layout = layout(MIB / 16);
             // SAFETY: each block is freed once, with its layout.
             unsafe {
                 let blocks: Vec<_> = (0..=KEPT_BLOCKS_MAX).map(|_| large.alloc(layout)).collect();

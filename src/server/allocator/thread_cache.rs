@@ -172,9 +172,11 @@ mod tests {
         unsafe {
             let mut block = ThreadCached.alloc(layout(bytes));
             for next in [32, 33, BLOCK_BYTES_MAX, BLOCK_BYTES_MAX + 1, 9_000, 500, 1] {
-                let (content, kept) = (bytes as u8, bytes.min(next));
+                let content = bytes as u8;
+                let kept = bytes.min(next);
                 block.write_bytes(content, bytes);
-                (block, bytes) = (ThreadCached.realloc(block, layout(bytes), next), next);
+                block = ThreadCached.realloc(block, layout(bytes), next);
+                bytes = next;
                 assert_eq!(std::slice::from_raw_parts(block, kept), vec![content; kept]);
             }
         }

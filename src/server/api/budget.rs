@@ -62,8 +62,12 @@ impl Budget {
             Failure::new(Code::Overloaded, "too many concurrent requests at this node")
                 .hint("retry in a moment, or use another node")
         })?;
-        let (request_bytes, answer_bytes) = Default::default();
-        Ok(Arc::new(Budget { connection, request, request_bytes, answer_bytes }))
+        Ok(Arc::new(Budget {
+            connection,
+            request,
+            request_bytes: Default::default(),
+            answer_bytes: Default::default(),
+        }))
     }
 
     /// Waits until there is memory for the result of a read.
@@ -244,7 +248,8 @@ mod tests {
 
     #[test]
     fn the_time_for_an_answer_counts_from_the_last_part_of_it_that_was_taken() {
-        let (deadlines, began) = (Deadlines::default(), Instant::now());
+        let deadlines = Deadlines::default();
+        let began = Instant::now();
         let after = |limits: u32| began + Duration::from_millis(limits::API_ANSWER_MS_MAX) * limits;
         deadlines.add(1, 3, began);
         deadlines.note_taken(1, 1, after(5));

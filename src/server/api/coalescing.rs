@@ -46,7 +46,8 @@ mod tests {
     #[tokio::test]
     async fn a_connection_yields_once_and_only_while_a_request_is_unanswered() {
         for is_answered in [false, true] {
-            let (coalescer, event) = (Coalescer::default(), Notify::new());
+            let coalescer = Coalescer::default();
+            let event = Notify::new();
             let request = pin!(coalescer.count(async {}));
             let mut connection = pin!(coalescer.drive(event.notified()));
             assert!(poll!(&mut connection).is_pending());

@@ -57,7 +57,8 @@ where
 /// Each call has two buffers, which grow as needed. The library's default of 8 KiB each is mostly unused, and
 /// pushes the rest of hundreds of concurrent calls out of the processor's cache.
 fn buffers() -> BufferSettings {
-    let (initial_bytes, sent_at_bytes) = (KIB, 32 * KIB);
+    let initial_bytes = KIB;
+    let sent_at_bytes = 32 * KIB;
     BufferSettings::new(initial_bytes, sent_at_bytes)
 }
 

@@ -103,7 +103,8 @@ pub(super) async fn serve(
             limits::ANONYMOUS_CONNECTION_MS_MAX,
         ),
     });
-    let (tasks, log) = (TaskTracker::new(), &listener.middleware.anonymous_log);
+    let tasks = TaskTracker::new();
+    let log = &listener.middleware.anonymous_log;
     while let Some((socket, from)) = shutdown.run_until_cancelled(accept_tcp(&tcp, log)).await {
         let slot = listener.handshakes.take(from.ip());
         tasks.spawn(listener.clone().connection(socket, from, slot, shutdown.child_token()));

@@ -93,7 +93,8 @@ impl Units {
     /// Takes or returns units without waiting. False: there are not enough.
     pub fn resize(&mut self, count: usize) -> bool {
         let position = self.resource as usize;
-        let (own, all) = (&self.share.own[position], &self.share.all[position]);
+        let own = &self.share.own[position];
+        let all = &self.share.all[position];
         if count > self.count {
             let Ok(more) = u32::try_from(count - self.count) else { return false };
             let Ok(own) = own.try_acquire_many(more) else { return false };
@@ -122,10 +123,8 @@ mod tests {
 
     #[test]
     fn one_client_leaves_half_to_the_others() {
-        let (shares, half) = (
-            Shares::new(&crate::config::Config::default().memory_plan()),
-            limits::API_REQUESTS_MAX / 2,
-        );
+        let shares = Shares::new(&crate::config::Config::default().memory_plan());
+        let half = limits::API_REQUESTS_MAX / 2;
         let take = |client: &str, count| {
             shares.of(&Name::parse("client", client).unwrap()).try_take(Resource::Requests, count)
         };

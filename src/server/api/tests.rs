@@ -41,7 +41,8 @@ const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// Knows every client; only `admin` has rights.
 fn find_client(keyring: Keyring) -> FindClient {
     Box::new(move |certificate| {
-        let (name, key) = (certificate.name.clone(), certificate.key_hash);
+        let name = certificate.name.clone();
+        let key = certificate.key_hash;
         let validity: Validity = certificate.validity(&keyring, now_unix_ms());
         let grants = if name.as_str() == "admin" { Grants::admin() } else { Grants::default() };
         Box::pin(async move {
@@ -393,7 +394,8 @@ async fn health_follows_the_node_for_every_service() {
         let request = HealthCheckRequest { service: service.to_owned() };
         health.check(request).await.map(|answer| answer.into_inner().status)
     };
-    let (serving, not_serving) = (1, 2);
+    let serving = 1;
+    let not_serving = 2;
     assert_eq!(status("").await.unwrap(), serving);
     assert_eq!(status("ratoon.v1.Records").await.unwrap(), serving);
     assert_eq!(status("no.such").await.unwrap_err().code(), tonic::Code::NotFound);

@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn on_a_multiplexed_stream_a_batch_refuses_it_and_a_get_does_not() {
-        let (get, batch) = (2, 3);
+        let get = 2;
+        let batch = 3;
         assert!(refuse_in_writes("MultiplexRequest", &unknown_below(&[get])).is_ok());
         assert!(refuse_in_writes("MultiplexRequest", &unknown_below(&[batch])).is_err());
     }

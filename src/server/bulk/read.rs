@@ -115,7 +115,9 @@ impl<'a> Resumable<'a> {
         let mut partials = transport.partials.lock();
         let mut bytes = BytesMut::from(Bytes::from(partials.take(&transport.node, &key)));
         // A writer does not wait for a slow voter, which then fetches the rest of the pack.
-        if let (BulkFile::Pack(id), true) = (&whole.file, bytes.is_empty()) {
+        if let BulkFile::Pack(id) = &whole.file
+            && bytes.is_empty()
+        {
             let written = writers.iter().map(|writer| partials.beginning(writer, &id.digest));
             let longest = written.max_by_key(|written| written.len()).unwrap_or_default();
             let kept = longest.get(whole.range.start as usize..).unwrap_or_default();

@@ -90,7 +90,8 @@ impl Server {
                 unless_disk_hangs(async { follows(self.holder.read_rows(request).await, 0) }).await
             }
             Ok(BulkRequest::Write(request)) => {
-                let (writer, streams) = (connection.peer(), (&mut send, &mut stream));
+                let writer = connection.peer();
+                let streams = (&mut send, &mut stream);
                 match self.transport.receive_write(&*self.holder, writer, request, streams).await {
                     Ok(response) => (response, Bytes::new()),
                     Err(TransportError::Answered(failure)) => failed(failure),

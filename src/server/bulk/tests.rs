@@ -109,7 +109,8 @@ async fn a_write_through_a_pipeline_continues_whichever_connection_breaks() {
     let [writer, middle, last] = nodes(&root);
     let paths = [counted_path(&writer, &middle).await, counted_path(&middle, &last).await];
     let pack = Bytes::from(content(SIZE));
-    let (id, pieces) = (pack_id(&pack), vec![pack.slice(..100), pack.slice(100..)]);
+    let id = pack_id(&pack);
+    let pieces = vec![pack.slice(..100), pack.slice(100..)];
     writer.transport.set_rate(RATE);
     let cuts = async {
         until(|| kept_bytes(&last, &middle, id) > SIZE / 2).await;

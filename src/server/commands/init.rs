@@ -59,7 +59,8 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         "endpoints": made.endpoints,
         "next_command": next,
     });
-    let (cluster, node) = (made.cluster, made.node);
+    let cluster = made.cluster;
+    let node = made.node;
     let mut done = match made.is_new {
         true if arguments.take_over => format!("restored cluster {cluster} with node {node}"),
         true => format!("created cluster {cluster} with node {node}"),

@@ -210,7 +210,8 @@ mod tests {
             let drain = Reporting::new(format(file.clone()), &LOST);
             for bytes_max in [bytes_max, bytes_max, usize::MAX, usize::MAX] {
                 *file.bytes_max.lock() = bytes_max;
-                let (message, values) = (format_args!("starting"), o!("node" => 1).into());
+                let message = format_args!("starting");
+                let values = o!("node" => 1).into();
                 let Ok(()) = drain.log(
                     &record!(slog::Level::Info, "", &message, b!("first" => 1, "second" => 2)),
                     &values,

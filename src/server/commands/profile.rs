@@ -19,7 +19,8 @@ pub async fn create(context: &Context, data: &Path) -> Result<(), CliError> {
     if !is_registered(&created.pending).await {
         context.output.note("the profile works as soon as the node of this data runs");
     }
-    let (name, path) = (&options.profile, created.path.display().to_string());
+    let name = &options.profile;
+    let path = created.path.display().to_string();
     let client = created.client.to_string();
     let document = json!({"profile": name, "profile_path": path, "client": client});
     let text = format!("created profile {name} of the administrator {client} ({path})");

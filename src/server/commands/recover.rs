@@ -16,7 +16,8 @@ use ratoon_core::types::{Code, Failure};
 
 pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), CliError> {
     let RecoverArguments { take_over, force, undo, node } = arguments;
-    let (config, dry_run) = (settings::of(&node)?, context.global.dry_run);
+    let config = settings::of(&node)?;
+    let dry_run = context.global.dry_run;
     if undo {
         return run_undo(context, &config, force);
     }
@@ -41,7 +42,8 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         return complete(context, (&config, &options), succession, Value::Null);
     }
     let recovery = Recovery::inspect(&config).await?;
-    let (document, text) = (findings_json(&recovery.findings), findings_text(&recovery.findings));
+    let document = findings_json(&recovery.findings);
+    let text = findings_text(&recovery.findings);
     if dry_run {
         return context.output.result(json!({"dry_run": true, "survivor": document}), &text);
     }
@@ -82,9 +84,12 @@ fn complete(
 ) -> Result<(), CliError> {
     let old = service::complete_recovery(config)?;
     let made = service::adopt_profile(config, options)?;
-    let (data, old) = (config.data.display().to_string(), old.display().to_string());
+    let data = config.data.display().to_string();
+    let old = old.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
-    let (cluster, node, path) = (made.cluster, made.node, made.profile_path.display().to_string());
+    let cluster = made.cluster;
+    let node = made.node;
+    let path = made.profile_path.display().to_string();
     let text = format!(
         "recovered cluster {cluster}, with node {node} as its only voter\n  data      {data}\n  \
          old node  {old}\n  profile   {} ({path})\n\nstart the node:\n\n  {next}{}",

@@ -11,7 +11,8 @@ use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::ReplaceArguments;
 
 pub async fn run(context: &Context, arguments: ReplaceArguments) -> Result<(), CliError> {
-    let (config, client) = (settings::of(&arguments.node)?, context.default_client()?);
+    let config = settings::of(&arguments.node)?;
+    let client = context.default_client()?;
     let join = async |token| join::enrol(context, &config, token).await;
     let Replaced { old, new, is_learner } =
         service::replace(&config, &client, arguments.id, join).await?;

@@ -103,8 +103,8 @@ async fn with_state(
     allows_missing: bool,
     work: impl AsyncFnOnce(&Restore, Arc<dyn View>, &Progress) -> Result<(), Failure>,
 ) -> Result<Restored, CliError> {
-    let (key, bar) =
-        (read_key(&source.key_file)?, Progress::unbounded(context.output, "reading the backup"));
+    let key = read_key(&source.key_file)?;
+    let bar = Progress::unbounded(context.output, "reading the backup");
     let mut interruption = std::pin::pin!(interrupted("run the same command again"));
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory =
@@ -148,7 +148,8 @@ async fn tell_cluster(context: &Context, url: &str, action: BackupAction) -> boo
 }
 
 pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {
-    let (mut objects, mut bytes) = (0, 0);
+    let mut objects = 0;
+    let mut bytes = 0;
     let check = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
         if let [name, ..] = &plan.lost_objects()[..] {
             let message =
@@ -166,7 +167,8 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
         }
         let mut all = plan.read(plan.objects());
         while let Some(object) = all.try_next().await? {
-            (objects, bytes) = (objects + 1, bytes + object.len() as u64);
+            objects += 1;
+            bytes += object.len() as u64;
             bar.add(object.len() as u64);
         }
         Ok(())
@@ -264,7 +266,8 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
         describe::moment(index, unix_ms),
         losses_text(&losses),
     );
-    let (target, missing) = (target.to_string(), losses_json(&losses));
+    let target = target.to_string();
+    let missing = losses_json(&losses);
     let document =
         json!({"target": target, "index": index, "unix_ms": unix_ms, "missing": missing});
     context.output.result(document, &shown)
@@ -327,7 +330,8 @@ impl Sender<'_> {
             ..Default::default()
         };
         let push = Push::start(self, options).await?;
-        let (meter, before) = (push.meter(), self.bar.position());
+        let meter = push.meter();
+        let before = self.bar.position();
         let mut running = std::pin::pin!(push.run_alone(FAILURES_MAX));
         loop {
             let ended = tokio::time::timeout(PROGRESS_EVERY, &mut running).await;

@@ -131,7 +131,8 @@ impl Config {
         {
             return Err(bad(format!("expected {} to {}", range.start(), range.end())));
         }
-        if let (true, Some(address)) = (setting.key.starts_with("advertise."), value.as_str())
+        if setting.key.starts_with("advertise.")
+            && let Some(address) = value.as_str()
             && !address.is_empty()
         {
             check_address(address).map_err(bad)?;
@@ -151,7 +152,8 @@ impl Config {
 
     /// The keys of the settings whose values differ in `other`.
     pub fn differences(&self, other: &Config) -> Vec<&'static str> {
-        let (own, other) = (self.table(), other.table());
+        let own = self.table();
+        let other = other.table();
         let changed = SETTINGS.iter().filter(|it| it.value(&own) != it.value(&other));
         changed.map(|setting| setting.key).collect()
     }
@@ -162,7 +164,8 @@ impl Config {
             "# Configuration of a ratoon node. Flags take precedence over RATOON_SECTION_NAME in the\n\
              # environment, which takes precedence over this file. Unknown keys are rejected.\n",
         );
-        let (table, defaults) = (self.table(), Config::defaults(self.data.clone()).table());
+        let table = self.table();
+        let defaults = Config::defaults(self.data.clone()).table();
         let mut present = "";
         for setting in SETTINGS {
             let (section, name) = setting.path();
@@ -264,7 +267,8 @@ fn find(origin: &str, key: &str) -> Result<&'static Setting, ConfigError> {
 }
 
 fn unknown(origin: &str, key: &str, names: impl Iterator<Item = String>) -> ConfigError {
-    let (origin, suggestion) = (origin.to_owned(), nearest(key, names));
+    let origin = origin.to_owned();
+    let suggestion = nearest(key, names);
     ConfigError::UnknownKey { origin, key: key.to_owned(), suggestion }
 }
 
@@ -285,7 +289,8 @@ fn nearest(key: &str, names: impl Iterator<Item = String>) -> Option<String> {
 
 impl Config {
     fn validate_web(&self) -> Result<(), ConfigError> {
-        let (s3, http) = (&self.s3, &self.http);
+        let s3 = &self.s3;
+        let http = &self.http;
         for (section, certificate, key) in [
             ("s3", &s3.certificate_file, &s3.key_file),
             ("http", &http.certificate_file, &http.key_file),
@@ -325,7 +330,8 @@ impl Config {
     /// Rejects settings that contradict each other, and values that cannot work.
     fn validate(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
-        let (raft, listen) = (&self.raft, &self.listen);
+        let raft = &self.raft;
+        let listen = &self.listen;
         if raft.heartbeat_ticks * 2 >= raft.election_ticks {
             return conflict(format!(
                 "raft.election_ticks ({}) must be more than twice raft.heartbeat_ticks ({}), or \
@@ -353,14 +359,16 @@ impl Config {
         }
         self.validate_web()?;
         self.validate_bootstrap()?;
-        let (rate, least) = (self.bulk.bytes_per_second_max, limits::BULK_RATE_MIN);
+        let rate = self.bulk.bytes_per_second_max;
+        let least = limits::BULK_RATE_MIN;
         if (1..least).contains(&rate) {
             return conflict(format!(
                 "bulk.bytes_per_second_max is {rate}; the lowest limit is {least}, and 0 means no \
                  limit"
             ));
         }
-        let (advertise, addresses) = (&self.advertise, self.addresses());
+        let advertise = &self.advertise;
+        let addresses = self.addresses();
         for (name, chosen, address) in [
             ("raft", &advertise.raft, addresses.raft),
             ("bulk", &advertise.bulk, addresses.bulk),

@@ -67,7 +67,8 @@ impl Config {
     /// The advertised addresses that the operator has set, and the listen addresses for the others.
     /// Their hosts may be `0.0.0.0` or `[::]`: `net::advertised` finds the machine's address.
     pub fn addresses(&self) -> Addresses {
-        let (advertise, listen) = (&self.advertise, &self.listen);
+        let advertise = &self.advertise;
+        let listen = &self.listen;
         let or_listen = |chosen: &String, listen: SocketAddr| match chosen.is_empty() {
             true => listen.to_string(),
             false => chosen.clone(),

@@ -41,13 +41,15 @@ impl Histogram {
 
     /// Interpolated within its bucket, as Prometheus does it; 0 for an empty histogram.
     pub fn quantile_us(&self, quantile: f64) -> u64 {
-        let (mut rank, mut lower_us) = (quantile * self.count() as f64, 0);
+        let mut rank = quantile * self.count() as f64;
+        let mut lower_us = 0;
         for (upper_us, count) in BOUNDS_US.into_iter().zip(self.counts) {
             if rank <= count as f64 {
                 return lower_us
                     + ((upper_us - lower_us) as f64 * rank / count.max(1) as f64) as u64;
             }
-            (rank, lower_us) = (rank - count as f64, upper_us);
+            rank -= count as f64;
+            lower_us = upper_us;
         }
         lower_us
     }

@@ -72,7 +72,8 @@ impl Recent {
 
     /// All complete samples, including empty ones.
     pub fn samples(&self, now_ms: u64) -> Vec<v1::RequestSample> {
-        let (running, empty) = (now_ms / SAMPLE_MS, Sample::default());
+        let running = now_ms / SAMPLE_MS;
+        let empty = Sample::default();
         let per_second = |count: u64| count as f64 * 1_000.0 / SAMPLE_MS as f64;
         let describe = |number: u64| {
             let sample =

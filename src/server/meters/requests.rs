@@ -98,16 +98,19 @@ impl Requests {
     }
 
     pub fn recent(&self) -> (Vec<v1::RequestSample>, Vec<v1::ClientLoad>) {
-        let (counts, now_ms) = (self.counts.lock(), self.started.elapsed().as_millis() as u64);
+        let counts = self.counts.lock();
+        let now_ms = self.started.elapsed().as_millis() as u64;
         (counts.recent.samples(now_ms), counts.recent.clients(now_ms))
     }
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let (now, requests, trace) = (Instant::now(), self.requests, self.trace.lock());
-        let (took, method) =
-            (now - self.began, trace.method.clone().unwrap_or(Cow::Borrowed("unknown")));
+        let now = Instant::now();
+        let requests = self.requests;
+        let trace = self.trace.lock();
+        let took = now - self.began;
+        let method = trace.method.clone().unwrap_or(Cow::Borrowed("unknown"));
         let result =
             trace.failure.map_or(if self.is_answered { "ok" } else { "cancelled" }, Code::as_str);
         if requests.slow.is_some_and(|slow| trace.attributed(took) >= slow)

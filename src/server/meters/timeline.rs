@@ -122,7 +122,8 @@ mod tests {
 
     /// The stages of the entry 7, whose request began at 0 and ended at 100.
     fn stages_ms(appended: u64, synced: Option<u64>, committed: u64) -> [u128; 4] {
-        let (timeline, began) = (Timeline::default(), Instant::now());
+        let timeline = Timeline::default();
+        let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);
         for (milestone, ms) in [
             (Milestone::Appended, Some(appended)),
@@ -144,7 +145,8 @@ mod tests {
 
     #[test]
     fn the_time_of_a_commit_is_known_only_while_there_are_writes() {
-        let (timeline, began) = (Timeline::default(), Instant::now());
+        let timeline = Timeline::default();
+        let began = Instant::now();
         for (index, ms) in (1..).zip([300, 1, 300, 300, 2]) {
             timeline.note(Milestone::Appended, index, began);
             timeline.note(Milestone::Committed, index, began + Duration::from_millis(ms));

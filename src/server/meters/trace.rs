@@ -75,7 +75,10 @@ fn note(change: impl FnOnce(&mut Trace)) {
 
 /// The name becomes a label, so a client must not be able to invent it.
 pub fn note_method(name: impl Into<Cow<'static, str>>, pace: Pace) {
-    note(|trace| (trace.method, trace.pace) = (Some(name.into()), pace));
+    note(|trace| {
+        trace.method = Some(name.into());
+        trace.pace = pace;
+    });
 }
 
 /// Only for a client that is authenticated.

@@ -49,8 +49,9 @@ impl ClientCertificate {
         match subject {
             Subject::Node { node, .. } => Err(NetError::NotAClient(node)),
             Subject::Client { name, .. } => {
-                let (key_hash, der, issued) = (key.hash(), der.to_vec(), OnceLock::new());
-                Ok(ClientCertificate { name, key, key_hash, der, issued })
+                let key_hash = key.hash();
+                let der = der.to_vec();
+                Ok(ClientCertificate { name, key, key_hash, der, issued: OnceLock::new() })
             }
         }
     }

@@ -83,7 +83,8 @@ impl CertificateAuthority {
     }
 
     fn generate(cluster: ClusterId, mut keyring: Keyring) -> Result<Self, NetError> {
-        let (key, secret) = (PrivateKey::generate()?, rand::random());
+        let key = PrivateKey::generate()?;
+        let secret = rand::random();
         keyring.ca_certificate = key.sign_own(&ca_params(cluster, &keyring))?.into();
         keyring.encrypted_ca_key = encrypt_ca_key(cluster, &secret, key.der())?.into();
         for node in &mut keyring.nodes {
@@ -133,7 +134,8 @@ impl CertificateAuthority {
 
     /// A certificate for the API of a node, with a new key.
     pub fn issue_api(&self, now_unix_ms: u64) -> Result<ApiCertificate, NetError> {
-        let (key, mut params) = (PrivateKey::generate()?, params("API"));
+        let key = PrivateKey::generate()?;
+        let mut params = params("API");
         let name = self.cluster.server_name().try_into().map_err(key_material)?;
         params.subject_alt_names = vec![SanType::DnsName(name)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -121,7 +121,8 @@ impl BootstrapSecret {
     }
 
     async fn answer(&self, mut stream: TcpStream, own: Machine<'_>) -> io::Result<()> {
-        let (mut greeting, mut challenge) = ([0; GREETING.len()], [0; 32]);
+        let mut greeting = [0; GREETING.len()];
+        let mut challenge = [0; 32];
         stream.read_exact(&mut greeting).await?;
         if greeting != *GREETING {
             return Ok(());
@@ -132,7 +133,8 @@ impl BootstrapSecret {
 
     /// Whether the machine proves, with this secret, that it has no data.
     pub async fn is_empty(&self, peer: Machine<'_>) -> io::Result<bool> {
-        let (challenge, mut proof): ([u8; 32], _) = (rand::random(), [0; 32]);
+        let challenge: [u8; 32] = rand::random();
+        let mut proof = [0; 32];
         let exchange = async {
             let mut stream = TcpStream::connect(peer.address).await?;
             stream.write_all(&[&GREETING[..], &challenge].concat()).await?;
@@ -177,7 +179,8 @@ mod tests {
     async fn only_the_machine_of_an_address_proves_that_it_is_empty() {
         let is_empty = async |own: BootstrapSecret, advertised: Option<&str>, is_founder: bool| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (address, caller) = (listener.local_addr().unwrap().to_string(), secret("a"));
+            let address = listener.local_addr().unwrap().to_string();
+            let caller = secret("a");
             let claimed = Machine { address: advertised.unwrap_or(&address), is_founder };
             tokio::select! {
                 never = own.announce_emptiness(listener, claimed) => match never {},

@@ -126,10 +126,12 @@ pub fn parse_certificate(der: &[u8]) -> Result<(Subject, PublicKey), NetError> {
 
 /// Whether the key in `issuer` has signed the certificate of a node or client. Ignores the expiry.
 pub(super) fn is_signed_by(certificate: &[u8], issuer: &[u8]) -> bool {
-    let (certificate, issuer) = (CertificateDer::from(certificate), CertificateDer::from(issuer));
+    let certificate = CertificateDer::from(certificate);
+    let issuer = CertificateDer::from(issuer);
     let verify = || {
         let anchors = [webpki::anchor_from_trusted_cert(&issuer)?];
-        let (algorithms, usage) = ([webpki::aws_lc_rs::ECDSA_P256_SHA256], KeyUsage::client_auth());
+        let algorithms = [webpki::aws_lc_rs::ECDSA_P256_SHA256];
+        let usage = KeyUsage::client_auth();
         EndEntityCert::try_from(&certificate)?
             .verify_for_usage(&algorithms, &anchors, &[], VALID_FROM, usage, None, None)
             .map(|_| ())

@@ -113,7 +113,8 @@ impl ServedCertificate {
                 if certified.cert != current.certified.cert {
                     info!(self.logger, "loaded a new certificate"; "file" => &self.files.chain);
                 }
-                (current.certified, current.problem) = (certified, None);
+                current.certified = certified;
+                current.problem = None;
             }
             Err(problem) if current.problem.as_ref() == Some(&problem) => {}
             Err(problem) => {

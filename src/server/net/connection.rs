@@ -86,7 +86,9 @@ impl Peer {
             .peer_identity()
             .and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
         let chain = verify_chain(&chain.unwrap_or_default(), credentials.cluster)?;
-        let (node, link, mut keyring) = (chain[0].0, link.clone(), credentials.keyring.clone());
+        let node = chain[0].0;
+        let link = link.clone();
+        let mut keyring = credentials.keyring.clone();
         if !keep_or_close(&link, &chain, &keyring.borrow_and_update()) {
             return Err(unregistered(node));
         }

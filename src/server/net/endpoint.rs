@@ -165,7 +165,8 @@ impl Endpoint {
                 .await
                 .unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX)))
         });
-        let (mut found, mut last_error) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut last_error = None;
         for attempt in futures::future::join_all(attempts).await {
             match attempt {
                 Ok(connection) => found.push(connection),
@@ -300,7 +301,8 @@ async fn accept_all(
             continue;
         }
         let slot = acceptor.handshakes.take(address.ip());
-        let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
+        let acceptor = acceptor.clone();
+        let accepted = accepted.clone();
         tokio::spawn(async move {
             let admitted = slot.run(acceptor.admit(incoming, accepted)).await;
             match admitted.unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX))) {

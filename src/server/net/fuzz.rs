@@ -99,7 +99,8 @@ fn certificate_requests() {
 
 #[test]
 fn encrypted_ca_keys() {
-    let (cluster, secret) = (ClusterId([1; 16]), [2; 32]);
+    let cluster = ClusterId([1; 16]);
+    let secret = [2; 32];
     let key = b"the key of an authority";
     let encrypted = encrypt_ca_key(cluster, &secret, key).unwrap();
     let earlier = encrypt_ca_key(cluster, &secret, b"").unwrap();

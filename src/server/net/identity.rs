@@ -180,8 +180,8 @@ pub(super) fn verify_chain(
         let (subject, key) = parse_certificate(der)?;
         require_cluster(&subject, cluster)?;
         if chain.get(at + 1).is_some_and(|sponsor| !is_signed_by(der, sponsor.as_ref())) {
-            let (subject, problem) =
-                (subject.to_string(), "its sponsor has not signed it".to_owned());
+            let subject = subject.to_string();
+            let problem = "its sponsor has not signed it".to_owned();
             return Err(NetError::CertificateUntrusted { subject, problem });
         }
         match subject {

@@ -134,7 +134,8 @@ mod tests {
             IdleStream::new(listener.accept().await.unwrap().0, Duration::from_secs(3600));
         let first = Instant::now();
         served.silence.as_mut().reset(first);
-        let (sent, mut taken) = (vec![0; 64 << 20], vec![0; 64 << 20]);
+        let sent = vec![0; 64 << 20];
+        let mut taken = vec![0; 64 << 20];
         tokio::try_join!(served.write_all(&sent), caller.read_exact(&mut taken)).unwrap();
         assert!(served.silence.deadline() >= first + served.idle);
     }

@@ -87,7 +87,8 @@ fn verify(
     ca: &CertificateDer<'_>,
     name: &ServerName<'_>,
 ) -> Result<(), rustls::Error> {
-    let (leaf, mut roots) = (ParsedCertificate::try_from(leaf)?, rustls::RootCertStore::empty());
+    let leaf = ParsedCertificate::try_from(leaf)?;
+    let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.clone())?;
     verify_server_name(&leaf, name)?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;

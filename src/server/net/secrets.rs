@@ -53,8 +53,8 @@ pub fn decrypt_secret(
 ) -> Result<[u8; 32], NetError> {
     let decrypt = || {
         let (encapsulated, text) = encrypted.split_at_checked(X25519_BYTES)?;
-        let (encapsulated, key) =
-            (EncapsulatedSecret(encapsulated.to_vec()), decryption_key(key).into());
+        let encapsulated = EncapsulatedSecret(encapsulated.to_vec());
+        let key = decryption_key(key).into();
         HPKE.open(&encapsulated, &associated_data(cluster), &[], text, &key).ok()?.try_into().ok()
     };
     decrypt().ok_or(NetError::CaKeyUndecryptable)

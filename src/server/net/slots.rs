@@ -58,7 +58,8 @@ impl Slots {
     pub fn take(&self, address: IpAddr) -> Slot {
         let source = host_of(address);
         let mut table = self.lock();
-        let (number, is_known) = (table.next_number(), table.known.contains_key(&source));
+        let number = table.next_number();
+        let is_known = table.known.contains_key(&source);
         let group = &mut table.groups[usize::from(is_known)];
         if group.count >= self.slots_max {
             let sources = group.by_source.iter();

@@ -30,8 +30,8 @@ fn address(endpoint: &Endpoint) -> String {
 /// Two connected nodes of one cluster; the dialler's end comes first.
 pub(super) async fn linked(channel: Channel) -> (Endpoint, Endpoint, Connection, Connection) {
     let sponsor = founder(1);
-    let (first, second) =
-        (endpoint(channel, &identity(&sponsor, 1)), endpoint(channel, &identity(&sponsor, 2)));
+    let first = endpoint(channel, &identity(&sponsor, 1));
+    let second = endpoint(channel, &identity(&sponsor, 2));
     let here = first.connect(NodeId(2), &address(&second)).await.unwrap();
     let there = second.accept().await.unwrap();
     (first, second, here, there)
@@ -109,7 +109,8 @@ fn errors_name_the_damaged_or_missing_file_of_an_identity() {
 
 #[test]
 fn certificates_contain_their_subject() {
-    let (authority, cluster) = (authority(5), ClusterId([5; 16]));
+    let authority = authority(5);
+    let cluster = ClusterId([5; 16]);
     let (node, _) = parse_certificate(&identity(&founder(5), 42).chain()[0]).unwrap();
     assert_eq!(node, Subject::Node { cluster, node: NodeId(42) });
     for name in ["ops.team-1", "a.._-", &"x".repeat(63)] {
@@ -255,7 +256,8 @@ async fn an_oversized_frame_is_refused_and_a_truncated_one_is_an_error() {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_by_both_sides() {
-    let (ours, theirs) = (founder(1), founder(2));
+    let ours = founder(1);
+    let theirs = founder(2);
     let server = endpoint(Channel::Raft, &identity(&ours, 1));
     let outsider = endpoint(Channel::Raft, &identity(&theirs, 2));
     match outsider.connect(NodeId(1), &address(&server)).await {
@@ -334,7 +336,8 @@ async fn a_removal_closes_the_connections_of_the_node_and_of_nodes_that_it_made_
     // It has the longest chain that still reaches node 1.
     let made_up =
         (3..=NODE_CHAIN_MAX as u64).fold(second.clone(), |sponsor, id| identity(&sponsor, id));
-    let (second, made_up) = (endpoint(Channel::Raft, &second), endpoint(Channel::Raft, &made_up));
+    let second = endpoint(Channel::Raft, &second);
+    let made_up = endpoint(Channel::Raft, &made_up);
     let own = second.connect(NodeId(1), &address(&server)).await.unwrap();
     let forged = made_up.connect(NodeId(1), &address(&server)).await.unwrap();
     keyring.send_replace(Arc::new(Keyring { last_node: 2, ..first.oldest_keyring() }));
@@ -410,10 +413,8 @@ async fn garbage_datagrams_do_not_affect_connections() {
 
 /// Forwards a dialler's datagrams and drops every answer: its handshake never completes.
 async fn one_way(server: SocketAddr) -> String {
-    let (inner, outer) = (
-        UdpSocket::bind("127.0.0.1:0").await.unwrap(),
-        UdpSocket::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let inner = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let outer = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = inner.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let mut buffer = [0; 2048];
@@ -450,7 +451,8 @@ async fn hanging_handshakes_do_not_delay_others() {
 #[test]
 fn peers_of_a_killed_node_learn_of_its_restart_before_the_idle_timeout() {
     let sponsor = founder(1);
-    let (survivor_identity, victim_identity) = (identity(&sponsor, 1), identity(&sponsor, 2));
+    let survivor_identity = identity(&sponsor, 1);
+    let victim_identity = identity(&sponsor, 2);
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
     };
@@ -500,7 +502,8 @@ async fn api(authority: &CertificateAuthority) -> String {
 async fn a_joining_node_accepts_only_the_ca_certificate_named_in_its_token() {
     let authority = authority(1);
     let ca_certificate = authority.keyring().ca_certificate.clone();
-    let (honest, fingerprint) = (api(&authority).await, Digest::of(&ca_certificate).0);
+    let honest = api(&authority).await;
+    let fingerprint = Digest::of(&ca_certificate).0;
     let probe_ca = async |endpoint: &str, fingerprint| {
         let probed = probe_ca(endpoint, ClusterId([1; 16]), fingerprint).await?;
         Ok::<_, NetError>((probed.ca_certificate_der, probed.address.to_string()))

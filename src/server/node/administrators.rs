@@ -53,7 +53,8 @@ pub(super) async fn register(shared: Arc<Shared>) {
 }
 
 async fn register_one(shared: &Arc<Shared>, path: &Path) -> Result<Name, Failure> {
-    let (host, mut pem) = (Handle { shared: shared.clone() }.host(), Vec::new());
+    let host = Handle { shared: shared.clone() }.host();
+    let mut pem = Vec::new();
     let read = || {
         pem = read_file(path)?;
         let certificate =

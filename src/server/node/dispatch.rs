@@ -47,7 +47,8 @@ impl ServerRuntime {
         if self.outcomes.len() < DELIVERED_TOGETHER_MIN {
             return self.shared.pending.finish(self.outcomes.drain(..));
         }
-        let (shared, outcomes) = (self.shared.clone(), std::mem::take(&mut self.outcomes));
+        let shared = self.shared.clone();
+        let outcomes = std::mem::take(&mut self.outcomes);
         self.shared.runtime.spawn(async move { shared.pending.finish(outcomes) });
     }
 

@@ -44,7 +44,8 @@ impl Handle {
         request: &v1::RequestTokenRequest,
     ) -> Result<v1::RequestTokenResponse, Failure> {
         let (bootstrap_secret, proof) = self.verify_request(request)?;
-        let (host, secret): (_, [u8; 32]) = (self.host(), rand::random());
+        let host = self.host();
+        let secret: [u8; 32] = rand::random();
         let facts = admin::readmit(&host, &request.api_address, Digest::of(&secret).0).await?;
         let token = self.token(secret, facts.ca_fingerprint).to_string();
         let proof = bootstrap_secret.prove_token(proof, &token).to_bytes();

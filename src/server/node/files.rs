@@ -88,7 +88,8 @@ impl Chunks {
         content: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<File, E> {
         attributes.validate()?;
-        let (files, bytes) = (&self.handle.shared.files, bytes_max.min(CUT_UPLOAD_BYTES) as u32);
+        let files = &self.handle.shared.files;
+        let bytes = bytes_max.min(CUT_UPLOAD_BYTES) as u32;
         let client = self.user.client.as_ref().map(|client| client.name.clone());
         let share = files
             .shares

@@ -165,7 +165,8 @@ impl Handle {
         node: NodeId,
         force: bool,
     ) -> Result<Index, Failure> {
-        let (host, client) = (self.host(), client.clone());
+        let host = self.host();
+        let client = client.clone();
         self.host()
             .spawn(Priority::Normal, async move {
                 admin::remove_node(&host, &client, node, force).await
@@ -317,8 +318,8 @@ impl Handle {
 
     /// See `Readiness::is_starting`.
     pub fn admit_stale_read(&self) -> Result<(), Failure> {
-        let (uptime_ms, wait_ms) =
-            (self.shared.clock.now().monotonic_ms, self.shared.options.catch_up_ms);
+        let uptime_ms = self.shared.clock.now().monotonic_ms;
+        let wait_ms = self.shared.options.catch_up_ms;
         let has_caught_up = self.shared.published.borrow().caught_up_ms.is_some();
         if has_caught_up || !self.readiness().is_starting(uptime_ms, wait_ms) {
             return Ok(());

@@ -48,7 +48,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                     shared.peers.learn_address(from, address);
                 }
                 let Ok(permit) = calls.clone().acquire_owned().await else { return };
-                let (runtime, shared) = (runtime_for(&shared, &request), shared.clone());
+                let runtime = runtime_for(&shared, &request);
+                let shared = shared.clone();
                 runtime.spawn(async move {
                     let _permit = permit;
                     let mut respond = respond;

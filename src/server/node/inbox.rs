@@ -189,8 +189,8 @@ mod tests {
     #[tokio::test]
     async fn a_shared_wake_up_comes_after_the_turn_of_the_other_tasks() {
         let (inbox, receiver) = Inbox::new();
-        let (mut ready, mut put) =
-            (pin!(receiver.ready()), pin!(inbox.put_with_others(Input::Tick)));
+        let mut ready = pin!(receiver.ready());
+        let mut put = pin!(inbox.put_with_others(Input::Tick));
         assert!(poll!(&mut ready).is_pending() && poll!(&mut put).is_pending());
         assert!(poll!(&mut ready).is_pending());
         assert!(put.await && poll!(ready).is_ready());

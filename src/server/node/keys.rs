@@ -15,7 +15,8 @@ impl Handle {
         &self,
         certificate: &ClientCertificate,
     ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
-        let (shared, ClientCertificate { name, key_hash, .. }) = (&self.shared, certificate);
+        let shared = &self.shared;
+        let ClientCertificate { name, key_hash, .. } = certificate;
         let validity =
             certificate.validity(&shared.live.register().keyring, shared.clock.now().unix_ms);
         // The task that registers administrators logs a directory that cannot be read.

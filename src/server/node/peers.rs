@@ -326,7 +326,8 @@ impl Peers {
         request: Bytes,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        let (to, deadline) = (connection.peer(), Instant::now() + limit);
+        let to = connection.peer();
+        let deadline = Instant::now() + limit;
         let never = |reason: String| CallError::NeverSent { to, reason };
         let unknown = |reason: String| CallError::OutcomeUnknown { to, reason };
         let sent = timeout_at(deadline, send_request(connection, request)).await;
@@ -559,7 +560,8 @@ async fn send_urgent(
     connection: &Connection,
     frames: &mut mpsc::Receiver<Queued>,
 ) -> Result<Infallible, NetError> {
-    let (mut stream, mut opened) = (open_urgent(connection).await?, Instant::now());
+    let mut stream = open_urgent(connection).await?;
+    let mut opened = Instant::now();
     while let Some(queued) = frames.recv().await {
         // While the peer permits no more streams, the old one is better than waiting.
         if opened.elapsed() >= URGENT_STREAM_AGE_MAX
@@ -604,7 +606,8 @@ async fn serve(context: Arc<Context>, connection: Connection) {
         select! {
             stream = connection.accept_uni() => match stream {
                 Ok(mut stream) => {
-                    let (shared, connection) = (context.clone(), connection.clone());
+                    let shared = context.clone();
+                    let connection = connection.clone();
                     let reading = async move { receive_frames(&shared, &connection, &mut stream).await };
                     context.spawn(context.stop.clone(), reading);
                 }
@@ -631,7 +634,8 @@ async fn serve_stream(
     mut stream: RecvStream,
     mut answer: SendStream,
 ) {
-    let (from, address) = (connection.peer(), connection.remote_address());
+    let from = connection.peer();
+    let address = connection.remote_address();
     let bytes = match stream.next_frame_bytes(CALL_FRAME_BYTES_MAX).await {
         Ok(Some(bytes)) => bytes,
         // The request is incomplete or too large. The caller knows that it was not executed.
@@ -675,7 +679,8 @@ async fn receive_appends(
 /// Forwards frames to the node. If the node is slow, reading pauses, and flow control slows down
 /// the sender.
 async fn receive_frames(context: &Context, connection: &Connection, stream: &mut RecvStream) {
-    let (from, address) = (connection.peer(), connection.remote_address());
+    let from = connection.peer();
+    let address = connection.remote_address();
     loop {
         match stream.read_frame(RAFT_FRAME_BYTES_MAX).await {
             Ok(Some(bytes)) => {

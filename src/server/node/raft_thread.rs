@@ -28,7 +28,8 @@ impl RaftThread {
     /// Runs until it is told to stop, or until the node must halt.
     pub async fn run(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
         let mut next_tick = Instant::now() + self.tick;
-        let (mut timer, mut cycle) = (pin!(sleep_until(next_tick)), Vec::new());
+        let mut timer = pin!(sleep_until(next_tick));
+        let mut cycle = Vec::new();
         self.dispatch_all();
         loop {
             let deadline = self.timeout().map_or(next_tick, |timeout| timeout.min(next_tick));
@@ -40,7 +41,8 @@ impl RaftThread {
                 () = inbox.ready() => {}
                 () = &mut timer => {}
             }
-            let (now, mut stop) = (self.clock.now(), false);
+            let now = self.clock.now();
+            let mut stop = false;
             inbox.take(&mut cycle);
             for item in cycle.drain(..) {
                 match item {

@@ -38,7 +38,8 @@ impl<K: Ord + Copy + Send + 'static, T: Clone + Send + Sync + 'static> Runner<K,
         if let Some(joined) = waiting.get(&key).and_then(WeakShared::upgrade) {
             return joined;
         }
-        let (turn, list) = (self.turn.clone(), self.waiting.clone());
+        let turn = self.turn.clone();
+        let list = self.waiting.clone();
         let job = async move {
             let turn = Turn { _guard: turn.lock_owned().await };
             list.lock().remove(&key);

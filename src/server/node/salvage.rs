@@ -37,7 +37,8 @@ impl Salvage {
 
 impl Handle {
     fn damaged_state(&self) -> Option<StateDb> {
-        let (shared, mut remains) = (&self.shared, self.shared.salvage.remains.lock());
+        let shared = &self.shared;
+        let mut remains = self.shared.salvage.remains.lock();
         if let Some((_, db)) = shared.live.current() {
             return Some(db);
         }
@@ -54,7 +55,9 @@ impl Handle {
 
 /// A running node rarely reads its log, but could not start again with a damaged one.
 fn log_damage(log: &impl LogStore) -> Option<String> {
-    let (began, mut next, end) = (Instant::now(), 0, log.last_index() + 1);
+    let began = Instant::now();
+    let mut next = 0;
+    let end = log.last_index() + 1;
     while began.elapsed() < Duration::from_millis(SCRUB_OPEN_MS_MAX) / 3 {
         next = next.max(log.start().index + 1);
         match log.entries(next, end, SCRUB_RANGE_BYTES) {
@@ -79,7 +82,8 @@ impl Disk for Handle {
     }
 
     fn refresh(&self) -> Result<(), KvError> {
-        let (shared, options) = (&self.shared, &self.shared.options.storage);
+        let shared = &self.shared;
+        let options = &self.shared.options.storage;
         shared.databases.clear_block_cache(options);
         shared.live.health.note_log_damage(log_damage(&shared.storage.log).unwrap_or_default());
         let Some((_, db)) = shared.live.current() else { return Ok(()) };
@@ -100,7 +104,8 @@ impl Disk for Handle {
     }
 
     fn salvage(&self) -> Option<Arc<dyn View>> {
-        let (shared, db) = (&self.shared, self.damaged_state()?);
+        let shared = &self.shared;
+        let db = self.damaged_state()?;
         let (omitted, partial) = &mut *shared.salvage.partial.lock();
         // One damaged file may have hidden another.
         let damaged =
@@ -118,7 +123,8 @@ impl Disk for Handle {
     }
 
     fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
-        let (shared, options) = (&self.shared, &self.shared.options.storage);
+        let shared = &self.shared;
+        let options = &self.shared.options.storage;
         let damaged = self.damaged_state();
         let spare_bytes = shared.published.borrow().spare_disk_bytes;
         admit_rebuild(spare_bytes, damaged.as_ref())?;

@@ -134,7 +134,8 @@ impl Shared {
 
     /// Runs a task for the core and reports its result. Blocks.
     pub fn run(&self, task: &Task) {
-        let (replica, now_ms) = (&self.snapshots.replica, self.clock.now().monotonic_ms);
+        let replica = &self.snapshots.replica;
+        let now_ms = self.clock.now().monotonic_ms;
         match task.run(&self.storage, &self.live, replica, now_ms) {
             Ok(Some(input)) => self.inbox.report(input),
             Ok(None) => {}

@@ -197,7 +197,8 @@ pub fn make_first(
     options: &storage::Options,
 ) -> Result<(), NodeError> {
     let state = State::load(&*db.view())?;
-    let (index, term) = (state.applied(), state.applied_term());
+    let index = state.applied();
+    let term = state.applied_term();
     db.flush()?;
     db.close()?;
     fault::point(Point::GenesisFlushed);
@@ -249,7 +250,8 @@ pub fn create_joiner(
     data.check_not_lost()?;
     let databases = storage::Shared::new(options, logger.clone());
     if !data.raft().exists() {
-        let (start, hard_state) = (LogStart::default(), HardState::default());
+        let start = LogStart::default();
+        let hard_state = HardState::default();
         RaftLog::create(&data.raft(), &databases, options, start, hard_state)?;
     }
     let (log, hard_state) = RaftLog::open(&data.raft(), &databases, options)?;
@@ -278,7 +280,8 @@ impl Node {
         logger: Logger,
     ) -> Result<Node, NodeError> {
         let disk = open_disk(&options, data, &logger)?;
-        let (live, storage) = (disk.opened.live.clone(), disk.storage.clone());
+        let live = disk.opened.live.clone();
+        let storage = disk.storage.clone();
         let keyring = watch::Sender::new(own_keyring(&live.register(), &identity)?);
         let bind =
             |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
@@ -346,8 +349,8 @@ impl Node {
     }
 
     fn without_threads(shared: &Arc<Shared>, failures: mpsc::UnboundedReceiver<NodeError>) -> Node {
-        let (handle, stop) = (Handle { shared: shared.clone() }, CancellationToken::new());
-        Node { handle, failures, raft: None, threads: Vec::new(), stop }
+        let handle = Handle { shared: shared.clone() };
+        Node { handle, failures, raft: None, threads: Vec::new(), stop: CancellationToken::new() }
     }
 
     /// Handle for the API and HTTP servers.
@@ -435,7 +438,8 @@ impl Node {
                 Ok(())
             })
         })?;
-        let (live, options) = (shared.live.clone(), ApplierOptions::default());
+        let live = shared.live.clone();
+        let options = ApplierOptions::default();
         let mut applier =
             Applier::new(Arc::new(shared.storage.clone()), live, disk.opened.state, options);
         self.spawn("apply", shared, move |shared| {
@@ -536,7 +540,8 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
             slog::info!(shared.logger, "the certificate authority was rotated";
                 "rotations" => keyring.rotations);
             // `ratoon profile create` reads the authority from the files of the state.
-            let (live, logger) = (shared.live.clone(), shared.logger.clone());
+            let live = shared.live.clone();
+            let logger = shared.logger.clone();
             shared.runtime.spawn_blocking(move || {
                 if let Err(error) = flush(&live) {
                     slog::warn!(logger, "the new authority is not flushed yet"; "error" => %error);
@@ -552,7 +557,8 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     shared.inbox.report(output.report);
     let Some(replaced) = output.replaced else { return };
     // Deleting the files of a whole generation must not delay raft or the next entries.
-    let (data, logger) = (shared.storage.data.clone(), shared.logger.clone());
+    let data = shared.storage.data.clone();
+    let logger = shared.logger.clone();
     shared.runtime.spawn_blocking(move || {
         replaced.discard();
         if let Err(error) = data.remove_old_generations() {
@@ -602,7 +608,8 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
         slog::info!(logger, "completed an install that a crash interrupted";
             "index" => plan.start.index, "generation" => plan.generation);
     }
-    let (was_clean, storage) = (data.begin_run()?, NodeStorage { data, log });
+    let was_clean = data.begin_run()?;
+    let storage = NodeStorage { data, log };
     let is_alone = options.seeds.is_empty();
     let opened = open_state(&storage, Release::THIS, &options.seed_keys, is_alone, |generation| {
         StateDb::open(&storage.data.generation(generation), &databases, &options.storage)

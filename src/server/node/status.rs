@@ -32,7 +32,8 @@ pub(super) fn local(shared: &Arc<Shared>) -> v1::NodeStatus {
 /// Without the conditions, which follow from it.
 pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     let published = shared.published.borrow().clone();
-    let (memory, (requests, clients)) = (process::memory(), shared.requests.recent());
+    let memory = process::memory();
+    let (requests, clients) = shared.requests.recent();
     let state_bytes =
         shared.live.current().and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0);
     v1::NodeStatus {

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_file_that_a_snapshot_shares_with_the_state_counts_once() {
-        let (data, mut node) = (tempfile::tempdir().unwrap(), v1::NodeUsage::default());
+        let data = tempfile::tempdir().unwrap();
+        let mut node = v1::NodeUsage::default();
         for directory in ["state", "snapshots", "packs"] {
             std::fs::create_dir(data.path().join(directory)).unwrap();
             let content: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();

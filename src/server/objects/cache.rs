@@ -55,7 +55,8 @@ fn failed(error: io::Error) -> Failure {
 
 impl Cache {
     pub fn open(data: &Path, bytes_max: u64) -> io::Result<Cache> {
-        let (directory, mut index) = (data.join("cache"), Index::default());
+        let directory = data.join("cache");
+        let mut index = Index::default();
         for entry in fs::read_dir(&directory).into_iter().flatten() {
             let entry = entry?;
             index.insert(&entry.file_name().to_string_lossy(), entry.metadata()?.len());
@@ -67,7 +68,8 @@ impl Cache {
 #[tonic::async_trait]
 impl Objects for Cache {
     async fn put(&self, name: &str, pieces: Vec<Bytes>, _: PutMode) -> Result<(), Failure> {
-        let (mut index, bytes) = (self.index.lock().await, pieces.concat());
+        let mut index = self.index.lock().await;
+        let bytes = pieces.concat();
         // It leaves half of the space to the data that has no other place.
         let bytes_max = self
             .bytes_max

@@ -93,8 +93,8 @@ impl Objects for Encrypted {
         let Some(object) = self.store.get(name, None).await? else { return Ok(None) };
         let failure =
             Failure::new(Code::Corrupt, format!("{name} of the backup cannot be decrypted"));
-        let (key, hint) =
-            (self.key(name), "the key is not that of this backup, or the object is damaged");
+        let key = self.key(name);
+        let hint = "the key is not that of this backup, or the object is damaged";
         blocking(move || unseal(&key, object.into()).map(Some).ok_or(failure.hint(hint))).await
     }
 

@@ -176,7 +176,8 @@ fn require_timely_expiry(uri: &Uri, now_unix_seconds: u64) -> Outcome<()> {
 fn require_no_header_in_query(head: &Parts) -> Outcome<()> {
     let query = head.uri.query().unwrap_or_default();
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
-        let (name, value) = (&*name.to_ascii_lowercase(), &*value);
+        let name = &*name.to_ascii_lowercase();
+        let value = &*value;
         let is_ignored = name.starts_with("x-amz-")
             && !KNOWN_PARAMETERS.contains(&name)
             && (name, value) != PLACEHOLDER_CHECKSUM

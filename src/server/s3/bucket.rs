@@ -136,7 +136,8 @@ impl Bucket {
         if past.rest.is_empty() {
             return Err(no_such_key());
         }
-        let (view, key) = (self.handle.state()?, past.rest.as_bytes());
+        let view = self.handle.state()?;
+        let key = past.rest.as_bytes();
         require_past(&*view, past)?;
         let record = or_empty(read::get(&*view, &past.collection, key, &past.moment))?;
         Stored::new(&*view, &past.collection, &record.ok_or_else(no_such_key)?)

@@ -98,7 +98,8 @@ pub async fn serve(
     info!(logger, "S3 listens";
         "address" => %tcp.local_addr().unwrap_or(address), "tls" => tls.is_some());
     let origins: Vec<String> = config.http.origins().map(str::to_owned).collect();
-    let (requests, cors) = (handle.requests().clone(), cors(&origins, Any));
+    let requests = handle.requests().clone();
+    let cors = cors(&origins, Any);
     let service = Service { requests, cors, library: service(Endpoint { handle }) };
     Ok(Some(spawn(accept_all(tcp, tls, service, LogLimit::new(logger, 1)))))
 }

@@ -127,7 +127,8 @@ impl Page {
             cursors[0].limit = READ_AHEAD_MAX.min(query.count as u32 + 1);
         }
         let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
-        let (mut bytes, mut omitted) = (0, 0);
+        let mut bytes = 0;
+        let mut omitted = 0;
         while let Some(found) = seek_all(&mut cursors, view, query.prefix, &start)? {
             start = successor(&found.key);
             let Some(key) = found.s3_key(namespace) else {
@@ -225,7 +226,8 @@ impl Page {
 impl Entry {
     pub fn object(key: &str, id: VersionId, stored: Stored) -> Entry {
         let file = stored.file.without_content();
-        let (version, record_bytes) = (stored.version, stored.record_bytes);
+        let version = stored.version;
+        let record_bytes = stored.record_bytes;
         Entry::Object(Box::new(ListedObject {
             key: key.to_owned(),
             version,
@@ -372,7 +374,8 @@ fn first_text_from(key: &[u8]) -> Option<String> {
 fn first_char_after(bytes: &[u8]) -> Option<char> {
     // The numbers of surrogates stand for the character that follows them.
     let at = |number| char::from_u32(number).unwrap_or('\u{e000}');
-    let (mut low, mut high) = (0, u32::from(char::MAX) + 1);
+    let mut low = 0;
+    let mut high = u32::from(char::MAX) + 1;
     while low < high {
         let middle = low.midpoint(high);
         match at(middle).encode_utf8(&mut [0; 4]).as_bytes() > bytes {

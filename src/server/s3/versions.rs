@@ -166,7 +166,8 @@ fn history<T>(
     count: usize,
     convert: impl Fn(Stored) -> T,
 ) -> Outcome<Vec<T>> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     let mut options = HistoryOptions { key: location.key.clone(), ..HistoryOptions::default() };
     loop {
         let page = or_empty(read::history(view, &location.collection, &options))?;

@@ -47,7 +47,8 @@ enum Peer {
 pub async fn find_place(config: &Config, logger: &Logger) -> Result<Place, Failure> {
     let secret = BootstrapSecret::read(Path::new(&config.bootstrap.secret_file))?;
     require_empty(config)?;
-    let (address, own) = (config.listen.api, &config.advertise.api);
+    let address = config.listen.api;
+    let own = &config.advertise.api;
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|cause| of_api(ApiError::Listen { address, cause }))?;
     let peers: Vec<&str> = config.bootstrap.peers().collect();
@@ -137,7 +138,8 @@ async fn request_token(
         ca_pem: certificate_pem(&cluster.ca_certificate_der),
         ..Profile::default()
     };
-    let (timeout, attempt_timeout) = (JOIN_TIMEOUT, JOIN_TIMEOUT);
+    let timeout = JOIN_TIMEOUT;
+    let attempt_timeout = JOIN_TIMEOUT;
     let options = ClientOptions { timeout, attempt_timeout, ..ClientOptions::default() };
     let proof = secret.prove_request(&cluster.ca_certificate_der, own);
     let request = RequestTokenRequest { api_address: own.to_owned(), proof: proof.to_bytes() };

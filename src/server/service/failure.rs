@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn local_errors_are_not_reported_as_defects_and_have_a_hint() {
-        let (attempted, cause) = (|| "writing".to_owned(), || "Permission denied".to_owned());
+        let attempted = || "writing".to_owned();
+        let cause = || "Permission denied".to_owned();
         let failed = StorageError::Failed { attempted: attempted(), cause: cause() };
         let listen = || io::Error::from(io::ErrorKind::AddrInUse);
         let address = "127.0.0.1:7402".parse().expect("an address");
@@ -198,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_recognized_in_every_error_type() {
-        let (attempted, cause) = ("writing".to_owned(), "No space left on device".to_owned());
+        let attempted = "writing".to_owned();
+        let cause = "No space left on device".to_owned();
         let fault = StoreFault::DiskFull;
         let log = LogError { attempted: attempted.clone(), cause: cause.clone(), fault };
         let state = KvError { attempted: attempted.clone(), cause: cause.clone(), fault };

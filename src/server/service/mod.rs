@@ -169,7 +169,8 @@ fn endpoints(config: &Config, addresses: &Addresses) -> Vec<String> {
 /// `init` of a directory that contains a node: only ensures that there is a profile.
 fn init_again(config: &Config, options: &InitOptions) -> Result<Initialized, Failure> {
     let identity = Identity::load(&config.data.join("identity")).map_err(of_net)?;
-    let (cluster, node) = (identity.cluster(), identity.node());
+    let cluster = identity.cluster();
+    let node = identity.node();
     let InitOptions { profile, config_directory } = options;
     let profile_path = match Profile::load_from(config_directory, profile) {
         Ok(known) if known.server_name == cluster.server_name() => {
@@ -380,7 +381,8 @@ async fn serve(
     let api::Servers { grpc: api, http } = serving.await.map_err(of_api)?;
     let s3 = crate::s3::serve(config, node.handle(), logger.clone()).await?;
     info!(logger, "serving"; "api" => %api.address, "http" => %http.address);
-    let (mut api_task, mut http_task) = (api.task, http.task);
+    let mut api_task = api.task;
+    let mut http_task = http.task;
     let ended = |listener: &str, result: String| {
         Failure::new(Code::Internal, format!("the {listener} listener closed: {result}"))
     };

@@ -23,7 +23,8 @@ pub(super) fn issue(
     key: &PrivateKey,
 ) -> Result<Profile, Failure> {
     let certificates = authority.issue_client(name, &key.public(), unix_ms()).map_err(of_net)?;
-    let (server_name, key_pem) = (cluster.server_name(), key.pem());
+    let server_name = cluster.server_name();
+    let key_pem = key.pem();
     Ok(Profile { endpoints, server_name, key_pem, ..Profile::default() }
         .with_certificates(&certificates))
 }

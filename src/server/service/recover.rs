@@ -194,7 +194,8 @@ impl Recovery {
         if !config.data.join("identity").exists() {
             return Err(unusable(&format!("{} contains no node", config.data.display())));
         }
-        let (locked, options) = (open_data(config)?, storage_options(config));
+        let locked = open_data(config)?;
+        let options = storage_options(config);
         let identity = Identity::load(&locked.identity()).map_err(of_net)?;
         let work = RecoveryDirectory::begin(&locked).map_err(of_storage)?;
         let old = DataDir::open(&work.old()).map_err(of_storage)?;

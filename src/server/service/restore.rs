@@ -90,8 +90,14 @@ fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
 impl<'a> BackupReader<'a> {
     pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(u64)) -> Result<Self, Failure> {
         let store = ObjectSnapshotStore(Arc::new(Encrypted::open(url, key, Arc::default())?));
-        let (url, damaged_manifests) = (url.to_owned(), RefCell::default());
-        Ok(BackupReader { url, store, progress, allows_missing: false, damaged_manifests })
+        let url = url.to_owned();
+        Ok(BackupReader {
+            url,
+            store,
+            progress,
+            allows_missing: false,
+            damaged_manifests: RefCell::default(),
+        })
     }
 
     /// The newest intact one.
@@ -202,7 +208,8 @@ impl<'a> BackupReader<'a> {
             };
         }
         let download = async |id: PackId, row: PackRow, object: ObjectRef| {
-            let (name, Some(place)) = (id.to_string(), places.get(&row.store)) else {
+            let name = id.to_string();
+            let Some(place) = places.get(&row.store) else {
                 return Ok(true);
             };
             let is_there = match Arc::ptr_eq(place, &disk) {
@@ -294,8 +301,8 @@ impl<'a> BackupReader<'a> {
         }
         let mut losses = Losses::default();
         let inherit = async |data: &DataDir, cluster| {
-            let (generation, options) =
-                (data.next_generation().map_err(of_storage)?, storage_options(config));
+            let generation = data.next_generation().map_err(of_storage)?;
+            let options = storage_options(config);
             let db = self.state(plan, &data.generation(generation), &options).await?;
             let mode = match succession {
                 Succession::NewCluster { keeps_stores: false } => StorePacks::Download,
@@ -312,21 +319,22 @@ impl<'a> BackupReader<'a> {
     /// Gives an enrolled node its first state and its packs. Returns their index; None: the node has run
     /// before. After a failure, the node can still get everything from the other nodes.
     pub async fn bootstrap(&self, config: &Config) -> Result<Option<Index>, Failure> {
-        let (data, options) = (open_data(config)?, storage_options(config));
+        let data = open_data(config)?;
+        let options = storage_options(config);
         let is_new = data.raft().exists() && data.install_plan().map_err(of_storage)?.is_none();
         if !is_new || create_joiner(&data, &options, &silent()).is_err() {
             return Ok(None);
         }
-        let (identity, manifest) =
-            (Identity::load(&data.identity()).map_err(of_net)?, self.manifest().await?);
+        let identity = Identity::load(&data.identity()).map_err(of_net)?;
+        let manifest = self.manifest().await?;
         if manifest.cluster != identity.cluster().0[..] || !manifest.is_scheduled {
             return Err(Failure::new(
                 Code::BackupNotFound,
                 format!("this cluster writes no scheduled backups to {}", self.url),
             ));
         }
-        let (mut plan, generation) =
-            (self.plan(&Moment::Now).await?, data.next_generation().map_err(of_storage)?);
+        let mut plan = self.plan(&Moment::Now).await?;
+        let generation = data.next_generation().map_err(of_storage)?;
         let db = self.state(&mut plan, &data.generation(generation), &options).await?;
         self.packs(&plan, &db, &data, StorePacks::Skip).await?;
         let began = Instant::now();
@@ -344,9 +352,10 @@ impl<'a> BackupReader<'a> {
             }
         };
         db.flush().and_then(|()| db.close()).map_err(StateError::from)?;
-        let (index, term) = (state.applied(), state.applied_term());
-        let (start, hard_state) =
-            (LogStart { index, term }, HardState { term, vote: 0, commit: index });
+        let index = state.applied();
+        let term = state.applied_term();
+        let start = LogStart { index, term };
+        let hard_state = HardState { term, vote: 0, commit: index };
         data.raise_feature_level(state.feature_level()).map_err(of_storage)?;
         // The start of the node completes the install.
         let id = Digest::of(&plan.point.fingerprint);

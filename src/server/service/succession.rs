@@ -72,7 +72,8 @@ impl Predecessor {
     }
 
     fn first_index(&self, db: &StateDb) -> Result<Index, StateError> {
-        let (applied, time) = (read::applied(&*db.view())?, read::time(&*db.view())?);
+        let applied = read::applied(&*db.view())?;
+        let time = read::time(&*db.view())?;
         Ok(epochs::first_index(self.last_index.max(applied), unix_ms().max(time.unix_ms)))
     }
 
@@ -112,7 +113,8 @@ impl Predecessor {
         let data = begin_first_node(config)?;
         save_settings(&data, config)?;
         let inherited = inherit(&data, self.cluster).await?;
-        let (epoch, newest) = (self.first_index(&inherited.db)?, &self.authorities[0]);
+        let epoch = self.first_index(&inherited.db)?;
+        let newest = &self.authorities[0];
         let id = epochs::first_node(newest.keyring.as_ref().map_or(0, |keyring| keyring.last_node));
         let identity = Identity::founder(self.cluster, id).map_err(of_net)?;
         let take_over = recovery::take_over(epoch, unix_ms(), &self.authorities);

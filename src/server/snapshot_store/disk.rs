@@ -422,7 +422,9 @@ pub(super) fn check_lengths(parts: &Path, manifest: &Manifest) -> Result<(), Str
         let metadata = fs::symlink_metadata(parts.join(&part.name))
             .map_err(|error| format!("part {}: {error}", part.name))?;
         if !metadata.is_file() || metadata.len() != part.bytes {
-            let (name, found, expected) = (&part.name, metadata.len(), part.bytes);
+            let name = &part.name;
+            let found = metadata.len();
+            let expected = part.bytes;
             return Err(format!("part {name} has {found} bytes instead of {expected}"));
         }
     }

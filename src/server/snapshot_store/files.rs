@@ -197,7 +197,8 @@ impl PartReader for PartFile {
 /// appends to them. Existing files of the same names are replaced. Durable when this returns.
 pub fn link_parts(parts: &Path, manifest: &Manifest, target: &Path) -> Result<(), StoreError> {
     let attempt = |name: &str| -> io::Result<()> {
-        let (from, to) = (parts.join(name), target.join(name));
+        let from = parts.join(name);
+        let to = target.join(name);
         match fs::remove_file(&to) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -473,7 +473,8 @@ fn a_part_is_reused_by_content_and_never_by_name() {
 
 #[test]
 fn parts_of_other_staged_snapshots_are_found_by_digest() {
-    let (bytes, current) = (content(1, 700), content(2, 16));
+    let bytes = content(1, 700);
+    let current = content(2, 16);
     let staged = stage(&[("000012.sst", bytes.clone()), ("CURRENT", current.clone())]);
     staged.pull.write(0, 0, &bytes).unwrap();
     staged.pull.write(1, 0, b"begun").unwrap();
@@ -621,7 +622,8 @@ fn a_write_fails_at_the_disk_reserve_and_succeeds_later() {
 /// Whether the first byte of a file can be read without waiting for the disk.
 #[cfg(target_os = "linux")]
 fn is_cached(path: &Path) -> bool {
-    let (file, flags) = (fs::File::open(path).unwrap(), rustix::io::ReadWriteFlags::NOWAIT);
+    let file = fs::File::open(path).unwrap();
+    let flags = rustix::io::ReadWriteFlags::NOWAIT;
     rustix::io::preadv2(file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
 }
 

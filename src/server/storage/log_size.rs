@@ -107,7 +107,8 @@ mod tests {
             steps in prop::collection::vec((0..4u8, 1..700u64), 1..40)
         ) {
             let mut size = LogSize::default();
-            let (mut first, mut last) = (start + 1, start);
+            let mut first = start + 1;
+            let mut last = start;
             for (kind, amount) in steps {
                 match kind {
                     0 | 1 => for _ in 0..amount {

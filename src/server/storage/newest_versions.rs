@@ -202,7 +202,8 @@ impl<'a, Open: Fn() -> Box<dyn Cursor + 'a>> CachingCursor<'a, Open> {
 
     /// Seeks the newest version first, because only that can be cached. It is nearly always the wanted one.
     fn seek_and_remember(&mut self, record: &[u8], key: &[u8]) {
-        let (cache, sequence) = (self.cache, self.sequence);
+        let cache = self.cache;
+        let sequence = self.sequence;
         let store = self.in_store();
         store.seek(&[record, &[0; VERSION_BYTES]].concat());
         match store.entry().filter(|(found, _)| record_of(found) == Some(record)) {
@@ -321,7 +322,8 @@ mod tests {
         }
 
         fn is_cached(&self, key: &[u8]) -> bool {
-            let ((sequence, view), has_opened) = (self.snapshot(), AtomicBool::new(false));
+            let (sequence, view) = self.snapshot();
+            let has_opened = AtomicBool::new(false);
             let open = || {
                 has_opened.store(true, Ordering::Relaxed);
                 view.version_cursor()
@@ -347,7 +349,8 @@ mod tests {
 
     #[test]
     fn a_record_that_was_read_stays_cached_through_writes_until_its_newest_version_is_deleted() {
-        let (mut store, now) = (Store::new(KIB), row(1, 9));
+        let mut store = Store::new(KIB);
+        let now = row(1, 9);
         assert_eq!([store.is_cached(&now), store.is_cached(&now)], [false, true]);
         for version in [1, 2] {
             store.write(row(1, version), Some(vec![7]), |_| ());

@@ -314,7 +314,9 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
         DBCompressionType::Lz4,
     ]);
     family.set_bottommost_compression_type(DBCompressionType::Zstd);
-    let (window_bits, strategy, dictionary_bytes) = (ZSTD_DEFAULT_WINDOW_BITS, 0, 0);
+    let window_bits = ZSTD_DEFAULT_WINDOW_BITS;
+    let strategy = 0;
+    let dictionary_bytes = 0;
     family.set_bottommost_compression_options(
         window_bits,
         ZSTD_LEVEL,

@@ -544,7 +544,8 @@ fn check_entries(database: &DB, bounds: &LogBounds) -> Result<(), StorageError> 
 
 /// Bytes of the table files with entries; after opening, all entries are in table files.
 fn stored_bytes(database: &DB, bounds: &LogBounds) -> u64 {
-    let (from, to) = (entry_key(bounds.start.index + 1), entry_key(bounds.last + 1));
+    let from = entry_key(bounds.start.index + 1);
+    let to = entry_key(bounds.last + 1);
     database.get_approximate_sizes(&[Range::new(&from, &to)]).into_iter().sum()
 }
 

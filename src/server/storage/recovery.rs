@@ -136,7 +136,8 @@ pub(super) fn swap(data: &Path) -> Result<(), StorageError> {
     if !is_swap_due(data) {
         return Ok(());
     }
-    let (work, partial) = (data.join("recovering"), data.join("before-recovery.partial"));
+    let work = data.join("recovering");
+    let partial = data.join("before-recovery.partial");
     let others = || NODE_FILES.into_iter().chain([set_aside::RECORD_NAME]);
     if data.join(IDENTITY).exists() {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&partial);
@@ -175,7 +176,8 @@ pub fn last_undone_node(data: &Path) -> Result<Option<PathBuf>, StorageError> {
 pub fn undo_recovery(data: &DataDir, old: &Path) -> Result<(), StorageError> {
     // Fails if a node runs there.
     let _locked = DataDir::open(old)?;
-    let (data, work) = (data.path(), data.path().join("recovering"));
+    let data = data.path();
+    let work = data.join("recovering");
     durable_file::remove_directory(&work)?;
     let marked = fs::create_dir(&work).and_then(|()| fs::File::create(data.join(UNDO_MARK)));
     marked.map_err(StorageError::io_at("creating", &work))?;

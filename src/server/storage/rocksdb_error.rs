@@ -4,7 +4,9 @@ use ratoon_core::storage::StorageError;
 
 /// RocksDB reports a full disk only in the message text.
 pub fn rocksdb_error(attempted: impl Into<String>, error: rocksdb::Error) -> StorageError {
-    let (attempted, kind, cause) = (attempted.into(), error.kind(), error.into_string());
+    let attempted = attempted.into();
+    let kind = error.kind();
+    let cause = error.into_string();
     let is_of_database = [".sst", "/MANIFEST-", "/OPTIONS-"].iter().any(|it| cause.contains(it));
     let lacks_file =
         is_of_database && cause.contains("No such file") && !cause.contains("for appending");

@@ -51,7 +51,9 @@ impl Replacement {
         let (cluster, old, is_learner, are_files_moved, token): Record<'_> =
             local::decode("the record of a replacement", RECORD_VERSION, payload)
                 .map_err(|error| StorageError::corrupt(&attempted, error))?;
-        let (cluster, old, token) = (ClusterId(cluster), NodeId(old), token.map(str::to_owned));
+        let cluster = ClusterId(cluster);
+        let old = NodeId(old);
+        let token = token.map(str::to_owned);
         Ok(Some(Replacement { cluster, old, is_learner, are_files_moved, token }))
     }
 
@@ -82,7 +84,8 @@ pub fn move_node(data: &DataDir, old: NodeId, settings: &str) -> Result<(), Stor
     create_private(&aside)?;
     // The identity is first, because no node starts without it.
     for name in [IDENTITY].into_iter().chain(NODE_FILES) {
-        let (from, to) = (data.path().join(name), aside.join(name));
+        let from = data.path().join(name);
+        let to = aside.join(name);
         if !has_content(&from)? {
             continue;
         }
@@ -100,7 +103,8 @@ pub fn move_node(data: &DataDir, old: NodeId, settings: &str) -> Result<(), Stor
 /// Gives the new node the packs of the old one, so that it need not fetch them. Packs never change, so
 /// both can share a file. A scrub finds damaged ones, as it would have on the old node.
 pub fn reuse_packs(data: &DataDir, old: NodeId) -> Result<(), StorageError> {
-    let (from, to) = (directory(data.path(), old).join("packs"), data.path().join("packs"));
+    let from = directory(data.path(), old).join("packs");
+    let to = data.path().join("packs");
     // If there are none, or they cannot be listed, the new node fetches them.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().map_while(Result::ok);
     for subdirectory in entries(&from).filter(|entry| entry.path().is_dir()) {
@@ -204,8 +208,10 @@ mod tests {
     #[test]
     fn the_record_has_a_fixed_format_and_its_damage_is_detected() {
         let root = tempfile::tempdir().unwrap();
-        let (data, path) = (DataDir::open(root.path()).unwrap(), root.path().join(RECORD_NAME));
-        let (cluster, token) = (ClusterId([7; 16]), Some("t".to_owned()));
+        let data = DataDir::open(root.path()).unwrap();
+        let path = root.path().join(RECORD_NAME);
+        let cluster = ClusterId([7; 16]);
+        let token = Some("t".to_owned());
         let record =
             Replacement { cluster, old: OLD, is_learner: false, are_files_moved: true, token };
         record.save(&data).unwrap();

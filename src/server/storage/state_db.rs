@@ -485,7 +485,9 @@ impl StateStorage for StateDb {
             .live_files()
             .map_err(|error| self.inner.fail("listing the state's files", error))?;
         for family in Family::ALL {
-            let (mut bytes, mut entries, mut deletions) = (0, 0, 0);
+            let mut bytes = 0;
+            let mut entries = 0;
+            let mut deletions = 0;
             for file in files.iter().filter(|file| file.column_family_name == family.name()) {
                 bytes += file.size;
                 entries += file.num_entries;

@@ -51,7 +51,8 @@ async fn receive(client: &UdpSocket, timeout: Duration) -> Option<Vec<u8>> {
 async fn each_client_receives_its_own_responses() {
     let (target, _echo) = echo().await;
     let proxy = proxy_to(target).await;
-    let (one, two) = (client_of(&proxy).await, client_of(&proxy).await);
+    let one = client_of(&proxy).await;
+    let two = client_of(&proxy).await;
     one.send(b"from one").await.unwrap();
     two.send(b"from two").await.unwrap();
     assert_eq!(receive(&one, TIMEOUT).await.unwrap(), b"from one");
@@ -77,7 +78,8 @@ async fn payload_bytes_exclude_the_packet_overhead() {
 async fn payload_bytes_are_counted_by_client() {
     let (target, _echo) = echo().await;
     let proxy = proxy_to(target).await;
-    let (one, two) = (client_of(&proxy).await, client_of(&proxy).await);
+    let one = client_of(&proxy).await;
+    let two = client_of(&proxy).await;
     for (client, bytes) in [(&one, 1000), (&two, 500), (&one, 1000)] {
         client.send(&vec![7; bytes]).await.unwrap();
         assert_eq!(receive(client, TIMEOUT).await.unwrap().len(), bytes);
@@ -120,7 +122,8 @@ async fn a_cut_in_one_direction_drops_only_the_responses() {
 async fn a_cut_affects_only_its_client() {
     let (target, _echo) = echo().await;
     let proxy = proxy_to(target).await;
-    let (one, two) = (client_of(&proxy).await, client_of(&proxy).await);
+    let one = client_of(&proxy).await;
+    let two = client_of(&proxy).await;
     set_link(&proxy, &one, &[Direction::ToTarget], cut());
     one.send(b"from one").await.unwrap();
     two.send(b"from two").await.unwrap();

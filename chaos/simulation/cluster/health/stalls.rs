@@ -114,11 +114,12 @@ impl Run {
             workloads.step(&mut world).unwrap();
         }
         // Each second of the watch ends with the first event after it, which is late if all nodes are down.
-        let (now_us, length_us) =
-            (world.now_us(), 2 * (SETTLE_SECONDS + STALL_SECONDS) * 1_000_000);
+        let now_us = world.now_us();
+        let length_us = 2 * (SETTLE_SECONDS + STALL_SECONDS) * 1_000_000;
         world.clusters.iter_mut().for_each(|cluster| cluster.freeze_faults(length_us));
         // These two faults are too short to be met by chance.
-        let (is_cut, is_unmounted) = (world.random.chance(400), world.random.chance(400));
+        let is_cut = world.random.chance(400);
+        let is_unmounted = world.random.chance(400);
         // Before the first manifest, nothing tells the volume from the directory below it.
         let has_manifest = world.clusters.iter().any(|cluster| {
             let view = cluster.reference().newest();
@@ -141,7 +142,8 @@ impl Run {
         for _ in 0..seconds {
             for (cluster, count) in self.world.clusters.iter_mut().zip(&self.acknowledged) {
                 let Some(host) = cluster.some_host() else { continue };
-                let (writer, count) = (host.clone(), count.clone());
+                let writer = host.clone();
+                let count = count.clone();
                 let write = async move {
                     let reply = writer.propose(Command::step_clock(0, false)).await;
                     count.fetch_add(reply.is_ok().into(), Relaxed);
@@ -206,7 +208,8 @@ fn is_unreachable_node(condition: &HealthCondition) -> bool {
 
 #[test]
 fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
-    let (mut seen, mut unnamed) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut unnamed = Vec::new();
     for seed in 1..=SEEDS {
         let mut run = Run::with_frozen_faults(seed);
         run.pass(SETTLE_SECONDS);

@@ -32,7 +32,8 @@ struct Run {
 impl Run {
     /// None unless the seed ends with three voters and no other node.
     fn recovered(seed: u64) -> Option<Run> {
-        let (mut random, features) = (Random::new(seed), Features::default());
+        let mut random = Random::new(seed);
+        let features = Features::default();
         let mut world = World::new(features.settings(&mut random), random, &Listener::default());
         let mut workloads = Workloads::begin(&mut world, features).unwrap();
         while world.steps() < 5_000 {
@@ -58,8 +59,8 @@ impl Run {
     /// Returns the codes, except notices, that some node reports at the end.
     fn pass(&mut self, seconds: u64) -> BTreeSet<String> {
         for _ in 0..seconds {
-            let (cluster, until_us) =
-                (&mut self.world.clusters[0], self.world.environment.executor.now_us() + 1_000_000);
+            let cluster = &mut self.world.clusters[0];
+            let until_us = self.world.environment.executor.now_us() + 1_000_000;
             // An idle cluster would not notice its disks.
             if let Some(host) = cluster.some_host() {
                 let writer = host.clone();
@@ -143,7 +144,8 @@ fn a_fault_of_a_minute_is_named_until_it_ends_and_a_cluster_without_faults_has_n
             WrongClock,
         ] {
             assert_eq!(run.pass(40), BTreeSet::new(), "seed {seed}, before {outage:?}");
-            let (leader, expected) = (run.nodes()[0], run.begin(outage));
+            let leader = run.nodes()[0];
+            let expected = run.begin(outage);
             let reported = run.pass(60);
             assert!(
                 expected.iter().all(|code| reported.contains(code.as_str())),

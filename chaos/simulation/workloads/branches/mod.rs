@@ -51,7 +51,8 @@ fn key(random: &mut Random) -> Bytes {
 }
 
 fn create(random: &mut Random, target: CollectionName) -> Command {
-    let (history_ms, undo_ms) = (random.magnitude(1, 10_000), random.magnitude(1_000, 60_000));
+    let history_ms = random.magnitude(1, 10_000);
+    let undo_ms = random.magnitude(1_000, 60_000);
     let settings = SettingsChange {
         history_ms: Some(history_ms),
         undo_ms: Some(undo_ms),
@@ -105,7 +106,8 @@ impl Branches {
             _ if self.model.collections().is_empty() => create(random, collection(SOURCE, "a")),
             _ if !exists(view, CLONE) => {
                 let ttl_ms = if random.chance(300) { random.magnitude(1_000, 20_000) } else { 0 };
-                let (source, target) = (SOURCE.to_owned(), CLONE.to_owned());
+                let source = SOURCE.to_owned();
+                let target = CLONE.to_owned();
                 v1::CloneNamespaceRequest { source, target, ttl_ms, ..Default::default() }.into()
             }
             0 => Command::purge_namespace(name(CLONE)),

@@ -60,7 +60,8 @@ impl Merge {
 
     /// None: there is a conflict.
     fn result(&self, ours: &Namespace) -> Option<Namespace> {
-        let (rules, mut merged) = (self.request.rules.clone().unwrap_or_default(), ours.clone());
+        let rules = self.request.rules.clone().unwrap_or_default();
+        let mut merged = ours.clone();
         for (name, theirs) in &self.theirs {
             let [base, ours] =
                 [&self.base, ours].map(|side| side.get(name).cloned().unwrap_or_default());
@@ -165,7 +166,8 @@ impl Model {
             Command::CloneNamespace(clone) if clone.target == CLONE => {
                 self.base = self.now[SOURCE].clone();
                 self.now.insert(CLONE.to_owned(), self.base.clone());
-                (self.cloned_at, self.may_expire) = (index, clone.ttl_ms > 0);
+                self.cloned_at = index;
+                self.may_expire = clone.ttl_ms > 0;
             }
             Command::DropNamespace(dropped) => drop(self.now.remove(&dropped.name)),
             Command::CreateCollection(create) => {
@@ -177,8 +179,10 @@ impl Model {
             Command::BeginLoad(begin) => {
                 let target = collection_in(&begin.collection);
                 if self.now.contains_key(target.namespace.as_str()) {
-                    let (values, written) = (BTreeMap::new(), BTreeSet::new());
-                    self.loads.insert(index, Load { target, values, written });
+                    self.loads.insert(
+                        index,
+                        Load { target, values: BTreeMap::new(), written: BTreeSet::new() },
+                    );
                 }
             }
             Command::Load(run) => {
@@ -242,7 +246,8 @@ impl Model {
             _ => entry.index,
         };
         let theirs = self.at(index, if request.update { SOURCE } else { CLONE });
-        let (request, base) = (request.clone(), self.base.clone());
+        let request = request.clone();
+        let base = self.base.clone();
         let mut merge =
             Merge { began_index: entry.index, request, base, theirs, has_seen_conflict: false };
         merge.has_seen_conflict = merge.result(&self.at(entry.index, merge.target())).is_none();
@@ -314,8 +319,14 @@ mod tests {
 
     #[test]
     fn a_new_collection_is_added_and_two_new_ones_with_one_name_have_an_empty_base() {
-        let (request, base, theirs) = (Default::default(), Namespace::new(), namespace("b", "1"));
-        let merge = Merge { began_index: 1, request, base, theirs, has_seen_conflict: false };
+        let theirs = namespace("b", "1");
+        let merge = Merge {
+            began_index: 1,
+            request: Default::default(),
+            base: Namespace::new(),
+            theirs,
+            has_seen_conflict: false,
+        };
         assert_eq!(merge.result(&namespace("a", "2")).map(|merged| merged.len()), Some(2));
         assert_eq!(merge.result(&namespace("b", "2")), None);
     }

@@ -44,7 +44,8 @@ fn settings(random: &mut Random) -> SettingsChange {
 
 impl Files {
     pub(super) fn act_at(&mut self, world: &mut World, site: Site) -> Result<()> {
-        let (mut random, environment) = (world.random.fork(), world.environment.clone());
+        let mut random = world.random.fork();
+        let environment = world.environment.clone();
         let cluster = &mut world.clusters[site];
         let view = cluster.reference().newest();
         if read::describe(&*view, &collection("a")).is_err() {
@@ -84,7 +85,8 @@ impl Files {
 
     /// Flips a bit in one copy of a pack that three voters have, or deletes it.
     fn damage_pack(&mut self, world: &mut World, site: Site) -> Result<()> {
-        let (cluster, random) = (&mut world.clusters[site], &mut world.random);
+        let cluster = &mut world.clusters[site];
+        let random = &mut world.random;
         let voters = cluster.reference().state().conf_state().voters.clone();
         let is_everywhere = |holders: &[u64]| voters.iter().all(|voter| holders.contains(voter));
         let packs = files::packs(&*cluster.reference().newest(), |id, row| {
@@ -108,12 +110,11 @@ impl Files {
 }
 
 fn restructure(random: &mut Random, view: &dyn View) -> Command {
-    let (name, other, tag) = (
-        some_collection(random),
-        collection(random.pick::<&str>(&["b", "c"])),
-        collection("tag").name,
-    );
-    let (key, step_rows) = (some_key(random), random.between(1, 4) as u32);
+    let name = some_collection(random);
+    let other = collection(random.pick::<&str>(&["b", "c"]));
+    let tag = collection("tag").name;
+    let key = some_key(random);
+    let step_rows = random.between(1, 4) as u32;
     match random.below(16) {
         0..=2 => Command::clone_collection(CloneCollection {
             source: name,

@@ -19,7 +19,8 @@ use crate::world::{Environment, Site, World};
 
 /// Every pack that the state names is wherever the state says, apart from one damaged copy.
 pub fn packs_are_stored(world: &World, site: Site, damaged: &[String]) -> Result<()> {
-    let (reference, environment) = (world.clusters[site].reference(), &world.environment);
+    let reference = world.clusters[site].reference();
+    let environment = &world.environment;
     for (id, row) in files::packs(&*reference.newest(), |_, _| true)? {
         let holders = row.holders.iter().copied().map(NodeId);
         let members = holders.filter(|node| reference.state().conf_state().contains(*node));
@@ -94,7 +95,8 @@ pub async fn some_file(
     environment: Arc<Environment>,
     contents: Contents,
 ) -> Result<(), Failure> {
-    let (all, mut random) = (visible_files(&*host.state()?)?, environment.random());
+    let all = visible_files(&*host.state()?)?;
+    let mut random = environment.random();
     let Some(file) = all.get(random.below(all.len() as u64 + 1) as usize) else { return Ok(()) };
     let start = random.between(0, file.size);
     let range = start..random.between(start, file.size);
@@ -115,7 +117,8 @@ pub async fn all_files(
     contents: Contents,
 ) -> Result<(), Failure> {
     host.catch_up().await?;
-    let (all, packs) = (visible_files(&*host.state()?)?, Packs::new(host));
+    let all = visible_files(&*host.state()?)?;
+    let packs = Packs::new(host);
     for file in all {
         checked(&environment, compare(&contents, &packs, &file, 0..file.size).await)?;
     }
@@ -135,8 +138,10 @@ pub fn unreplicated(world: &World, site: Site) -> Result<Option<String>> {
 
 /// A place that still has a pack.
 pub fn leftover(world: &World, site: Site) -> Result<Option<String>> {
-    let (cluster, environment) = (&world.clusters[site], &world.environment);
-    let (state, view) = (cluster.reference().state(), cluster.reference().newest());
+    let cluster = &world.clusters[site];
+    let environment = &world.environment;
+    let state = cluster.reference().state();
+    let view = cluster.reference().newest();
     let any_pack =
         |place: Arc<MemoryObjects>| place.content().keys().find_map(|name| PackId::from_name(name));
     let now_ms = read::time(&*view)?.monotonic_ms;

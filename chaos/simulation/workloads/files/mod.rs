@@ -57,15 +57,14 @@ enum Verifying {
 
 impl Files {
     pub fn new(features: Features, contents: Contents) -> Files {
-        let (damaged, running, verifying) = (Vec::new(), Vec::new(), Default::default());
         Files {
             features,
             contents,
-            damaged,
+            damaged: Vec::new(),
             added: [None, None],
             has_isolated_holder: false,
-            running,
-            verifying,
+            running: Vec::new(),
+            verifying: Default::default(),
             orphaned_us: None,
         }
     }
@@ -112,7 +111,8 @@ impl Files {
 
     /// Provokes two races that random faults seldom hit, just after a pack was added.
     fn disturb_upload(&mut self, world: &mut World, site: Site, add: &AddChunks, pack: &NewPack) {
-        let (cluster, random) = (&mut world.clusters[site], &mut world.random);
+        let cluster = &mut world.clusters[site];
+        let random = &mut world.random;
         if pack.holders.len() < 2 || !add.replaces.is_empty() || !random.chance(100) {
             return;
         }

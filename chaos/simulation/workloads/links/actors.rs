@@ -111,13 +111,15 @@ impl Links {
     }
 
     fn delete_range(&mut self, collection: CollectionName) -> Command {
-        let (start, end) = (self.key(), self.key());
+        let start = self.key();
+        let end = self.key();
         let end = if end > start { end } else { Bytes::new() };
         Command::delete_range(DeleteRange { collection, start, end })
     }
 
     fn write(&mut self, at: usize) -> Command {
-        let (target, step_rows) = (self.existing(at), self.random.magnitude(1, 30) as u32);
+        let target = self.existing(at);
+        let step_rows = self.random.magnitude(1, 30) as u32;
         match self.random.below(30) {
             0 => return self.delete_range(target),
             1 => {
@@ -132,8 +134,9 @@ impl Links {
         }
         let mut writes: Vec<Write> = Vec::new();
         for number in 0..self.random.magnitude(1, 8) {
-            let (target, key, value) =
-                (self.existing(at), self.key(), format!("{at}.{}.{number}", self.tick));
+            let target = self.existing(at);
+            let key = self.key();
+            let value = format!("{at}.{}.{number}", self.tick);
             writes.retain(|other| (&other.collection, &other.key) != (&target, &key));
             writes.push(match self.random.below(8) {
                 _ if self.random.chance(self.plan.expiring) => Write::put(&target, key, value)
@@ -147,10 +150,12 @@ impl Links {
     }
 
     fn restructure(&mut self, at: usize) -> Command {
-        let (old, new) =
-            (self.existing(at), collection(self.random.pick::<&str>(&["a", "b", "c"])));
+        let old = self.existing(at);
+        let new = collection(self.random.pick::<&str>(&["a", "b", "c"]));
         let away = CollectionName { namespace: name("default"), name: name("away") };
-        let (moment, settings, tag) = (self.moment(at), self.settings(), name("tag"));
+        let moment = self.moment(at);
+        let settings = self.settings();
+        let tag = name("tag");
         match self.random.below(18) {
             0 => Command::create_collection_with(new, settings),
             1 => Command::drop_collection_with(new, Dependants::Detach),
@@ -177,8 +182,10 @@ impl Links {
     }
 
     fn operate(&mut self, view: &dyn View, at: usize) -> Option<Command> {
-        let (link, other) = (self.oracle.link(at).clone(), self.oracle.link(1 - at).clone());
-        let (scope, is_primary) = (self.plan.scope.clone(), self.oracle.is_primary(at));
+        let link = self.oracle.link(at).clone();
+        let other = self.oracle.link(1 - at).clone();
+        let scope = self.plan.scope.clone();
+        let is_primary = self.oracle.is_primary(at);
         // Of two clusters that both accept writes, or both refuse them, the first one wins in the end.
         let is_tied = self.is_calm()
             && is_primary == self.oracle.is_primary(1 - at)

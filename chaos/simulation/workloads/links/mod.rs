@@ -147,12 +147,14 @@ impl Links {
     /// right, so only the cursor shows the mistake.
     fn repeat_page(&mut self, cluster: &mut Cluster, site: Site) -> Result<()> {
         let Some((page, previous)) = self.old_pages[site].take() else { return Ok(()) };
-        let (view, scope) = (cluster.reference().newest(), &self.plan.scope);
+        let view = cluster.reference().newest();
+        let scope = &self.plan.scope;
         if let Ok((_, Some(request))) = links::next_request(&*view, scope, read::time(&*view)?)
             && !request.fence_only
             && request.cursor.is_some_and(|cursor| cursor != previous)
         {
-            let (scope, step) = (scope.to_string(), request.step);
+            let scope = scope.to_string();
+            let step = request.step;
             cluster.propose(ReceivePage { scope, step, page, ..ReceivePage::default() });
         }
         Ok(())

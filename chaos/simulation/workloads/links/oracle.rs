@@ -146,7 +146,8 @@ impl Oracle {
     }
 
     fn content(&self, view: &dyn View, namespace: &str) -> Result<Content> {
-        let (mut content, applied) = (Content::new(), read::applied(view)?);
+        let mut content = Content::new();
+        let applied = read::applied(view)?;
         let listed = read::list_collections(view, Some(&name(namespace)), &Bytes::new(), |_| true);
         for listed in listed.unwrap_or_default().collections {
             let name = ratoon_core::proto::collection_from(listed.name)?;
@@ -186,7 +187,8 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<()> {
-        let (before, now) = (self.now(at).clone(), self.content(view, NAMESPACE)?);
+        let before = self.now(at).clone();
+        let now = self.content(view, NAMESPACE)?;
         let now = if now == *before { before.clone() } else { Rc::new(now) };
         let link = links::next_request(view, &self.plan.scope, read::time(view)?).map(|it| it.0);
         let cluster = &mut self.clusters[at];
@@ -255,7 +257,8 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<bool> {
-        let (link, is_page) = (self.link(at).clone(), matches!(command, Command::ReceivePage(_)));
+        let link = self.link(at).clone();
+        let is_page = matches!(command, Command::ReceivePage(_));
         let becomes = |state| link.state() == state && old.state() != state;
         if is_action(command, LinkAction::Drop) {
             self.clusters[at].dropped_at = read::applied(view)?;
@@ -265,7 +268,8 @@ impl Oracle {
         let has_published =
             is_page && (link.source_index != old.source_index || becomes(LinkState::Copied));
         if has_published {
-            let (copy, source) = (self.now(at), self.at(1 - at, link.source_index));
+            let copy = self.now(at);
+            let source = self.at(1 - at, link.source_index);
             // After an outage, records expire late at the source.
             let source_ms = link.source_unix_ms.saturating_sub(self.clusters[1 - at].clock_lag_ms);
             let is_later = source_ms.min(lineage_ms(command)) >= self.clusters[at].frozen_unix_ms;
@@ -329,7 +333,8 @@ impl Oracle {
                 (false, true)
             }
             _ if matches!(command, Command::Fence(_)) || is_action(command, LinkAction::Fence) => {
-                (cluster.has_published, cluster.was_fenced) = (false, true);
+                cluster.has_published = false;
+                cluster.was_fenced = true;
                 (false, true)
             }
             _ if is_action(command, LinkAction::Drop) => (at == 0, false),
@@ -407,8 +412,8 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
-        let (done, mut published) =
-            (own_command(entry).filter(|_| entry.reply.is_ok()), BTreeSet::new());
+        let done = own_command(entry).filter(|_| entry.reply.is_ok());
+        let mut published = BTreeSet::new();
         let running = std::mem::take(&mut self.clusters[at].merges);
         for (target, mut merge) in
             running.into_iter().chain(self.plan_merge(at, entry, before, view))
@@ -449,11 +454,13 @@ impl Oracle {
         random: &mut Random,
         figures: &mut Figures,
     ) -> Result<()> {
-        let (applied, mut sides) = (read::applied(view)?, Vec::new());
+        let applied = read::applied(view)?;
+        let mut sides = Vec::new();
         let current: Vec<_> = self.at(at, applied).iter().collect();
         while sides.len() < 2 && !current.is_empty() {
             let (name, Shown { id, .. }) = random.pick(&current);
-            let (name, tags) = (collection(name), read::list_tags(view, &collection(name))?);
+            let name = collection(name);
+            let tags = read::list_tags(view, &name)?;
             let tag = tags.last().filter(|_| random.chance(300));
             let index =
                 tag.map_or((applied + 1).saturating_sub(random.magnitude(1, 100)), |tag| tag.index);

@@ -37,19 +37,19 @@ impl Watcher {
     pub fn new(number: usize, random: &mut Random) -> Watcher {
         let is_latest = number >= 2;
         let scope = if is_latest { NAMESPACE } else { random.pick(&[NAMESPACE, "data/a"]) };
-        let (scope, random) = (scope.parse().expect("they are scopes"), random.fork());
-        let (cursor, content, index, vouched, last_event, pause) = Default::default();
+        let scope = scope.parse().expect("they are scopes");
+        let random = random.fork();
         Watcher {
             at: number % 2,
             scope,
             is_latest,
             random,
-            cursor,
-            content,
-            index,
-            vouched,
-            last_event,
-            pause,
+            cursor: Default::default(),
+            content: Default::default(),
+            index: Default::default(),
+            vouched: Default::default(),
+            last_event: Default::default(),
+            pause: Default::default(),
         }
     }
 
@@ -82,7 +82,10 @@ impl Watcher {
                     .any(|slot| slot.name == "watch")
             {
                 self.cursor = read::start_watch(&*view, &self.scope, &Moment::Now, true).ok();
-                (self.content, self.index, self.vouched, self.last_event) = Default::default();
+                self.content = Default::default();
+                self.index = Default::default();
+                self.vouched = Default::default();
+                self.last_event = Default::default();
             }
             return Ok(());
         };
@@ -114,7 +117,8 @@ impl Watcher {
                 );
                 self.reach(event.index - 1, oracle)?;
             }
-            (self.index, self.last_event) = (event.index, Some(event.clone()));
+            self.index = event.index;
+            self.last_event = Some(event.clone());
             self.apply(event)?;
         }
         self.vouched = response.index;
@@ -146,7 +150,8 @@ impl Watcher {
     }
 
     fn apply(&mut self, event: v1::Event) -> Result<()> {
-        let (kind, id) = (event.kind(), event.collection_id);
+        let kind = event.kind();
+        let id = event.collection_id;
         if matches!(kind, Kind::Create | Kind::Enter) {
             ensure!(self.content.insert(id, Default::default()).is_none(), "{event:?} comes twice");
         }

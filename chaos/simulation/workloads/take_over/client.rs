@@ -31,7 +31,8 @@ impl Client {
         }
         let issuer = node.accepted_issuer(now_unix_ms, |authority| self.authority == authority);
         if issuer.is_some() {
-            let (seen, epoch) = (self.epoch, node.epoch());
+            let seen = self.epoch;
+            let epoch = node.epoch();
             ensure!(epoch >= seen, "a client goes back from epoch {seen} to epoch {epoch}");
             self.epoch = epoch;
         }
@@ -61,7 +62,8 @@ mod tests {
                 ..old.taken_over(Keyring::default(), take_over)
             };
             (0..20).any(|seed| {
-                let (mut client, mut random) = (Client::new(&old), Random::new(seed));
+                let mut client = Client::new(&old);
+                let mut random = Random::new(seed);
                 [&new, &old, &new, &old]
                     .iter()
                     .any(|node| client.call(node, 5, &mut random).is_err())

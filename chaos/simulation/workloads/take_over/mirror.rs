@@ -51,7 +51,8 @@ pub fn link(view: &dyn View) -> Option<v1::Link> {
 pub fn set_up(receiver: &mut Cluster) {
     let view = receiver.reference().newest();
     if links::remote(&*view, "centre").is_err() {
-        let (name, endpoints) = ("centre".into(), "centre:1".into());
+        let name = "centre".into();
+        let endpoints = "centre:1".into();
         receiver.propose(Command::set_remote(
             v1::Remote { name, endpoints, ..Default::default() },
             false,
@@ -59,7 +60,9 @@ pub fn set_up(receiver: &mut Cluster) {
     } else if !exists(&*view, COPY) {
         receiver.propose(Command::create_namespace(name(COPY)));
     } else if link(&*view).is_none() {
-        let (scope, source, remote) = (COPY.into(), SOURCE.into(), "centre".into());
+        let scope = COPY.into();
+        let source = SOURCE.into();
+        let remote = "centre".into();
         receiver.propose(v1::StartLinkRequest {
             scope,
             source,

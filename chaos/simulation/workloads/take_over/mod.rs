@@ -124,7 +124,8 @@ impl TakeOver {
         for client in &mut self.clients {
             let site = *world.random.pick(&[old, SUCCESSOR]);
             let Some(host) = world.clusters[site].some_host() else { continue };
-            let (keyring, epoch) = (host.live().register().keyring.clone(), client.epoch);
+            let keyring = host.live().register().keyring.clone();
+            let epoch = client.epoch;
             client.call(&keyring, host.local_time().unix_ms, &mut world.random)?;
             if client.epoch > epoch {
                 world.environment.lock().figures.clients_moved += 1;
@@ -238,7 +239,8 @@ fn delete_incomplete_files(world: &mut World, site: Site) -> Result<()> {
 /// The new indexes are above all old ones, no record keeps a version that was not known to be committed, and a
 /// version that both clusters show has the same value in both.
 fn versions_mean_one_thing(old: &Cluster, new: &Cluster) -> Result<()> {
-    let (old, epoch) = (old.reference(), new.reference().first_index());
+    let old = old.reference();
+    let epoch = new.reference().first_index();
     ensure!(
         epoch > old.index(),
         "the new epoch begins at {epoch}, but the old one has reached {}",

@@ -23,9 +23,12 @@ fn synced_bytes_survive_every_power_loss() {
 #[test]
 fn unsynced_appended_bytes_are_lost_kept_or_torn() {
     let Some(mounted) = mount() else { return };
-    let (head, tail) = (pattern(2, 3 * BLOCK + 100), pattern(3, 6 * BLOCK));
+    let head = pattern(2, 3 * BLOCK + 100);
+    let tail = pattern(3, 6 * BLOCK);
     let whole = [&head[..], &tail].concat();
-    let (mut gone, mut kept, mut torn) = (0, 0, 0);
+    let mut gone = 0;
+    let mut kept = 0;
+    let mut torn = 0;
     for seed in 0..2 * SEEDS {
         mounted.write_durably("file", &head);
         let mut file = OpenOptions::new().append(true).open(mounted.path("file")).unwrap();
@@ -52,7 +55,8 @@ fn unsynced_appended_bytes_are_lost_kept_or_torn() {
 #[test]
 fn bytes_written_in_place_revert_block_by_block() {
     let Some(mounted) = mount() else { return };
-    let (old, new) = (pattern(4, 8 * BLOCK), pattern(5, 8 * BLOCK));
+    let old = pattern(4, 8 * BLOCK);
+    let new = pattern(5, 8 * BLOCK);
     let mut mixed = 0;
     for seed in 0..2 * SEEDS {
         mounted.write_durably("file", &old);
@@ -80,7 +84,8 @@ fn bytes_written_in_place_revert_block_by_block() {
 fn an_unsynced_truncation_may_be_undone_and_a_synced_one_is_kept() {
     let Some(mounted) = mount() else { return };
     let bytes = pattern(6, 6 * BLOCK);
-    let (mut undone, mut done) = (0, 0);
+    let mut undone = 0;
+    let mut done = 0;
     for seed in 0..2 * SEEDS {
         mounted.write_durably("file", &bytes);
         let file = File::options().write(true).open(mounted.path("file")).unwrap();

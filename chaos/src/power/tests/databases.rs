@@ -26,7 +26,8 @@ fn durable_writes_of_the_databases_survive_kills_and_power_losses() {
     }
     let Some(mounted) = mount() else { return };
     let mut kept = Durable::default();
-    let (mut blocks_lost, mut unsynced_survivors) = (0, 0);
+    let mut blocks_lost = 0;
+    let mut unsynced_survivors = 0;
     for seed in 0..LOSSES {
         let test = "power::tests::databases::\
                     durable_writes_of_the_databases_survive_kills_and_power_losses";
@@ -93,7 +94,8 @@ fn options() -> Options {
 fn open(directory: &Path) -> (RaftLog, StateDb) {
     let options = options();
     let shared = Shared::new(&options, Logger::root(Discard, o!()));
-    let (log_path, state_path) = (directory.join("raft"), directory.join("state"));
+    let log_path = directory.join("raft");
+    let state_path = directory.join("state");
     if !state_path.exists() || !log_path.exists() {
         let start = LogStart { index: 0, term: 0 };
         if state_path.exists() {
@@ -110,7 +112,8 @@ fn open(directory: &Path) -> (RaftLog, StateDb) {
 /// Opens both databases, checks their content, and returns the last indices.
 fn open_and_check(directory: &Path) -> Durable {
     let (log, state) = open(directory);
-    let (first, last) = (log.start().index + 1, log.last_index());
+    let first = log.start().index + 1;
+    let last = log.last_index();
     let entries = log.entries(first, last + 1, u64::MAX).unwrap();
     assert_eq!(entries, (first..=last).map(entry).collect::<Vec<_>>());
     let state_last = state_last(&state);

@@ -145,7 +145,8 @@ impl Bytes {
 
     /// Panics if a power loss cannot have left these bytes.
     fn check_survivor(&self, left: &[u8]) {
-        let (now, durable) = (self.current.len(), self.durable.len());
+        let now = self.current.len();
+        let durable = self.durable.len();
         assert!((now.min(durable)..=now.max(durable)).contains(&left.len()));
         for (number, block) in left.chunks(BLOCK).enumerate() {
             let start = number * BLOCK;

@@ -124,7 +124,8 @@ fn a_deleted_file_may_return_until_its_directory_is_synced() {
 #[test]
 fn lost_directory_changes_are_counted() {
     let Some(mounted) = mount() else { return };
-    let (mut lost, mut returned) = (0, 0);
+    let mut lost = 0;
+    let mut returned = 0;
     for seed in 0..SEEDS {
         mounted.write_durably("old", b"old");
         fs::remove_file(mounted.path("old")).unwrap();
@@ -136,7 +137,8 @@ fn lost_directory_changes_are_counted() {
         // Changes of one directory survive in order. So if the new file exists, the deletion has
         // survived, too.
         assert!(!mounted.has("new") || !mounted.has("old"), "seed {seed}");
-        (lost, returned) = (lost + losses.files_lost, returned + losses.files_returned);
+        lost += losses.files_lost;
+        returned += losses.files_returned;
         if mounted.has("new") {
             fs::remove_file(mounted.path("new")).unwrap();
         }

@@ -90,7 +90,9 @@ impl Writer {
 
     /// Returns what the key has if the change succeeds.
     async fn change(&mut self, key: &str, other: &str) -> (Content, Result<(), Failure>) {
-        let (client, name, key) = (&self.client, &self.name, key.to_owned());
+        let client = &self.client;
+        let name = &self.name;
+        let key = key.to_owned();
         match (self.random.below(5), self.expected[other][0]) {
             (0, _) => (None, client.write([Write::delete(name, key)]).await.map(drop)),
             (1, original @ Some(_)) => {
@@ -135,14 +137,25 @@ pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     command(cluster, &format!("collection create {FILES} --history 0s"))?;
     command(cluster, &format!("backup key {url}.key"))?;
     command(cluster, &format!("backup schedule {backups} --every 1s"))?;
-    let (mut tasks, stop, mut profile) =
-        (JoinSet::new(), CancellationToken::new(), cluster.profile.clone());
+    let mut tasks = JoinSet::new();
+    let stop = CancellationToken::new();
+    let mut profile = cluster.profile.clone();
     for _ in 0..WRITERS {
         profile.endpoints.rotate_left(1);
-        let (client, (keys, expected, changes)) =
-            (Client::connect_with(&profile, long_timeout())?, Default::default());
-        let (name, random) = (FILES.parse()?, cluster.random.fork());
-        tasks.spawn(Writer { client, name, random, keys, expected, changes }.run(stop.clone()));
+        let client = Client::connect_with(&profile, long_timeout())?;
+        let name = FILES.parse()?;
+        let random = cluster.random.fork();
+        tasks.spawn(
+            Writer {
+                client,
+                name,
+                random,
+                keys: Default::default(),
+                expected: Default::default(),
+                changes: Default::default(),
+            }
+            .run(stop.clone()),
+        );
     }
     membership::everything(cluster).await?;
     stop.cancel();

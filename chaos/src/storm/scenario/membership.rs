@@ -157,7 +157,8 @@ pub fn inject_fault(cluster: &mut ChaosCluster, preferred: NodeNumber) -> Result
         3 => {
             let mut order = cluster.net.numbers();
             network::shuffle(&mut order, &mut cluster.random);
-            let (from, to) = (order[0], order[1]);
+            let from = order[0];
+            let to = order[1];
             let detail = format!("from node {from} to {to}");
             let fault =
                 cluster.begin_fault(kind::ONE_WAY.with_another_fault(), &[from, to], detail);

@@ -313,7 +313,8 @@ pub async fn joiners(cluster: &mut ChaosCluster) -> Result<()> {
             let number = *cluster.random.pick(&pulling);
             if cluster.random.chance(500) {
                 let cut_ms = cluster.random.between(CUT_MS, 2 * CUT_MS);
-                let (before, what) = (cluster.fault_totals(), format!("node {number}"));
+                let before = cluster.fault_totals();
+                let what = format!("node {number}");
                 cut(cluster, before, number, &Channel::BOTH, cut_ms, what).await?;
             } else {
                 kill_receiver(cluster, number, "").await?;

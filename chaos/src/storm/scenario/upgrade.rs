@@ -27,7 +27,8 @@ struct Upgrade<'a> {
 }
 
 pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
-    let (old, new) = (cluster.launcher.program.clone(), cluster.program().to_owned());
+    let old = cluster.launcher.program.clone();
+    let new = cluster.program().to_owned();
     if old == new {
         let problem = "is not in the directory of the program: `make upgrade` builds it";
         cluster.unsupported.push(format!("{PROGRAM} {problem}"));
@@ -123,7 +124,8 @@ impl Upgrade<'_> {
 
     /// It is text, so that packs are compressed as soon as that is allowed.
     async fn write_file(&mut self) -> Result<()> {
-        let (cluster, key) = (&mut *self.cluster, self.files.len().to_string());
+        let cluster = &mut *self.cluster;
+        let key = self.files.len().to_string();
         let line = |number| format!("{key},{number},{}\n", cluster.random.below(100));
         let content = Bytes::from((0..FILE_LINES).map(line).collect::<String>());
         let pieces = stream::iter([Ok::<_, Failure>(content.clone())]);

@@ -75,7 +75,8 @@ fn compress_with_avx512(
 fn compress_with<S: Simd>(simd: S, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
     let mut state = array::from_fn(|word| Words::load_array(simd, states.map(|state| state[word])));
     for number in 0..blocks[0].len() {
-        let (before, message) = (state, transposed(simd, &blocks, number));
+        let before = state;
+        let message = transposed(simd, &blocks, number);
         round::<S, 0>(&mut state, &message);
         round::<S, 1>(&mut state, &message);
         round::<S, 2>(&mut state, &message);
@@ -98,9 +99,10 @@ fn transposed<S: Simd>(simd: S, blocks: &[&[Block]; LANES], number: usize) -> [W
             let low = load(simd, &blocks[lane][number], quarter);
             *row = low.combine(load(simd, &blocks[lane + 4][number], quarter));
         }
-        let ((a, b), (c, d)) =
-            (interleave_halves(rows[0], rows[2]), interleave_halves(rows[1], rows[3]));
-        let ((first, second), (third, fourth)) = (interleave_halves(a, c), interleave_halves(b, d));
+        let (a, b) = interleave_halves(rows[0], rows[2]);
+        let (c, d) = interleave_halves(rows[1], rows[3]);
+        let (first, second) = interleave_halves(a, c);
+        let (third, fourth) = interleave_halves(b, d);
         *words = [first, second, third, fourth];
     }
     message
@@ -114,8 +116,10 @@ fn load<S: Simd>(simd: S, block: &Block, quarter: usize) -> u32x4<S> {
 
 #[inline(always)]
 fn interleave_halves<S: Simd>(a: Words<S>, b: Words<S>) -> (Words<S>, Words<S>) {
-    let ((a_low, a_high), (b_low, b_high)) = (a.split(), b.split());
-    let (low, high) = (a_low.interleave(b_low), a_high.interleave(b_high));
+    let (a_low, a_high) = a.split();
+    let (b_low, b_high) = b.split();
+    let low = a_low.interleave(b_low);
+    let high = a_high.interleave(b_high);
     (low.0.combine(high.0), low.1.combine(high.1))
 }
 
@@ -165,7 +169,8 @@ mod tests {
             for (state, blocks) in expected.iter_mut().zip(&blocks) {
                 md5::block_api::compress(state, blocks);
             }
-            let (blocks, mut dispatched) = (blocks.each_ref().map(|blocks| &blocks[..]), states);
+            let blocks = blocks.each_ref().map(|blocks| &blocks[..]);
+            let mut dispatched = states;
             compress(&mut states, blocks);
             dispatch!(Level::new(), simd => compress_with(simd, &mut dispatched, blocks));
             prop_assert_eq!([states, dispatched], [expected; 2]);

@@ -96,7 +96,8 @@ impl Wake for Unpark {
 
 /// Hangs if a wake-up is lost.
 fn block_on(work: impl Future<Output = ()>) {
-    let (mut work, waker) = (pin!(work), Waker::from(Arc::new(Unpark(std::thread::current()))));
+    let mut work = pin!(work);
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
     while work.as_mut().poll(&mut Context::from_waker(&waker)) == Poll::Pending {
         std::thread::park();
     }
@@ -106,7 +107,8 @@ fn block_on(work: impl Future<Output = ()>) {
 fn members_on_many_threads_get_their_own_digests() {
     let group = Md5Group::new(1);
     let upload = async |seed: usize| {
-        let (content, mut hasher) = (noise(seed, 20 * KIB + seed), group.hasher());
+        let content = noise(seed, 20 * KIB + seed);
+        let mut hasher = group.hasher();
         for piece in content.chunks(1_000) {
             hasher.update(content.slice_ref(piece)).await;
             std::thread::yield_now();

@@ -30,7 +30,8 @@ impl Run {
         if let (Some(put), "", Expiry::Never) = (PlainPut::new(key, value), own_type, expiry) {
             return self.records.push_plain(put);
         }
-        let (value, content_type) = (Bytes::copy_from_slice(value), own_type.to_owned());
+        let value = Bytes::copy_from_slice(value);
+        let content_type = own_type.to_owned();
         let put = v1::PutAction { value, content_type, expiry: expiry_to(expiry) };
         self.push(key, v1::loaded_record::Action::Put(put));
     }
@@ -42,7 +43,8 @@ impl Run {
 
     /// The first and the second half, for a run that was refused as too large. None: it has at most one record.
     pub fn halves(&self) -> Option<[Run; 2]> {
-        let (count, mut messages) = (self.records.len(), self.records.messages());
+        let count = self.records.len();
+        let mut messages = self.records.messages();
         let half = |length| Run {
             records: messages.by_ref().take(length).collect(),
             shared_type: self.shared_type.clone(),
@@ -197,7 +199,8 @@ mod tests {
     use crate::limits::VALUE_BYTES_MAX;
 
     fn put(key: &str, value: impl Into<Bytes>, content_type: &str) -> (Bytes, Action) {
-        let (value, content_type) = (value.into(), content_type.to_owned());
+        let value = value.into();
+        let content_type = content_type.to_owned();
         (key.to_owned().into(), Action::Put { value, content_type, expiry: Expiry::AfterMs(5) })
     }
 

@@ -24,7 +24,8 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
             outcome: Some(answer(outcome)),
         })
     };
-    let (code, message) = ("key_empty".to_owned(), "m".to_owned());
+    let code = "key_empty".to_owned();
+    let message = "m".to_owned();
     let failed = Outcome::Failed { code, retry: 1, message, hint: String::new() };
     let cluster = Cluster {
         gaps: vec![stored::Gap { committed: 6, applied: 7, epoch: 9 }],
@@ -32,7 +33,9 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         created_unix_ms: 5,
         keyring: vec![1, 2],
     };
-    let (raft, bulk, api) = ("a:1".to_owned(), "a:2".to_owned(), "a:3".to_owned());
+    let raft = "a:1".to_owned();
+    let bulk = "a:2".to_owned();
+    let api = "a:3".to_owned();
     let deadline = RunningTime { ms: 6, assumed_ahead_ms: -7 };
     let applied = Applied {
         index: 300,
@@ -85,7 +88,9 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
 fn row_examples_of_clients() -> Vec<(&'static str, Vec<u8>)> {
     let text = |text: &str| text.to_owned();
     let client = stored::Client { key: [7; 32], grants: vec![text("a=own")], disabled: true };
-    let (client_name, action, object) = (text("a"), text("b"), text("c"));
+    let client_name = text("a");
+    let action = text("b");
+    let object = text("c");
     let entry = stored::AuditEntry { unix_ms: 5, client: client_name, action, object };
     vec![("audit", stored::encode(&entry)), ("client", stored::encode(&client))]
 }

@@ -61,7 +61,8 @@ impl Cleaner {
 /// Packs from the lost time before a take-over have no row. They stay in their stores for a while, so
 /// that an operator can still read their files with the disk of an old node.
 fn keeps_lost_packs(packs: &Packs) -> bool {
-    let (register, now_unix_ms) = (packs.host.live().register(), packs.host.now().unix_ms);
+    let register = packs.host.live().register();
+    let now_unix_ms = packs.host.now().unix_ms;
     let take_over = register.keyring.take_over.as_ref();
     take_over.is_some_and(|take_over| now_unix_ms < take_over.unix_ms + LOST_PACKS_KEPT_MS)
 }
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn each_step_deletes_one_page() {
         let cluster = Cluster::of(1);
-        let (disk, packs) = (&cluster.nodes[0].packs, Packs::new(cluster.host()));
+        let disk = &cluster.nodes[0].packs;
+        let packs = Packs::new(cluster.host());
         let page = litter(&cluster, disk);
         let mut cleaner = cluster.machine.run(Cleaner::of_disk(&packs)).unwrap();
         let mut left = Vec::new();

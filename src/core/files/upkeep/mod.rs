@@ -166,7 +166,9 @@ impl Upkeep {
         self.follow_journal(&*view)?;
         result = result.and(self.fetcher.fetch(view).await);
         if !self.packs.host.leads() {
-            (self.store, self.stores, self.stores_due_ms) = (None, Vec::new(), 0);
+            self.store = None;
+            self.stores = Vec::new();
+            self.stores_due_ms = 0;
             return result;
         }
         if is_due(&mut self.sweep_due_ms, now_ms, self.packs.options().grace_ms / 10) {
@@ -198,7 +200,8 @@ impl Upkeep {
 
     /// Inspects the next page of packs, and marks those as suspects that this node's disk lacks.
     async fn inspect_packs(&mut self, now_ms: u64) -> Result<(), Failure> {
-        let (host, options) = (self.packs.host.clone(), self.packs.options());
+        let host = self.packs.host.clone();
+        let options = self.packs.options();
         if self.inspection == PackWalk::Ended
             && is_due(&mut self.inspection_due_ms, now_ms, options.grace_ms / 4)
         {

@@ -126,7 +126,8 @@ impl Repacker {
     }
 
     fn is_candidate(&self, id: PackId, row: &PackRow, merge_before_ms: u64) -> bool {
-        let (now, options) = (self.packs.host.now(), self.packs.options());
+        let now = self.packs.host.now();
+        let options = self.packs.options();
         needs_rewrite(row, now, options.upload_ms)
             || is_mergeable(id, row, merge_before_ms, options)
     }
@@ -135,7 +136,8 @@ impl Repacker {
     /// has failed is tried again after it has been passed to `consider` again.
     pub async fn repack(&mut self) -> Result<bool, Failure> {
         let host = self.packs.host.clone();
-        let (view, began_ms) = (host.state()?, host.elapsed_ms());
+        let view = host.state()?;
+        let began_ms = host.elapsed_ms();
         let merge_before_ms = backed_up_ms(&*view, host.now())?;
         let mut candidates = Vec::new();
         for id in std::mem::take(&mut self.candidates) {

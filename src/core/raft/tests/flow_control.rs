@@ -91,7 +91,8 @@ fn a_slow_follower_gets_every_entry_exactly_once() {
     for _ in 0..10 {
         leader.write(ENTRY_BYTES);
     }
-    let (mut under_way, mut arrived) = (leader.take_appends_to_slow(), Vec::new());
+    let mut under_way = leader.take_appends_to_slow();
+    let mut arrived = Vec::new();
     while indexes(&arrived).len() < 10 {
         leader.hear_from_slow();
         let append = under_way.remove(0);

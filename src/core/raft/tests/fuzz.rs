@@ -15,7 +15,9 @@ use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 fn message(kind: MessageType) -> Message {
     let mut message = super::message(kind, 1, 2, 2);
     // The last entry of a new cluster.
-    (message.index, message.log_term, message.commit) = (6, 2, 6);
+    message.index = 6;
+    message.log_term = 2;
+    message.commit = 6;
     message
 }
 
@@ -42,7 +44,8 @@ fn messages() -> Vec<(&'static str, Message)> {
     let mut snapshot = message(MessageType::MsgSnapshot);
     snapshot.mut_snapshot().data = Bytes::from_static(b"reference");
     let metadata = snapshot.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (9, 2);
+    metadata.index = 9;
+    metadata.term = 2;
     let mut conf_state = ConfState::default();
     conf_state.set_voters(vec![1, 2, 3]);
     metadata.set_conf_state(conf_state);
@@ -53,7 +56,8 @@ fn messages() -> Vec<(&'static str, Message)> {
     let mut read_answer = read.clone();
     read_answer.set_msg_type(MessageType::MsgReadIndexResp);
     let mut rejection = message(MessageType::MsgAppendResponse);
-    (rejection.reject, rejection.reject_hint) = (true, 3);
+    rejection.reject = true;
+    rejection.reject_hint = 3;
     vec![
         ("append", append),
         ("append-empty", message(MessageType::MsgAppend)),

@@ -25,7 +25,8 @@ fn offer(meta: &SnapshotMeta, term: u64) -> Message {
     let mut offer = message(MessageType::MsgSnapshot, 1, 2, term);
     offer.mut_snapshot().data = encode_reference(&reference).unwrap();
     let metadata = offer.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (meta.index, meta.term);
+    metadata.index = meta.index;
+    metadata.term = meta.term;
     metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
     offer
 }
@@ -61,9 +62,15 @@ impl Tester {
     fn finish_install(&mut self) {
         let plan = self.plan().unwrap();
         self.log.reset_to(plan.start, plan.hard_state).unwrap();
-        let (generation, pins, nodes) = (plan.generation, Vec::new(), Vec::new());
+        let generation = plan.generation;
         let time = self.clock.time;
-        self.input(Input::Installed { generation, pins, nodes, time, unconfirmed_ms: 0 });
+        self.input(Input::Installed {
+            generation,
+            pins: Vec::new(),
+            nodes: Vec::new(),
+            time,
+            unconfirmed_ms: 0,
+        });
     }
 }
 
@@ -112,13 +119,13 @@ fn raft_is_paused_during_an_install() {
     node.finish_install();
     // A late result of the replaced state is ignored: raft-rs would panic, because the applied
     // index would decrease.
-    let (replies, pins, nodes) = (Vec::new(), None, None);
+    let replies = Vec::new();
     let late = Input::Applied {
         generation: 1,
         index: 6,
         replies,
-        pins,
-        nodes,
+        pins: None,
+        nodes: None,
         time: CommitTime::default(),
         unconfirmed_ms: 0,
     };
@@ -143,7 +150,8 @@ fn a_snapshot_offered_by_an_old_leader_is_installed_under_a_new_one() {
 #[test]
 fn one_snapshot_is_prepared_and_installed_at_a_time() {
     let mut node = Tester::follower(2);
-    let (first, second) = (snapshot_at(50), snapshot_at(60));
+    let first = snapshot_at(50);
+    let second = snapshot_at(60);
     node.input(Input::SnapshotDurable(first.clone()));
     for _ in 0..2 {
         node.input(Input::SnapshotDurable(second.clone()));
@@ -205,9 +213,12 @@ fn clients_whose_entries_a_snapshot_covers_are_answered() {
 fn an_install_waits_until_earlier_entries_are_durable_and_applied() {
     for holds_writes in [true, false] {
         let mut node = Tester::follower(2);
-        (node.holds_writes, node.holds_applies) = (holds_writes, !holds_writes);
+        node.holds_writes = holds_writes;
+        node.holds_applies = !holds_writes;
         let mut append = message(MessageType::MsgAppend, 1, 2, 2);
-        (append.index, append.log_term, append.commit) = (6, 2, 7);
+        append.index = 6;
+        append.log_term = 2;
+        append.commit = 7;
         append.mut_entries().push(entry(7, 2, Vec::new()));
         node.deliver(append);
         node.prepare(&snapshot_at(50));

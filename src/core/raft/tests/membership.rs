@@ -15,7 +15,9 @@ fn a_node_with_many_unapplied_entries_does_not_campaign() {
     node.holds_applies = true;
     for index in 7..107 {
         let mut append = message(MessageType::MsgAppend, 1, 2, 2);
-        (append.index, append.log_term, append.commit) = (index - 1, 2, index);
+        append.index = index - 1;
+        append.log_term = 2;
+        append.commit = index;
         append.mut_entries().push(entry(index, 2, vec![7; 1 << 20]));
         node.deliver(append);
     }
@@ -95,7 +97,9 @@ fn a_new_leader_refuses_no_change_for_the_silence_of_a_node_that_had_no_time_to_
 fn a_node_without_a_leader_learns_from_others_what_is_committed() {
     let mut node = Tester::follower(2);
     let mut append = message(MessageType::MsgAppend, 1, 2, 2);
-    (append.index, append.log_term, append.commit) = (6, 2, 6);
+    append.index = 6;
+    append.log_term = 2;
+    append.commit = 6;
     append.mut_entries().push(entry(7, 2, vec![7]));
     node.deliver(append);
     assert_eq!(node.core.applied_index(), 6);

@@ -30,7 +30,8 @@ fn assert_refused(valid: &Message, spoil: &[fn(&mut Message)]) {
 #[test]
 fn invalid_appends_are_refused() {
     let mut append = message(MessageType::MsgAppend, 1, 3, 3);
-    (append.index, append.log_term) = (4, 2);
+    append.index = 4;
+    append.log_term = 2;
     append.mut_entries().push(entry(5, 2, vec![]));
     append.mut_entries().push(entry(6, 3, vec![]));
     assert_refused(
@@ -43,7 +44,10 @@ fn invalid_appends_are_refused() {
             |m| m.mut_entries()[1].term = 4,
             |m| m.mut_entries()[1].data = vec![0; ENTRY_BYTES_MAX].into(),
             |m| m.index = u64::MAX,
-            |m| (m.index, m.entries) = (u64::MAX, Vec::new().into()),
+            |m| {
+                m.index = u64::MAX;
+                m.entries = Vec::new().into();
+            },
         ],
     );
 }
@@ -114,7 +118,9 @@ fn a_duplicated_rejection_does_not_reset_the_progress_of_a_peer() {
     assert_eq!(leader.core.cx.progress(NodeId(3)).unwrap().state, ProgressState::Probe);
     // A late copy of a rejection that node 3 sent while its log ended at entry 4.
     let mut rejection = message(MessageType::MsgAppendResponse, 3, 1, leader.term());
-    (rejection.index, rejection.reject, rejection.reject_hint) = (matched, true, 4);
+    rejection.index = matched;
+    rejection.reject = true;
+    rejection.reject_hint = 4;
     leader.peers.clear();
     leader.deliver(rejection);
     let peer = leader.core.cx.progress(NodeId(3)).unwrap();
@@ -137,15 +143,20 @@ prop_compose! {
     ) -> Message {
         let kind: Option<MessageType> = protobuf::ProtobufEnum::from_i32(kind);
         let mut message = message(kind.expect("all kinds are numbered"), from, to, numbers[0]);
-        (message.log_term, message.index, message.commit) = (numbers[1], numbers[2], numbers[3]);
-        (message.commit_term, message.request_snapshot) = (numbers[4], numbers[5]);
-        (message.reject, message.reject_hint) = (reject, numbers[6]);
+        message.log_term = numbers[1];
+        message.index = numbers[2];
+        message.commit = numbers[3];
+        message.commit_term = numbers[4];
+        message.request_snapshot = numbers[5];
+        message.reject = reject;
+        message.reject_hint = numbers[6];
         message.context = context.into();
         let entries = entries.into_iter();
         let entries = entries.map(|(index, term, bytes)| entry(index, term, vec![2; bytes]));
         message.set_entries(entries.collect());
         let metadata = message.mut_snapshot().mut_metadata();
-        (metadata.index, metadata.term) = (numbers[2], numbers[7]);
+        metadata.index = numbers[2];
+        metadata.term = numbers[7];
         metadata.mut_conf_state().set_voters(vec![to, numbers[7]]);
         message
     }

@@ -130,7 +130,8 @@ impl Tester {
         let log = MemoryLog::create(START, hard_state);
         let now = Now { monotonic_ms: 0, unix_ms: 1_700_000_000_000 };
         let time = CommitTime::new(now.unix_ms);
-        let (index, term) = (START.index, START.term);
+        let index = START.index;
+        let term = START.term;
         let boot = Boot { time, ..boot(hard_state, index) };
         Tester {
             core: start(node, boot, &log, now).unwrap(),
@@ -161,7 +162,9 @@ impl Tester {
     fn follower(node: u64) -> Tester {
         let mut follower = Tester::new(node);
         let mut append = message(MessageType::MsgAppend, 1, node, 2);
-        (append.index, append.log_term, append.commit) = (START.index, START.term, 6);
+        append.index = START.index;
+        append.log_term = START.term;
+        append.commit = 6;
         append.mut_entries().push(entry(6, 2, Vec::new()));
         follower.deliver(append);
         assert_eq!(follower.core.status().leader, Some(NodeId(1)));
@@ -213,9 +216,11 @@ impl Tester {
                     executed_at: entry.index,
                     reply: Ok(Reply::Done),
                 });
-                let (replies, nodes) = (replies.collect(), None);
+                let replies = replies.collect();
+                let nodes = None;
                 entries.iter().for_each(|entry| self.apply(entry));
-                let (pins, time) = (Some(self.pins.clone()), self.clock.time);
+                let pins = Some(self.pins.clone());
+                let time = self.clock.time;
                 let unconfirmed_ms = self.clock.clock.unconfirmed_ms();
                 Some(Input::Applied {
                     generation,
@@ -254,7 +259,8 @@ impl Tester {
         let renewed_ms = self.clock.time.monotonic_ms;
         match codec::decode_request(request).map(|request| request.command) {
             Ok(Command::SetPin(pin)) => {
-                let (receiver, index) = (NodeId(pin.receiver), pin.index);
+                let receiver = NodeId(pin.receiver);
+                let index = pin.index;
                 // A pin without a snapshot has an empty id.
                 let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
                 let snapshot = id.map(|id| (Digest(id), NodeId(pin.source)));
@@ -294,14 +300,16 @@ impl Tester {
         if kind == T::MsgAppendResponse {
             response.index = to.get_entries().last().map_or(to.index, |entry| entry.index);
             if to.to == self.empty_peer {
-                (response.index, response.reject) = (to.index, true);
+                response.index = to.index;
+                response.reject = true;
             }
         }
         Some(response)
     }
 
     fn message_input(&self, message: &Message) -> Input {
-        let (from, bytes) = (NodeId(message.from), encode_message(message));
+        let from = NodeId(message.from);
+        let bytes = encode_message(message);
         let sent_unix_ms = self.now.unix_ms.saturating_add_signed(self.ahead_ms);
         let report = PeerReport {
             sent_unix_ms,
@@ -330,12 +338,15 @@ impl Tester {
             |output: &Output| matches!(output, Output::Persist { .. } | Output::Apply { .. });
         while let Some(at) = self.outputs.iter().position(is_held) {
             let output = self.outputs.remove(at);
-            (self.holds_writes, self.holds_applies) = (false, false);
+            self.holds_writes = false;
+            self.holds_applies = false;
             let input = self.execute_output(output).unwrap();
-            (self.holds_writes, self.holds_applies) = (true, true);
+            self.holds_writes = true;
+            self.holds_applies = true;
             self.input(input);
         }
-        (self.holds_writes, self.holds_applies) = (false, false);
+        self.holds_writes = false;
+        self.holds_applies = false;
     }
 
     fn request(&mut self, request: ClientRequest) -> RequestId {
@@ -387,13 +398,17 @@ impl Tester {
 fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     let mut message = Message::default();
     message.set_msg_type(kind);
-    (message.from, message.to, message.term) = (from, to, term);
+    message.from = from;
+    message.to = to;
+    message.term = term;
     message
 }
 
 fn entry(index: Index, term: Term, data: Vec<u8>) -> Entry {
     let mut entry = Entry::default();
-    (entry.index, entry.term, entry.data) = (index, term, Bytes::from(data));
+    entry.index = index;
+    entry.term = term;
+    entry.data = Bytes::from(data);
     entry
 }
 
@@ -471,7 +486,8 @@ fn a_vote_is_sent_only_once_it_is_durable() {
     assert_ne!(candidate.take_sent(MessageType::MsgRequestVote).len(), 0);
     let mut voter = Tester { holds_writes: true, ..Tester::new(2) };
     let mut request = message(MessageType::MsgRequestVote, 1, 2, 5);
-    (request.index, request.log_term) = (START.index, START.term);
+    request.index = START.index;
+    request.log_term = START.term;
     voter.deliver(request);
     assert_eq!(voter.take_sent(MessageType::MsgRequestVoteResponse).len(), 0);
     voter.release();
@@ -494,7 +510,9 @@ fn a_node_cannot_apply_its_own_addition_from_the_log() {
     let mut entry = entry(6, 2, change.write_to_bytes().unwrap());
     entry.set_entry_type(EntryType::EntryConfChangeV2);
     let mut append = message(MessageType::MsgAppend, 1, 2, 2);
-    (append.index, append.log_term, append.commit) = (START.index, START.term, 6);
+    append.index = START.index;
+    append.log_term = START.term;
+    append.commit = 6;
     append.mut_entries().push(entry);
     let halt = node.try_input(node.message_input(&append)).unwrap_err();
     assert!(halt.to_string().contains("removed all voters"), "{halt}");

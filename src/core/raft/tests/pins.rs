@@ -22,9 +22,11 @@ impl Tester {
     }
 
     fn report_progress(&mut self, meta: &SnapshotMeta) {
-        let (from, source, wants_new_offer) = (NodeId(4), NodeId(1), false);
-        let (id, index) = (meta.id, meta.index);
-        self.input(Input::PullProgress { from, id, index, source, wants_new_offer });
+        let from = NodeId(4);
+        let source = NodeId(1);
+        let id = meta.id;
+        let index = meta.index;
+        self.input(Input::PullProgress { from, id, index, source, wants_new_offer: false });
     }
 
     fn age_ticks(&self) -> usize {
@@ -102,7 +104,8 @@ fn a_new_leader_waits_for_the_progress_of_a_pinned_receiver() {
     let mut leader = Tester { peers: vec![2, 3, 4], empty_peer: 4, ..Tester::new(1) };
     let offer = offer_at(START.index);
     let snapshot = Some((offer.meta.id, NodeId(2)));
-    let (receiver, renewed_ms) = (NodeId(4), leader.now.unix_ms);
+    let receiver = NodeId(4);
+    let renewed_ms = leader.now.unix_ms;
     leader.pins = vec![Pin { receiver, index: START.index, snapshot, renewed_ms }];
     leader.core.progress.set_pins(&mut leader.core.cx, leader.pins.clone());
     leader.input(Input::SnapshotBuilt(offer));

@@ -22,7 +22,8 @@ impl Tester {
 
     /// Requests that arrive in one cycle of the core.
     fn together(&mut self, requests: impl IntoIterator<Item = ClientRequest>) -> Vec<RequestId> {
-        let (first, mut requests) = (self.last_request + 1, Vec::from_iter(requests));
+        let first = self.last_request + 1;
+        let mut requests = Vec::from_iter(requests);
         let last = requests.pop().unwrap();
         for request in requests {
             self.last_request += 1;
@@ -58,7 +59,8 @@ impl Tester {
     /// The leader's response to a read.
     fn confirm(&mut self, read: &Message) {
         let mut response = message(MessageType::MsgReadIndexResp, 1, read.from, 2);
-        (response.index, response.entries) = (6, read.entries.clone());
+        response.index = 6;
+        response.entries = read.entries.clone();
         self.deliver(response);
     }
 
@@ -152,7 +154,8 @@ fn requests_waiting_for_a_leader_are_bounded_and_time_out() {
 fn without_a_majority_requests_fail_soon_and_name_the_reason() {
     let mut node = Tester::leader();
     node.peers = vec![4];
-    let (write, read) = (node.write(10), node.read());
+    let write = node.write(10);
+    let read = node.read();
     node.ticks(5 * ELECTION_TICKS);
     assert_eq!(node.refusal(write), Some(Code::OutcomeUnknown), "the others may have the entry");
     assert_eq!(node.refusal(read), Some(Code::NoMajority));
@@ -269,7 +272,8 @@ fn a_command_waits_for_the_applier_but_not_for_long() {
     node.request(command(10));
     node.holds_applies = true;
     node.together(vec![command(10); 3]);
-    let (committed, began_ms) = (node.core.commit_index(), node.now.monotonic_ms);
+    let committed = node.core.commit_index();
+    let began_ms = node.now.monotonic_ms;
     node.request(command(10));
     while node.core.cx.raw.raft.raft_log.last_index() == committed {
         node.time_out();

@@ -67,7 +67,8 @@ fn a_leader_whose_state_is_doubted_offers_no_snapshot() {
 #[test]
 fn a_receiver_keeps_its_lease_while_it_reports_progress() {
     let (mut leader, SnapshotMeta { id, index, .. }) = Tester::with_an_offer();
-    let (from, source) = (NodeId(4), NodeId(1));
+    let from = NodeId(4);
+    let source = NodeId(1);
     for _ in 0..1_000 {
         leader.input(Input::PullProgress { from, id, index, source, wants_new_offer: false });
         leader.ticks(LEASE_TICKS - 1);
@@ -110,7 +111,8 @@ fn replication_resumes_after_an_install_whose_report_is_lost() {
             _ => MessageType::MsgAppendResponse,
         };
         let mut response = message(kind, 4, 1, leader.term());
-        (response.index, response.commit) = (confirmed, committed);
+        response.index = confirmed;
+        response.commit = committed;
         leader.deliver(response);
         leader.ticks(5);
         assert_eq!((leader.state(), leader.offers()), (ProgressState::Replicate, 0));

@@ -48,7 +48,8 @@ impl Execution<'_> {
         entry: LogEntry,
         before: Option<ReadView>,
     ) -> Result<(), StateError> {
-        let (index, unix_ms) = (self.index(), self.time().unix_ms);
+        let index = self.index();
+        let unix_ms = self.time().unix_ms;
         let after = self.current_read_view(collection_id)?;
         let undo_ms = self.layer(after.layers[0].layer)?.settings.undo_ms;
         let before = before.filter(|_| undo_ms > 0);

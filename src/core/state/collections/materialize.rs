@@ -88,7 +88,8 @@ impl Execution<'_> {
         let below = ReadView::below_layer(&layer, self.index(), BEFORE_EXPIRY);
         let mut originals =
             MergeIterator::new(&self.transaction, &below, &keys, false, ScanBudget::UNLIMITED)?;
-        let (mut copies, mut bytes) = (Vec::new(), 0);
+        let mut copies = Vec::new();
+        let mut bytes = 0;
         while let Next::Record(original) = originals.next()? {
             bytes += original.bytes();
             let next = &mut layer.stored.next_expiry;
@@ -144,7 +145,8 @@ impl Execution<'_> {
         self.shorten_clones(id)?;
         let below = std::mem::take(&mut layer.below);
         self.release_all(id, &below)?;
-        let (stored, copies) = (&mut layer.stored, std::mem::take(&mut layer.copies));
+        let stored = &mut layer.stored;
+        let copies = std::mem::take(&mut layer.copies);
         stored.first_write = below.first().map_or(stored.first_write, |below| below.max_version);
         // The clone's own writes may have superseded copies.
         stored.superseded += stored.versions.saturating_sub(copies.records);
@@ -233,7 +235,8 @@ fn is_last_range_equal(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bo
     let own = ReadView { layers: vec![own], ..below.clone() };
     let records =
         |read_view| MergeIterator::new(view, read_view, &keys, false, ScanBudget::UNLIMITED);
-    let (mut copies, mut originals) = (records(&own)?, records(&below)?);
+    let mut copies = records(&own)?;
+    let mut originals = records(&below)?;
     loop {
         let copy = copies.next()?;
         if copy != originals.next()? {

@@ -55,7 +55,8 @@ impl Execution<'_> {
         if self.state.counters.namespaces >= NAMESPACES_MAX as u64 {
             return Err(limit_reached("namespaces", NAMESPACES_MAX as u64).into());
         }
-        let (created_index, created_unix_ms) = (self.index(), self.time().unix_ms);
+        let created_index = self.index();
+        let created_unix_ms = self.time().unix_ms;
         let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
         self.transaction.put(&key, &row);
         self.state.counters.namespaces += 1;
@@ -353,7 +354,8 @@ impl Execution<'_> {
         collection_id: CollectionId,
         descriptor: &Descriptor,
     ) -> Result<(), StateError> {
-        let (index, before) = (self.index(), catalog::placement(&self.transaction, collection_id)?);
+        let index = self.index();
+        let before = catalog::placement(&self.transaction, collection_id)?;
         let last = catalog::descriptor_at(&self.transaction, collection_id, index)?;
         self.transaction.put(&Key::Descriptor { collection_id, index }, descriptor);
         if last.is_none_or(|last| {
@@ -382,7 +384,8 @@ impl Execution<'_> {
                 rows::events().starting_at(&oldest).first(&self.transaction)?
         {
             self.transaction.delete(&Key::Event { index, collection_id });
-            (counters.events, counters.events_trimmed_to) = (EVENTS_MAX, index);
+            counters.events = EVENTS_MAX;
+            counters.events_trimmed_to = index;
         }
         let after = catalog::placement(&self.transaction, collection_id)?;
         let layer = after.as_ref().map(|after| self.layer(after.layer)).transpose()?;

@@ -107,7 +107,8 @@ impl Execution<'_> {
         moment: &Moment,
         note: Note,
     ) -> Result<Reply, RequestError> {
-        let (client, Note { author, message }) = (self.client_name().to_owned(), note);
+        let client = self.client_name().to_owned();
+        let Note { author, message } = note;
         let row = Tag { client, author, message, ..Tag::default() };
         let at = match scope.collection() {
             Some(collection) => self.tag_collection(&collection, tag, moment, row)?,

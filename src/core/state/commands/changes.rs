@@ -18,7 +18,8 @@ use crate::types::{
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
     let v1::SetSlotRequest { scope, name, index, bytes_max } = slot.unwrap_or_default();
-    let (scope, name) = (scope.parse()?, Name::parse("slot", &name)?);
+    let scope = scope.parse()?;
+    let name = Name::parse("slot", &name)?;
     let slot = SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror };
     let is_costly = lag_ms_max > 0 || bytes_max > SLOT_BYTES_DEFAULT;
     let right = if is_costly { Right::Own } else { Right::Read };
@@ -37,7 +38,8 @@ pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
 }
 
 pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
-    let (collection, note) = (collection_from(request.collection)?, note_from(request.note)?);
+    let collection = collection_from(request.collection)?;
+    let note = note_from(request.note)?;
     let v1::BeginLoadRequest { idle_ms, step_rows, .. } = request;
     if !(1..=LOAD_IDLE_MS_MAX).contains(&idle_ms) {
         return Err(invalid(format!("idle_ms must be from 1 to {LOAD_IDLE_MS_MAX}")).into());
@@ -51,7 +53,8 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
 
 pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
     let v1::LoadRequest { namespace, began_index, records, content_type, session: _ } = request;
-    let (namespace, run) = (namespace_from(&namespace)?, loaded_from(records)?);
+    let namespace = namespace_from(&namespace)?;
+    let run = loaded_from(records)?;
     validate_content_type(&content_type)?;
     Ok(Rules::needs(Right::Write, &namespace)
         .stores_data_if(!run.is_empty())
@@ -69,9 +72,10 @@ pub fn end_load(request: v1::EndLoadRequest) -> Result<Plan, DecodeError> {
 }
 
 pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
-    let (collection, note) = (collection_from(request.collection)?, note_from(request.note)?);
-    let (changed, undo_index) =
-        (request.changed, (request.undo_index > 0).then_some(request.undo_index));
+    let collection = collection_from(request.collection)?;
+    let note = note_from(request.note)?;
+    let changed = request.changed;
+    let undo_index = (request.undo_index > 0).then_some(request.undo_index);
     Ok(Rules::needs(Right::Write, &collection.namespace).stores_data().metered().call(
         move |execution| {
             let entry = v1::LogEntry { changed, ..execution.log_entry(Kind::Import, note) };
@@ -111,7 +115,8 @@ pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
 
 pub fn reset_range(request: v1::ResetRangeRequest) -> Result<Plan, DecodeError> {
     let collection = collection_from(request.collection)?;
-    let (moment, note) = (moment_from(request.moment)?, note_from(request.note)?);
+    let moment = moment_from(request.moment)?;
+    let note = note_from(request.note)?;
     let bounds = bounds_from(request.start, request.end)?;
     let audit = match bounds == KeyBounds::default() {
         true => Audit::data("reset collection", &collection),

@@ -46,7 +46,8 @@ pub fn drop_client(message: DropClient) -> Result<Plan, DecodeError> {
 }
 
 pub fn create_access_token(message: CreateAccessToken) -> Result<Plan, DecodeError> {
-    let (client, ttl_ms) = (client_from(&message.client)?, message.ttl_ms);
+    let client = client_from(&message.client)?;
+    let ttl_ms = message.ttl_ms;
     let hash = hash_from("token's hash", &message.secret_hash)?;
     if !(1..=ACCESS_TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
         let longest = ShownDuration(ACCESS_TOKEN_TTL_MS_MAX);

@@ -95,7 +95,8 @@ pub fn remove_node(message: internal::RemoveNode) -> Result<Plan, DecodeError> {
 }
 
 pub fn set_pin(message: internal::SetPin) -> Result<Plan, DecodeError> {
-    let (receiver, index) = (node_id(message.receiver)?, message.index);
+    let receiver = node_id(message.receiver)?;
+    let index = message.index;
     let snapshot = match (&message.snapshot_id[..], message.source) {
         ([], 0) => None,
         ([], _) => return Err(DecodeError::refused("a pin names a source but no snapshot")),

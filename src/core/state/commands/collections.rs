@@ -42,7 +42,8 @@ pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, Decod
     let source = namespace_from(&request.source)?;
     let target = namespace_from(&request.target)?;
     let moment = moment_from(request.moment)?;
-    let (ttl_ms, guests) = (ttl_from(request.ttl_ms)?, guests_from(&request.grants)?);
+    let ttl_ms = ttl_from(request.ttl_ms)?;
+    let guests = guests_from(&request.grants)?;
     let shared = request.grants.iter().map(|grant| format!(" for {grant}")).collect::<String>();
     Ok(Rules::needs(Right::Read, &source)
         .and_needs(Right::Own, &target)
@@ -57,7 +58,8 @@ pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, Decod
 }
 
 pub fn set_ttl(request: v1::SetTtlRequest) -> Result<Plan, DecodeError> {
-    let (scope, ttl_ms): (Scope, _) = (request.scope.parse()?, ttl_from(request.ttl_ms)?);
+    let scope: Scope = request.scope.parse()?;
+    let ttl_ms = ttl_from(request.ttl_ms)?;
     let shown = ttl_ms.map_or("none".to_owned(), |ms| ShownDuration(ms).to_string());
     Ok(Rules::needs(Right::Own, &scope.namespace)
         .audit(Audit::data("set ttl", format!("{scope} to {shown}")).within(scope.clone()))
@@ -90,7 +92,8 @@ fn guests_from(grants: &[String]) -> Result<Vec<(Name, Right)>, Failure> {
 }
 
 pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
-    let (name, bytes_max) = (namespace_from(&request.namespace)?, request.bytes_max);
+    let name = namespace_from(&request.namespace)?;
+    let bytes_max = request.bytes_max;
     let limit = if bytes_max == 0 { "none".to_owned() } else { ShownSize(bytes_max).to_string() };
     Ok(Rules::admin()
         .audit(Audit::access("set quota", format!("{name} to {limit}")))

@@ -88,7 +88,8 @@ pub fn link_progress(message: internal::LinkProgress) -> Result<Plan, DecodeErro
 
 pub fn report_link_failure(message: internal::ReportLinkFailure) -> Result<Plan, DecodeError> {
     let scope: Scope = message.scope.parse()?;
-    let (step, failure) = (message.step, failure_from_proto(message.failure.unwrap_or_default()));
+    let step = message.step;
+    let failure = failure_from_proto(message.failure.unwrap_or_default());
     Ok(Rules::admin()
         .metered()
         .call(move |execution| execution.note_link_failure(&scope, step, &failure)))
@@ -125,7 +126,8 @@ fn owner_of(scope: &Scope) -> Rules {
 
 /// Returns the scope that receives the data.
 fn validate_options(options: &v1::StartLinkRequest) -> Result<Scope, DecodeError> {
-    let (scope, source): (Scope, Scope) = (options.scope.parse()?, options.source.parse()?);
+    let scope: Scope = options.scope.parse()?;
+    let source: Scope = options.source.parse()?;
     let is_earlier = moment_from(options.moment.clone())? != Moment::Now;
     if !options.remote.is_empty() {
         Name::parse("remote", &options.remote)?;

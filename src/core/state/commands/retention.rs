@@ -9,7 +9,8 @@ use crate::types::{Failure, Name, OpenLease, Right};
 pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
-    let (moment, note) = (moment_from(request.moment)?, note_from(request.note)?);
+    let moment = moment_from(request.moment)?;
+    let note = note_from(request.note)?;
     Ok(Rules::needs(Right::Own, &scope.namespace)
         .audit(Audit::data("create tag", format!("{scope}@{tag}")).within(&scope.namespace))
         .call(move |execution| execution.create_tag(&scope, &tag, &moment, note)))

@@ -53,7 +53,8 @@ fn named(text: &str) -> CollectionName {
 
 #[rustfmt::skip]
 fn records_and_collections() -> Vec<Row> {
-    let (c, d) = (|| named("a/c"), || named("b/d"));
+    let c = || named("a/c");
+    let d = || named("b/d");
     let clone = CloneCollection { source: c(), moment: Moment::Now, target: d(), settings: history(1) };
     let tag = CreateTag { collection: c(), tag: name("t"), moment: Moment::Now };
     let lease = OpenLease { collection: c(), moment: Moment::Now, ttl_ms: 1, bytes_max: 1 };
@@ -91,7 +92,8 @@ fn records_and_collections() -> Vec<Row> {
 
 #[rustfmt::skip]
 fn changes_and_links() -> Vec<Row> {
-    let (scope, text): (Scope, _) = ("a/c".parse().unwrap(), || "a/c".to_owned());
+    let scope: Scope = "a/c".parse().unwrap();
+    let text = || "a/c".to_owned();
     let slot = SetSlot::new(scope.clone(), name("s"), 0);
     let remote = |endpoints: &str| v1::Remote { name: "r".into(), endpoints: endpoints.into(), ..Default::default() };
     let start = |remote: &str, mirror| v1::StartLinkRequest { scope: text(), source: "b/d".into(), remote: remote.into(), mirror, ..Default::default() };
@@ -161,7 +163,8 @@ fn files_and_garbage() -> Vec<Row> {
 
 #[rustfmt::skip]
 fn clients_and_cluster() -> Vec<Row> {
-    let (app, node) = (|| name("app"), NodeId(2));
+    let app = || name("app");
+    let node = NodeId(2);
     let repair = v1::Repair { node: 2, event: "began".into(), reason: "damage".into(), ..Default::default() };
     vec![
         (Command::create_client(app(), [1; 32], Grants::admin()), "admin, Access of all: create client <app with admin>"),
@@ -223,7 +226,8 @@ fn every_request_is_encoded_like_the_generated_message() {
     let client = Some(Principal { name: name("app"), key: 7_u64.to_le_bytes() });
     for (command, _) in table() {
         let request = Request { session, client: client.clone(), command: command.clone() };
-        let (command, client) = (Some(command), "app".to_owned());
+        let command = Some(command);
+        let client = "app".to_owned();
         let message = internal::Request { session, command, client, client_key: 7 };
         assert_eq!(encode_request(&request), message.encode_to_vec());
     }

@@ -132,7 +132,8 @@ mod tests {
         let (cluster, mut ids) = with_packs(4);
         ids.reverse();
         for count in 1..=5 {
-            let (mut walk, mut visited) = (PackWalk::default(), Vec::new());
+            let mut walk = PackWalk::default();
+            let mut visited = Vec::new();
             while walk != PackWalk::Ended {
                 let page = walk.next_page(&*cluster.view(), count).unwrap();
                 assert!(page.len() <= count);

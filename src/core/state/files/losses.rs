@@ -45,7 +45,8 @@ pub fn incomplete_files(
         loop {
             let page = read::scan(view, &collection, &options)?;
             for record in page.records {
-                let (content_type, value) = (&*record.content_type, &record.value[..]);
+                let content_type = &*record.content_type;
+                let value = &record.value[..];
                 let chunks = references(&Record::Value { expires: None, content_type, value })?;
                 if lacks_content(view, chunks, lost)? {
                     found.push((collection.clone(), record.key));

@@ -148,7 +148,9 @@ impl Execution<'_> {
         layer.copies = Copies { wanted, complete, ..Copies::default() };
         let stored = &mut layer.stored;
         // Writes during the pass are counted from here on.
-        (stored.superseded, stored.retained, stored.next_expiry) = (0, 0, None);
+        stored.superseded = 0;
+        stored.retained = 0;
+        stored.next_expiry = None;
         Ok(Pass {
             began_at: self.index(),
             lowest_retained: retained.first().map_or(Index::MAX, |lowest| lowest.index),
@@ -185,7 +187,8 @@ impl Execution<'_> {
         removed: &mut Removed,
     ) -> Result<(), StateError> {
         let versions_prefix = versions_of(id, &key.key);
-        let (copies_to, removed_before) = (layer.copies_to(), removed.rows);
+        let copies_to = layer.copies_to();
+        let removed_before = removed.rows;
         for (position, (version, decision)) in key.versions.iter().zip(decisions).enumerate() {
             match decision {
                 // The tombstone is deleted later, together with the versions that it hides. They
@@ -392,7 +395,8 @@ impl Execution<'_> {
             self.state.counters.horizons = self.move_horizons(horizons)?;
         }
         let Horizons { floor_ms, pass } = self.state.counters.horizons;
-        let (to, done) = (to_ms.min(floor_ms), pass.is_none());
+        let to = to_ms.min(floor_ms);
+        let done = pass.is_none();
         let mut removed = Removed::default();
         let Some(newest) = last_commit(&self.transaction, to)? else {
             return Ok(removed.reply(done));

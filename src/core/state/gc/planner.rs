@@ -147,7 +147,8 @@ impl BusyLayers {
         while self.steps_left > 0
             && let Some(&id) = self.ids.range(self.last + 1..).next().or(self.ids.first())
         {
-            (self.last, self.steps_left) = (id, self.steps_left - 1);
+            self.last = id;
+            self.steps_left -= 1;
             if let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))? {
                 let horizon = inspector.horizon(&layer)?;
                 let step = match inspector.advance(id, &layer) {
@@ -179,8 +180,13 @@ struct Round {
 
 impl Default for Round {
     fn default() -> Self {
-        let (has_acted, was_interrupted, has_expired, superseded) = (false, false, false, 0);
-        Round { has_acted, was_interrupted, needed_ms: u64::MAX, has_expired, superseded }
+        Round {
+            has_acted: false,
+            was_interrupted: false,
+            needed_ms: u64::MAX,
+            has_expired: false,
+            superseded: 0,
+        }
     }
 }
 
@@ -248,7 +254,8 @@ impl Planner {
             }
         }
         let Some(began_index) = merge else { return Ok(None) };
-        (self.last_merge, self.merge_steps) = (began_index, self.merge_steps + 1);
+        self.last_merge = began_index;
+        self.merge_steps += 1;
         let step = AdvanceMerge { began_index, is_disk_full: self.is_disk_full };
         Ok(Some(Step::Collect(step.into())))
     }
@@ -339,7 +346,8 @@ impl Planner {
         self.times_due_ms = needed_ms.min(inspector.applied.time.monotonic_ms) + missing;
         let step = obsolete.step(self.sizes);
         if step.is_some() {
-            (self.trimming_to_ms, self.times_due_ms) = (Some(needed_ms), 0);
+            self.trimming_to_ms = Some(needed_ms);
+            self.times_due_ms = 0;
         }
         Ok(step)
     }
@@ -577,8 +585,10 @@ impl Inspector<'_> {
         let layers = below.to_vec();
         let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers };
         let mut lookup = Lookup::new(self.view);
-        let (mut rows, mut bytes) = (0, 0);
-        let (mut first_key, mut last_index) = (None, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut first_key = None;
+        let mut last_index = 0;
         for row in versions(self.view, &left) {
             let VersionRow { key, version, row_bytes } = row?;
             if rows >= self.sizes.rows || bytes >= self.sizes.bytes {

@@ -75,7 +75,8 @@ pub fn versions<'a>(
     range: &KeyRange,
 ) -> impl Iterator<Item = Result<VersionRow, StateError>> + use<'a> {
     // The versions of a key are adjacent, and share its decoded form.
-    let (mut prefix, mut key) = (Vec::new(), Bytes::new());
+    let mut prefix = Vec::new();
+    let mut key = Bytes::new();
     range.map(view, move |row, value| {
         let (next_prefix, index) = split_version(row)?;
         if prefix.is_empty() || prefix != next_prefix {

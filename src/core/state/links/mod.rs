@@ -174,7 +174,8 @@ impl Execution<'_> {
         if new.endpoints.is_empty() {
             return self.remove_remote(name);
         }
-        let (view, key) = (&self.transaction, Key::Remote(name.clone()));
+        let view = &self.transaction;
+        let key = Key::Remote(name.clone());
         let known = rows::message::<v1::Remote>(view, &key)?;
         // A replacement without a client comes from a node, which stores what the other cluster has
         // announced. It must not undo an operator's change of the key, or a removal.

@@ -309,8 +309,13 @@ impl Execution<'_> {
         let lost = self.name_for_lost(scope)?;
         match scope.collection().zip(lost.collection()) {
             Some((source, target)) => {
-                let (moment, settings) = (Moment::Now, SettingsChange::default());
-                self.clone_collection(&CloneCollection { source, moment, target, settings })?
+                let moment = Moment::Now;
+                self.clone_collection(&CloneCollection {
+                    source,
+                    moment,
+                    target,
+                    settings: SettingsChange::default(),
+                })?
             }
             None => self.clone_namespace(&scope.namespace, &lost.namespace, &Moment::Now)?,
         };

@@ -183,7 +183,8 @@ pub fn may_answer_ahead(request: &PageRequest) -> bool {
 /// Whether the answer to a request that was sent early is valid for the real one. Only their size
 /// limits may differ, and the early pages must not be larger.
 pub fn is_same_request(early: &PageRequest, real: &PageRequest) -> bool {
-    let (page_bytes, total_bytes) = (early.page_bytes, early.total_bytes);
+    let page_bytes = early.page_bytes;
+    let total_bytes = early.total_bytes;
     page_bytes <= real.page_bytes
         && *early == PageRequest { page_bytes, total_bytes, ..real.clone() }
 }

@@ -38,7 +38,8 @@ pub struct UploadPages {
 
 impl UploadPages {
     pub fn new(name: &CollectionName, settings: Option<SettingsChange>) -> UploadPages {
-        let (collection_id, name) = (COLLECTION_ID, name.name.to_string());
+        let collection_id = COLLECTION_ID;
+        let name = name.name.to_string();
         let catalog = vec![SourceCollection { collection_id, name, settings, begins_empty: true }];
         UploadPages { catalog_hash: catalog_hash(&catalog), catalog }
     }

@@ -176,7 +176,8 @@ impl Execution<'_> {
         run: &ValidRun,
         content_type: &str,
     ) -> Result<(), RequestError> {
-        let (id, mut layer) = (part.target_layer, self.layer(part.target_layer)?);
+        let id = part.target_layer;
+        let mut layer = self.layer(part.target_layer)?;
         self.require_writable(&collection_from(part.target.clone())?, &layer)?;
         let type_of_collection = layer.settings.content_type.clone();
         let default_type = if content_type.is_empty() { &type_of_collection } else { content_type };

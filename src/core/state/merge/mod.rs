@@ -112,7 +112,8 @@ impl MergePart {
         from: &CollectionName,
         theirs: &ReadView,
     ) -> MergePart {
-        let (target, from) = (Some(target.into()), Some(from.into()));
+        let target = Some(target.into());
+        let from = Some(from.into());
         MergePart {
             target_layer: layer,
             target,
@@ -248,7 +249,8 @@ impl Execution<'_> {
         from_index: Index,
         entry: v1::LogEntry,
     ) -> Merge {
-        let (began_index, target) = (self.index(), target.to_string());
+        let began_index = self.index();
+        let target = target.to_string();
         let status = v1::MergeResponse { began_index, target, from_index, ..Default::default() };
         Merge {
             namespace: namespace.to_string(),
@@ -367,7 +369,9 @@ impl Execution<'_> {
 
     /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
     fn begin_merge(&mut self, mut merge: Merge) -> Result<Reply, RequestError> {
-        let (mut budget, mut all, mut is_complete) = (merge.budget(), Vec::new(), true);
+        let mut budget = merge.budget();
+        let mut all = Vec::new();
+        let mut is_complete = true;
         for part in &merge.parts {
             let (values, next_key) = self.compare_page(&merge, part, &Bytes::new(), &mut budget)?;
             all.push(values);

@@ -21,7 +21,8 @@ impl Merge {
         theirs: Option<LayerAt>,
         changed: u64,
     ) -> LogEntry {
-        let (from, from_index) = (from.clone(), theirs.map(|theirs| theirs.index));
+        let from = from.clone();
+        let from_index = theirs.map(|theirs| theirs.index);
         LogEntry { changed, from, from_index, ..self.entry.clone().unwrap_or_default() }
     }
 }
@@ -33,7 +34,8 @@ impl Execution<'_> {
         merge: &mut Merge,
         unstaged: Vec<Values>,
     ) -> Result<(), RequestError> {
-        let (target, mut changed) = (merge.status_mut().target.parse()?, 0);
+        let target = merge.status_mut().target.parse()?;
+        let mut changed = 0;
         for (part, values) in merge.parts.iter().zip(&unstaged) {
             changed += self.publish_part(merge, part, values)?;
         }
@@ -89,11 +91,13 @@ impl Execution<'_> {
         addition: &MergeAddition,
         target: &Scope,
     ) -> Result<u64, RequestError> {
-        let (from, theirs) =
-            (collection_from(addition.from.clone())?, addition.theirs.unwrap_or_default());
-        let (layer, at) = (self.layer(theirs.layer)?, self.commit_of(merge, theirs)?);
+        let from = collection_from(addition.from.clone())?;
+        let theirs = addition.theirs.unwrap_or_default();
+        let layer = self.layer(theirs.layer)?;
+        let at = self.commit_of(merge, theirs)?;
         let read_view = ReadView::of_earlier(&self.transaction, theirs.layer, &layer, at)?;
-        let (name, is_clone) = (target.with_name(from.name.clone()), merge.kind() == Kind::Update);
+        let name = target.with_name(from.name.clone());
+        let is_clone = merge.kind() == Kind::Update;
         let id = self.adopt(from, read_view, &name, is_clone)?;
         self.move_base(merge, id, theirs)?;
         let records = layer.published_counts().records;
@@ -134,7 +138,8 @@ impl Execution<'_> {
         clone: CollectionId,
         new: Option<MergeBase>,
     ) -> Result<(), StateError> {
-        let (key, owner) = (Key::MergeBase(clone), RetainedBy::MergeBase(clone));
+        let key = Key::MergeBase(clone);
+        let owner = RetainedBy::MergeBase(clone);
         if let Some(old) = self.find::<MergeBase>(&key)? {
             self.release(old.layer, old.at.index, owner.clone())?;
             self.transaction.delete(&key);

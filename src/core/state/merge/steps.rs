@@ -77,7 +77,8 @@ impl Execution<'_> {
         blocks_writers: bool,
     ) -> Result<(), StateError> {
         merge.set_phase(Phase::Staging);
-        (merge.catch_up_steps, merge.deferred_bytes) = (0, 0);
+        merge.catch_up_steps = 0;
+        merge.deferred_bytes = 0;
         for part in &mut merge.parts {
             let mut layer = self.layer(part.target_layer)?;
             self.begin_staging(&mut layer, blocks_writers);
@@ -255,14 +256,16 @@ impl Execution<'_> {
             .as_ref()
             .map(|comparison| (comparison, comparison.lookup(&self.transaction)));
         let mut written = Vec::new();
-        let (from, from_key) = (part.unseen_index, part.unseen_key.clone());
+        let from = part.unseen_index;
+        let from_key = part.unseen_key.clone();
         for row in changes_from(&self.transaction, part.target_layer, from, from_key) {
             let Changed { version: index, key, .. } = row?;
             if merge.unchanged_since.is_some() {
                 return Err(target_has_changed(part.shown(&key)).into());
             }
             if budget.is_spent() {
-                (part.unseen_index, part.unseen_key) = (index, key);
+                part.unseen_index = index;
+                part.unseen_key = key;
                 return Ok((written, false));
             }
             let work_bytes = Cell::new(0);
@@ -276,7 +279,8 @@ impl Execution<'_> {
             *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
             written.push((key, value.map(|_| work_bytes.get())));
         }
-        (part.unseen_index, part.unseen_key) = (self.index(), Bytes::new());
+        part.unseen_index = self.index();
+        part.unseen_key = Bytes::new();
         Ok((written, true))
     }
 
@@ -286,7 +290,8 @@ impl Execution<'_> {
         }
         let layer = self.layer(part.target_layer)?;
         let comparison = self.comparison(merge, part, &layer)?;
-        let (mut lookup, mut values) = (comparison.lookup(&self.transaction), Values::new());
+        let mut lookup = comparison.lookup(&self.transaction);
+        let mut values = Values::new();
         for key in &part.deferred {
             let difference = comparison.at(&mut lookup, key, &self.work_bytes)?;
             values

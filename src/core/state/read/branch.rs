@@ -170,7 +170,8 @@ impl Branch {
             let is_new = created.index > namespace.created_index && base.is_none();
             let related = source_id(view, member.id)?.and_then(|id| by_id.get(&id));
             if let Some(source) = related.or(by_name.get(&member.name.name).filter(|_| is_new)) {
-                let (source, is_related) = ((*source).clone(), related.is_some());
+                let source = (*source).clone();
+                let is_related = related.is_some();
                 branch.pairs.push(Pair { clone: member, source, is_related });
             } else if direction == Direction::Update {
                 continue;
@@ -310,7 +311,8 @@ mod tests {
     #[test]
     fn a_change_is_known_after_it_has_left_the_history() {
         let mut replica = Replica::with_history(0);
-        let (version, id) = (replica.put("k", "v"), replica.layer_of("c"));
+        let version = replica.put("k", "v");
+        let id = replica.layer_of("c");
         replica.run_steps_after(60_000);
         let is_changed = |since| is_changed_since(&replica.view(), id, since).unwrap();
         assert_eq!([version - 1, version].map(is_changed), [true, false]);

@@ -34,7 +34,8 @@ pub fn list_collections(
     may_read: impl Fn(&Name) -> bool,
 ) -> Result<v1::ListCollectionsResponse, RequestError> {
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
-    let (mut page, mut last) = (v1::ListCollectionsResponse::default(), Bytes::new());
+    let mut page = v1::ListCollectionsResponse::default();
+    let mut last = Bytes::new();
     for row in after(rows::collections(namespace), cursor)?.rows(view) {
         if page.collections.len() >= COLLECTIONS_PAGE_MAX {
             page.cursor = last;
@@ -96,17 +97,23 @@ pub fn recount<'a>(
         let read_view =
             ReadView::of_layer(id, &own, own.frozen.map_or(index, |frozen| frozen.cut.index), time);
         let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         let is_complete = loop {
             match records.next()? {
-                Next::Record(record) => (count, bytes) = (count + 1, bytes + record.bytes()),
+                Next::Record(record) => {
+                    count += 1;
+                    bytes += record.bytes();
+                }
                 Next::Paused(_) => break false,
                 Next::End => break true,
             }
         };
         budget = budget.minus(records.spent);
         if is_complete {
-            (collection.records, collection.bytes, collection.inexact) = (count, bytes, false);
+            collection.records = count;
+            collection.bytes = bytes;
+            collection.inexact = false;
         }
     }
     Ok(())
@@ -148,7 +155,8 @@ pub fn list_dropped(
     may_read: impl Fn(&Name) -> bool,
 ) -> Result<v1::ListDroppedResponse, RequestError> {
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
-    let (mut page, mut last) = (v1::ListDroppedResponse::default(), Bytes::new());
+    let mut page = v1::ListDroppedResponse::default();
+    let mut last = Bytes::new();
     for row in after(rows::dropped(namespace), cursor)?.rows(view) {
         if page.dropped.len() >= COLLECTIONS_PAGE_MAX {
             page.cursor = last;
@@ -189,7 +197,8 @@ fn dropped(
 
 /// The tags of a collection, or those that were created for a whole namespace, sorted by name.
 pub fn list_tags(view: &dyn View, scope: impl Into<Scope>) -> Result<Vec<v1::Tag>, RequestError> {
-    let (scope, mut tags) = (scope.into(), BTreeMap::new());
+    let scope = scope.into();
+    let mut tags = BTreeMap::new();
     for (_, entry) in catalog::collections_in(view, &scope)? {
         for row in rows::tags(entry.collection_id).rows(view) {
             let (name, Tag { at, namespace_index, client, author, message, .. }) = row?;

@@ -133,7 +133,8 @@ impl Comparison {
         let end = next_key.clone();
         let is_in_page =
             |key: &Bytes| bounds.contains(key) && end.as_ref().is_none_or(|end| key < end);
-        let (mut lookup, work_bytes) = (self.lookup(view), Cell::new(0));
+        let mut lookup = self.lookup(view);
+        let work_bytes = Cell::new(0);
         let mut differences = Vec::new();
         for (position, key) in keys.into_iter().take_while(is_in_page).enumerate() {
             let difference = self.at(&mut lookup, &key, &work_bytes)?;

@@ -69,7 +69,8 @@ impl Compared {
             Some(Member { name, id }) => read_view_at(view, name, *id, indexes[side]),
             None => Ok(empty()),
         });
-        let (ours, theirs) = (ours?, theirs?);
+        let ours = ours?;
+        let theirs = theirs?;
         let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
             return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
         };
@@ -102,8 +103,8 @@ impl Position {
         let ours =
             PageCursor::decode_any(&theirs.split_to(PageCursor::HEADER_BYTES.min(theirs.len())))?;
         let theirs = PageCursor::decode_any(&theirs)?;
-        let (ids, indexes) =
-            ([ours.collection_id, theirs.collection_id], [ours.position, theirs.position]);
+        let ids = [ours.collection_id, theirs.collection_id];
+        let indexes = [ours.position, theirs.position];
         Ok(Position { ids, indexes, key: theirs.key })
     }
 }
@@ -226,7 +227,8 @@ fn message(difference: Difference, times: [CommitTime; 2], keys_only: bool) -> v
         let has_value = !keys_only || key.ends_with(b"/");
         Some(if has_value { record } else { v1::Record { value: Bytes::new(), ..record } })
     };
-    let (from, to) = (record(ours, times[0]), record(theirs, times[1]));
+    let from = record(ours, times[0]);
+    let to = record(theirs, times[1]);
     v1::Difference { key, from, to, conflict: is_conflict }
 }
 

@@ -111,7 +111,8 @@ impl Merger<'_> {
 
 /// The bytes of valid JSON without the white space between its tokens.
 fn tokens(text: &str) -> impl Iterator<Item = u8> {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     text.bytes().filter(move |byte| {
         if *byte == b'"' && !is_escaped {
             is_in_string = !is_in_string;

@@ -60,7 +60,8 @@ impl Value {
 impl From<&VisibleRecord<'_>> for Value {
     fn from(record: &VisibleRecord<'_>) -> Value {
         let VisibleRecord { version, expires, content_type, value, .. } = *record;
-        let (content_type, bytes) = (content_type.to_owned(), Bytes::copy_from_slice(value));
+        let content_type = content_type.to_owned();
+        let bytes = Bytes::copy_from_slice(value);
         Value { version, expires, content_type, bytes }
     }
 }

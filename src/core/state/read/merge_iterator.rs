@@ -297,8 +297,15 @@ impl<'a> LayerIterator<'a> {
             false => cursor.seek(&start),
         }
         cursor.status()?;
-        let (is_positioned, versions) = (false, Vec::new());
-        Ok(LayerIterator { cursor, layer, deletions, start, end, is_positioned, versions })
+        Ok(LayerIterator {
+            cursor,
+            layer,
+            deletions,
+            start,
+            end,
+            is_positioned: false,
+            versions: Vec::new(),
+        })
     }
 
     /// The current row, if it is within bounds.

@@ -233,7 +233,8 @@ pub fn multi_get(
 ) -> Result<(Vec<Record>, usize), RequestError> {
     let (_, read_view) = resolve(view, collection, moment)?;
     let mut lookup = Lookup::new(view);
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     let read_bytes = Cell::new(0);
     let take = |value: &[u8]| {
         read_bytes.set(read_bytes.get() + value.len() as u64);

@@ -42,7 +42,8 @@ impl PageCursor {
         if key.len() < Self::HEADER_BYTES || key.get_u8() != FORMAT {
             return Err(invalid("is malformed"));
         }
-        let (collection_id, position) = (key.get_u64(), key.get_u64());
+        let collection_id = key.get_u64();
+        let position = key.get_u64();
         if position == 0 || key.len() > KEY_BYTES_MAX {
             return Err(invalid("is malformed"));
         }

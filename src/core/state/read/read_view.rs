@@ -211,7 +211,8 @@ pub fn read_view_at(
         epochs::require_kept(view, index)?;
     }
     let collected = || moment_collected(view, name, id, &format!("index {index}"));
-    let (mut source, mut shift) = (id, RunningTime::default());
+    let mut source = id;
+    let mut shift = RunningTime::default();
     loop {
         if let Some(descriptor) = descriptor_at(view, source, index)? {
             if descriptor.dropped {

@@ -22,7 +22,8 @@ fn merge(step_rows: u32) -> Command {
 
 /// The events after an index, as `key=value`.
 fn watched(replica: &Replica, after: Index, is_latest: bool) -> Result<String, Failure> {
-    let (view, size) = (replica.view(), ScanBudget { rows: 100, bytes: 10_000 });
+    let view = replica.view();
+    let size = ScanBudget { rows: 100, bytes: 10_000 };
     let mut cursor = read::start_watch(&view, &scope(), &Moment::Index(after), false)?;
     let events = read::watch(&view, &scope(), &mut cursor, is_latest, size)?.events;
     let records = events.into_iter().flat_map(|event| event.record);
@@ -60,7 +61,8 @@ fn a_batch_logs_the_same_changes_at_every_feature_level() {
         let puts = puts.map(|(key, name)| Write::put(&collection(name), key.to_string(), "new"));
         replica.write(puts.chain([delete("50x"), delete("absent")]).collect()).unwrap();
         ["c", "d"].map(|name| {
-            let (view, id) = (replica.view(), replica.layer_of(name));
+            let view = replica.view();
+            let id = replica.layer_of(name);
             let changes = changes_from(&view, id, 0, Default::default()).map(Result::unwrap);
             (Vec::from_iter(changes), catalog::layer(&view, id).unwrap().changes.bytes)
         })
@@ -77,7 +79,8 @@ fn a_watch_continues_in_the_middle_of_a_batch() {
     let from = Moment::Index(replica.state.applied());
     let keys: Vec<String> = (10..90).map(|key| key.to_string()).collect();
     replica.write(keys.iter().rev().map(|key| put(key, "v")).collect()).unwrap();
-    let (view, page) = (replica.view(), ScanBudget { rows: 7, bytes: 10_000 });
+    let view = replica.view();
+    let page = ScanBudget { rows: 7, bytes: 10_000 };
     let mut cursor = read::start_watch(&view, &scope(), &from, false).unwrap();
     let mut watched = Vec::new();
     for _ in 0..keys.len() {

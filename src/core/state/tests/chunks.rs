@@ -147,7 +147,8 @@ fn a_second_upload_replaces_a_chunk_only_if_its_pack_is_damaged() {
 #[test]
 fn a_rewritten_pack_takes_the_live_chunks_and_revives_no_swept_one() {
     let mut replica = Replica::with_collection();
-    let (live, dead) = (chunk("live"), chunk("swept"));
+    let live = chunk("live");
+    let dead = chunk("swept");
     let old = upload(&mut replica, &[&live, &dead]);
     put_file(&mut replica, &live).unwrap();
     assert_eq!(sweep_after(&mut replica, UPLOAD_MS), 1);
@@ -187,7 +188,8 @@ fn a_compressed_pack_is_malformed_until_the_level_is_raised() {
     let raise = RaiseFeatureLevel { level: COMPRESSED_PACKS, confirmed: vec![1] };
     assert_eq!(replica.run(Command::from(raise)), Ok(Reply::Started));
     add_pack(&mut replica, new).unwrap();
-    let (storage, stored) = (files::storage(&replica.view()).unwrap(), pack.pieces[1].len() as u64);
+    let storage = files::storage(&replica.view()).unwrap();
+    let stored = pack.pieces[1].len() as u64;
     assert_eq!((storage.bytes, storage.saved_bytes), (stored, 1_000 - stored));
     assert_eq!(sweep_after(&mut replica, UPLOAD_MS), 1);
     assert_eq!(files::storage(&replica.view()).unwrap().saved_bytes, 0);

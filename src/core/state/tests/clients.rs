@@ -8,7 +8,8 @@ use crate::types::{
 };
 
 fn create(replica: &mut Replica, client: &str, grants: &[&str]) {
-    let (name, grants) = (name(client), Grants::parse(grants).unwrap());
+    let name = name(client);
+    let grants = Grants::parse(grants).unwrap();
     replica.run(Command::create_client(name, [0; 32], grants)).unwrap();
 }
 

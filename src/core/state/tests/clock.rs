@@ -301,7 +301,8 @@ proptest! {
     fn nothing_ends_early(events in events()) {
         let mut replica = Replica::with_collection();
         // Key, end by the real time, and whether it was there without the wrong clocks.
-        let (mut written, mut now_ms) = (Vec::new(), 0);
+        let mut written = Vec::new();
+        let mut now_ms = 0;
         for (number, event) in events.into_iter().enumerate() {
             match event {
                 Event::Write(ttl_ms) => {

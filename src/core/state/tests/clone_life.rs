@@ -127,12 +127,14 @@ fn a_read_before_all_known_commit_times_names_the_gc_horizon() {
 fn each_layer_below_a_clone_has_its_own_shift_of_expiry() {
     let mut replica = Replica::with_collection();
     replica.run(expiring("c", "k", 1_000)).unwrap();
-    let (then, created_ms) = (replica.state.applied(), replica.clock_ms);
+    let then = replica.state.applied();
+    let created_ms = replica.clock_ms;
     replica.clock_ms += 300;
     replica.run(put_to("c", "tick", "")).unwrap();
     replica.run(clone_at("c", "d", Moment::Index(then))).unwrap();
     replica.run(expiring("d", "own", 1_000)).unwrap();
-    let (middle, middle_ms) = (replica.state.applied(), replica.clock_ms);
+    let middle = replica.state.applied();
+    let middle_ms = replica.clock_ms;
     replica.clock_ms += 400;
     replica.edit("d", "tick=");
     replica.run(clone_at("d", "e", Moment::Index(middle))).unwrap();

@@ -274,7 +274,8 @@ fn a_refused_clone_changes_nothing() {
 }
 
 fn clone_namespace(target: &str, moment: Moment) -> Command {
-    let (source, target) = (name("default"), name(target));
+    let source = name("default");
+    let target = name(target);
     Command::clone_namespace(source, target, moment)
 }
 

@@ -21,8 +21,8 @@ fn a_clone_inherits_settings_and_lists_its_lineage() {
         schema_label: Some("users/1".into()),
         content_type: Some("text/plain".into()),
     };
-    let (name, expected) =
-        (collection("c"), SettingsChange { history_ms: Some(0), ..settings.clone() });
+    let name = collection("c");
+    let expected = SettingsChange { history_ms: Some(0), ..settings.clone() };
     replica.run(Command::create_collection_with(name, settings)).unwrap();
     let then = replica.put("a", "1");
     replica.clock_ms += 10;

@@ -8,7 +8,8 @@ use crate::state::testing::*;
 use crate::state::{read, rows};
 
 fn clone_default(target: &str, ttl_ms: u64, grants: &[&str]) -> v1::CloneNamespaceRequest {
-    let (source, target) = ("default".into(), target.into());
+    let source = "default".into();
+    let target = target.into();
     let grants = grants.iter().map(|grant| (*grant).to_owned()).collect();
     v1::CloneNamespaceRequest { source, target, ttl_ms, grants, ..Default::default() }
 }
@@ -67,7 +68,8 @@ fn a_recursive_drop_without_a_purge_can_be_undone() {
 fn a_watch_of_the_namespace_survives_a_purge() {
     let mut replica = Replica::with_records();
     replica.run(clone_now("c", "d")).unwrap();
-    let (scope, from) = (Scope::from(&name("default")), replica.state.applied());
+    let scope = Scope::from(&name("default"));
+    let from = replica.state.applied();
     replica.edit("d", "lost=1");
     replica.run(Command::purge_collection(collection("d"))).unwrap();
     replica.put("kept", "1");

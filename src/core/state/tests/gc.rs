@@ -53,7 +53,9 @@ fn a_layer_that_is_being_removed_is_not_cloned() {
     replica.run(drop_with("c", Dependants::Refuse)).unwrap();
     // The layer still has changes, so the pass has not ended.
     assert_eq!(replica.collect(layer), 1);
-    let (source, target, moment) = (name("default"), name("lab"), Moment::Index(tagged));
+    let source = name("default");
+    let target = name("lab");
+    let moment = Moment::Index(tagged);
     let clone = Command::clone_namespace(source, target, moment);
     assert_refused(replica.run(clone), Code::BelowGcHorizon);
 }
@@ -293,7 +295,8 @@ proptest! {
                     versions.iter().any(|version| version.index <= reader)
                         || deletions.iter().any(|index| *index <= reader)
                 };
-                let (before, after) = (hides(&versions), hides(&left));
+                let before = hides(&versions);
+                let after = hides(&left);
                 prop_assert_eq!(before, after, "reader {} {:?}", reader, decisions);
             }
         }
@@ -372,7 +375,8 @@ fn a_step_may_end_between_two_versions_of_a_key_of_a_dead_layer() {
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.clock_ms += 1;
     for (from, to, to_above) in [("", "a", older), ("a", "", 0)] {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         let step = Command::Purge(Purge { layer, from, to, to_above });
         let reply = replica.run(step).unwrap();
         assert!(matches!(reply, Reply::Purged { rows: 1, .. }), "{reply:?}");

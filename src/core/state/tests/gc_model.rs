@@ -39,7 +39,8 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let (name, key) = (0..4_u8, 0..5_u8);
+    let name = 0..4_u8;
+    let key = 0..5_u8;
     let ttl = prop::option::weighted(0.3, 1..200_u64);
     prop_oneof![
         12 => (name.clone(), key.clone(), ttl).prop_map(|(n, k, t)| Event::Put(n, k, t)),
@@ -86,7 +87,8 @@ fn command(event: &Event) -> Option<Command> {
         }
         Event::Delete(name, of) => write(name, of, Action::Delete),
         Event::DeleteRange(name, from, to) => {
-            let (start, end) = (key(from.min(to)), key(from.max(to) + 1));
+            let start = key(from.min(to));
+            let end = key(from.max(to) + 1);
             Command::delete_range(DeleteRange { collection: named(name), start, end })
         }
         Event::Clone(from, to) => {
@@ -254,15 +256,18 @@ fn needed(
 }
 
 fn check_leftovers(pair: &Pair, is_complete: bool) {
-    let (collected, reference) = (&pair.collected, &pair.reference);
-    let (left_layers, all_layers) = (layers(collected), layers(reference));
+    let collected = &pair.collected;
+    let reference = &pair.reference;
+    let left_layers = layers(collected);
+    let all_layers = layers(reference);
     let readable = readable(reference);
     assert!(left_layers.keys().eq(readable.keys()), "which layers are left");
     let rows = collected.rows(Family::Records).len();
     let in_layers: usize = left_layers.keys().map(|id| versions_in(collected, *id).len()).sum();
     assert_eq!(rows, in_layers, "no record is left of a removed layer");
     for (id, retained) in &readable {
-        let (layer, left) = (&left_layers[id], versions_in(collected, *id));
+        let layer = &left_layers[id];
+        let left = versions_in(collected, *id);
         let ever = versions_in(reference, *id);
         let mut readers: Vec<Commit> = retained.iter().copied().collect();
         // The last content of a closed layer is not readable.

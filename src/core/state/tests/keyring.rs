@@ -10,7 +10,8 @@ fn rotation(replica: &Replica) -> Command {
 }
 
 fn create_token(replica: &mut Replica) {
-    let (secret_hash, host) = ([1; 32], String::new());
+    let secret_hash = [1; 32];
+    let host = String::new();
     replica.run(Command::create_token(secret_hash, 1000, false, host)).unwrap();
 }
 

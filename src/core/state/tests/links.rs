@@ -23,14 +23,16 @@ fn scope(name: &str) -> Scope {
 
 /// Copies `c` once.
 fn fetch(target: &str, overwrite: u64) -> Command {
-    let (scope, source) = (scope(target).to_string(), scope("c").to_string());
+    let source = scope("c").to_string();
+    let scope = scope(target).to_string();
     let options =
         v1::StartLinkRequest { scope, source, remote: "r".into(), overwrite, ..Default::default() };
     options.into()
 }
 
 fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
-    let (scope, source) = (scope(target).to_string(), scope(source).to_string());
+    let source = scope(source).to_string();
+    let scope = scope(target).to_string();
     let options = v1::StartLinkRequest {
         scope,
         source,
@@ -67,7 +69,8 @@ impl Replica {
     }
 
     fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
-        let (step, page) = (self.link(name).1.unwrap().step, Bytes::copy_from_slice(page));
+        let step = self.link(name).1.unwrap().step;
+        let page = Bytes::copy_from_slice(page);
         self.run(ReceivePage {
             scope: scope(name).to_string(),
             step,
@@ -113,7 +116,8 @@ fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
 #[test]
 fn progress_shows_what_a_link_waits_for_until_its_next_page_and_keeps_its_step() {
     let mut replica = Replica::mirrored(&["m"]);
-    let (before, step) = (replica.link("m").0.copied_bytes(), replica.link("m").1.unwrap().step);
+    let before = replica.link("m").0.copied_bytes();
+    let step = replica.link("m").1.unwrap().step;
     let awaited = v1::Awaited { arrived_bytes: 17, ..v1::Awaited::files(20) };
     let progress =
         LinkProgress { scope: scope("m").to_string(), step, awaited: Some(awaited), new_bytes: 5 };
@@ -294,7 +298,8 @@ fn reads_of_a_mirror_go_by_the_index_and_time_of_its_source() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.run(set_history("m", 60_000)).unwrap();
     replica.clock_ms += 5_000;
-    let (version, written_ms) = (replica.put("a", "2"), replica.clock_ms);
+    let version = replica.put("a", "2");
+    let written_ms = replica.clock_ms;
     let pages = links::read_pages(&replica.view(), &replica.link("m").1.unwrap(), 0).unwrap();
     for moment in [Moment::SourceIndex(version), Moment::Within(4_000)] {
         assert_refused(replica.shown_at("m", moment), Code::MirrorBehind);
@@ -485,7 +490,8 @@ fn a_page_with_very_many_deleted_ranges_leads_to_one_comparison() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.edit("c", "z=1");
     for number in 0..300 {
-        let (start, end) = (format!("a{number}").into(), format!("a{number}z").into());
+        let start = format!("a{number}").into();
+        let end = format!("a{number}z").into();
         replica
             .run(Command::delete_range(DeleteRange { collection: collection("c"), start, end }))
             .unwrap();

@@ -61,7 +61,8 @@ impl Load {
     }
 
     fn end(self, records: u64) -> v1::EndLoadRequest {
-        let (namespace, began_index) = ("default".into(), self.0);
+        let namespace = "default".into();
+        let began_index = self.0;
         v1::EndLoadRequest { namespace, began_index, records, ..Default::default() }
     }
 
@@ -243,7 +244,8 @@ fn a_pass_that_pauses_within_an_expiring_key_keeps_the_counts_unless_it_met_stag
         let mut replica = with_writers();
         replica.run(set_history("c", 0)).unwrap();
         replica.run(expiring("c", "e", 60_000)).unwrap();
-        let (layer, oldest) = (replica.layer_of("c"), replica.state.applied());
+        let layer = replica.layer_of("c");
+        let oldest = replica.state.applied();
         replica.edit("c", "e=2");
         replica.clock_ms += 10;
         replica.run(purge(layer, "", "b")).unwrap();

@@ -13,7 +13,9 @@ fn import(undo_index: Index, message: &str) -> v1::LogImportRequest {
 }
 
 fn tag_namespace(tag: &str, moment: Moment) -> v1::CreateTagRequest {
-    let (namespace, tag, moment) = ("default".into(), tag.into(), (&moment).into());
+    let namespace = "default".into();
+    let tag = tag.into();
+    let moment = (&moment).into();
     v1::CreateTagRequest { namespace, tag, moment, ..Default::default() }
 }
 

@@ -96,7 +96,8 @@ fn the_next_leader_continues_a_materialization() {
     let expected = replica.shown("d");
     replica.run(materialize("d", true)).unwrap();
     let id = replica.layer_of("d");
-    let (mut steps, mut copied) = (0, 0);
+    let mut steps = 0;
+    let mut copied = 0;
     while replica.one_step().is_some() {
         steps += 1;
         let copies = layer(&replica, "d").copies;
@@ -325,7 +326,8 @@ fn a_history_lists_copied_versions_once() {
 #[test]
 fn copies_end_no_lease_and_preserve_tagged_moments() {
     let mut replica = with_clone();
-    let (then, expected) = (replica.state.applied(), replica.shown("d"));
+    let then = replica.state.applied();
+    let expected = replica.shown("d");
     replica.run(create_tag("d", "t", Moment::Now)).unwrap();
     replica.run(open_lease("d", Moment::Index(then), 3_600_000, 10)).unwrap();
     replica.run(materialize("d", true)).unwrap();

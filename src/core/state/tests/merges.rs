@@ -91,7 +91,8 @@ fn a_reset_restores_a_moment_at_once_or_in_steps() {
 }
 
 fn reset_range(moment: &Moment, bounds: KeyBounds, step_rows: u32) -> v1::ResetRangeRequest {
-    let (collection, moment) = (Some((&collection("c")).into()), moment.into());
+    let collection = Some((&collection("c")).into());
+    let moment = moment.into();
     let KeyBounds { start, end } = bounds;
     v1::ResetRangeRequest { collection, moment, start, end, step_rows, ..Default::default() }
 }

@@ -44,7 +44,8 @@ fn a_large_layer_waits_longer_for_its_next_pass_but_not_without_limit() {
         assert_eq!(purges(&replica.run_steps_after(60_000)).len(), 1);
         let id = replica.layer_of("c");
         let mut layer = catalog::layer(&replica.view(), id).unwrap();
-        (layer.stored.versions, layer.stored.superseded) = (versions, versions / 2);
+        layer.stored.versions = versions;
+        layer.stored.superseded = versions / 2;
         replica.put_row(Family::Meta, key::Key::Layer(id).encode(), stored::encode(&layer));
         assert!(purges(&replica.run_steps_after(due_ms - 1)).is_empty(), "{versions}");
         assert_eq!(purges(&replica.run_steps_after(1)).len(), 1, "{versions}");

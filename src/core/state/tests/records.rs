@@ -162,7 +162,8 @@ fn the_size_of_a_batch_includes_keys_values_content_types_and_names() {
         action: Action::put(vec![0; bytes], String::new()),
         ..put(key, "")
     };
-    let (half, rest) = (VALUE_BYTES_MAX, BATCH_BYTES_MAX - VALUE_BYTES_MAX - 2 * overhead);
+    let half = VALUE_BYTES_MAX;
+    let rest = BATCH_BYTES_MAX - VALUE_BYTES_MAX - 2 * overhead;
     replica.write(vec![filled("a", half), filled("b", rest)]).unwrap();
     let over = vec![filled("a", half), filled("b", rest + 1)];
     assert_refused(replica.write(over), Code::BatchTooLarge);

@@ -11,7 +11,8 @@ use crate::state::testing::*;
 /// Adds up all pages; also returns their number.
 fn measured(replica: &mut Replica, name: &str) -> (Space, usize) {
     let page = |cursor: &Bytes| read::space(&replica.view(), &collection(name), Some(cursor));
-    let (mut sum, mut pages) = (page(&Bytes::new()).unwrap(), 1);
+    let mut sum = page(&Bytes::new()).unwrap();
+    let mut pages = 1;
     while !sum.cursor.is_empty() {
         let next = page(&sum.cursor).unwrap();
         sum.shared_bytes += next.shared_bytes;
@@ -164,7 +165,8 @@ proptest! {
         for key in &own {
             replica.run(put_to("d", &text(key), "own")).unwrap();
         }
-        let (source, clone) = (replica.layer_of("c"), replica.layer_of("d"));
+        let source = replica.layer_of("c");
+        let clone = replica.layer_of("d");
         replica.collect(source);
         let (_, retained) = shared_and_retained(&mut replica, "d");
         let bytes = |replica: &mut Replica| measured(replica, "c").0.own.unwrap().bytes;

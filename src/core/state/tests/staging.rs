@@ -41,7 +41,8 @@ fn a_merge_has_the_result_that_it_would_have_in_its_last_entry() {
         let mut replica = changed_clone(60_000);
         let began = half_merge(&mut replica, merge(side));
         replica.edit("c", writes);
-        let (midway, shown) = (Moment::Index(replica.state.applied()), replica.shown("c"));
+        let midway = Moment::Index(replica.state.applied());
+        let shown = replica.shown("c");
         assert_eq!(replica.finish_merge(began).is_ok(), expected.is_some(), "{writes}");
         replica.assert_shows("c", expected.unwrap_or(&shown));
         assert_eq!(replica.shown_at("c", midway).unwrap(), shown);

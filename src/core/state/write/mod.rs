@@ -116,7 +116,8 @@ impl Execution<'_> {
         let targets = self.targets(batch)?;
         let mut lookup = Lookup::new(&self.transaction);
         let mut checked = Vec::with_capacity(batch.writes.len());
-        let (mut patched_bytes, mut read_bytes) = (0, 0);
+        let mut patched_bytes = 0;
+        let mut read_bytes = 0;
         for (position, write) in batch.writes.iter().enumerate() {
             let target = &targets[&write.collection];
             let one = self.check(&mut lookup, write, target).map_err(|error| match error {
@@ -236,7 +237,8 @@ impl Execution<'_> {
         if let Effect::Put { value, .. } = &effect
             && value.len() as u64 > settings.value_bytes_max
         {
-            let (bytes, limit) = (value.len(), settings.value_bytes_max);
+            let bytes = value.len();
+            let limit = settings.value_bytes_max;
             let message = format!(
                 "the value of {} would have {bytes} bytes, the limit of the collection is {limit}",
                 shown(write)
@@ -296,7 +298,8 @@ impl Execution<'_> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
         let are_all_new = self.has_no_rows_among(&newest, &records)?;
         let mut lookup = Lookup::new(&self.transaction);
-        let (mut checked, mut written) = (Vec::with_capacity(records.len()), ScanBudget::default());
+        let mut checked = Vec::with_capacity(records.len());
+        let mut written = ScanBudget::default();
         for (key, record) in records {
             let is_equal = Cell::new(false);
             let take = |old_type: &str, old_value: &[u8]| {
@@ -346,7 +349,8 @@ impl Execution<'_> {
             return Ok(false);
         };
         for layer in read_view.layers.iter().map(|reference| reference.layer) {
-            let (start, end) = (versions_of(layer, first), after_prefix(&versions_of(layer, last)));
+            let start = versions_of(layer, first);
+            let end = after_prefix(&versions_of(layer, last));
             let range = KeyRange { family: Family::Records, start, end };
             if range.map(&self.transaction, |_, _| Ok(())).next().transpose()?.is_some() {
                 return Ok(false);

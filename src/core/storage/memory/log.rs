@@ -204,7 +204,8 @@ impl LogStore for MemoryLog {
             from > start.index && to <= last + 1,
             "entries {from}..{to} lie outside of {start:?} to {last}"
         );
-        let (skip, take) = ((from - start.index - 1) as usize, (to - from) as usize);
+        let skip = (from - start.index - 1) as usize;
+        let take = (to - from) as usize;
         let mut bytes = 0;
         let entries = inner.newest.entries.iter().skip(skip).take(take);
         let fitting = entries.enumerate().take_while(|(nth, entry)| {

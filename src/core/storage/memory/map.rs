@@ -50,7 +50,8 @@ impl Map {
 
     /// The first key after `key`, or equal to it if `inclusive`.
     pub fn first_from(&self, key: &[u8], inclusive: bool) -> Option<&Entry> {
-        let (mut link, mut best) = (&self.root, None);
+        let mut link = &self.root;
+        let mut best = None;
         while let Some(node) = link {
             let fits = node.entry.key > key || (inclusive && node.entry.key == key);
             link = if fits { &node.left } else { &node.right };
@@ -61,7 +62,8 @@ impl Map {
 
     /// The last key before `key`, or equal to it if `inclusive`.
     pub fn last_to(&self, key: &[u8], inclusive: bool) -> Option<&Entry> {
-        let (mut link, mut best) = (&self.root, None);
+        let mut link = &self.root;
+        let mut best = None;
         while let Some(node) = link {
             let fits = node.entry.key < key || (inclusive && node.entry.key == key);
             link = if fits { &node.right } else { &node.left };

@@ -92,7 +92,8 @@ impl MemoryState {
     /// Drops everything that is not flushed. Existing views do not change.
     pub fn crash(&self) {
         let mut inner = self.lock();
-        (inner.unflushed, inner.damage) = Default::default();
+        inner.unflushed = Default::default();
+        inner.damage = Default::default();
     }
 
     /// Flushes the state, and damages a row until it is written again. Existing views do not change.

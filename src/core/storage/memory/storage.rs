@@ -21,8 +21,11 @@ impl MemoryStorage {
     pub fn create(start: LogStart, hard_state: HardState) -> Self {
         let fuse = Fuse::default();
         let log = MemoryLog::with_fuse(start, hard_state, fuse.clone());
-        let inner = Arc::default();
-        MemoryStorage { log, directory: MemoryDirectory { inner, fuse: fuse.clone() }, fuse }
+        MemoryStorage {
+            log,
+            directory: MemoryDirectory { inner: Arc::default(), fuse: fuse.clone() },
+            fuse,
+        }
     }
 
     pub fn fuse(&self) -> &Fuse {
@@ -102,7 +105,10 @@ impl Generations for MemoryDirectory {
     }
 
     fn set_current_generation(&self, generation: u64) -> Result<(), StorageError> {
-        self.change(|inner| (inner.current, inner.damage) = (Some(generation), None))
+        self.change(|inner| {
+            inner.current = Some(generation);
+            inner.damage = None;
+        })
     }
 
     fn feature_level(&self) -> Result<Option<FeatureLevel>, StorageError> {

@@ -234,7 +234,9 @@ impl Pull {
                 return;
             };
             let piece = ByteRange { bytes: range.bytes.min(BULK_PIECE_BYTES_MAX as u64), ..range };
-            let (part, offset, end) = (piece.part, piece.offset, piece.offset + piece.bytes);
+            let part = piece.part;
+            let offset = piece.offset;
+            let end = piece.offset + piece.bytes;
             let bytes = parts[part as usize].slice(offset as usize..end as usize);
             let snapshot = self.offer.reference.id;
             let operation = DiskOperation::Write { snapshot, part, offset, bytes: bytes.clone() };
@@ -303,7 +305,8 @@ impl Pull {
 
     fn persist_if_due(&mut self, context: &mut Context, now: Now) {
         let tracker = self.tracker();
-        let (is_dirty, dirty_bytes) = (tracker.is_dirty(), tracker.dirty_bytes());
+        let is_dirty = tracker.is_dirty();
+        let dirty_bytes = tracker.dirty_bytes();
         let disk = &mut self.disk;
         if !is_dirty && !disk.persist_soon {
             return;
@@ -321,7 +324,8 @@ impl Pull {
         self.disk.persist_due_ms = None;
         self.disk.persist_soon = false;
         let record = Box::new(self.record());
-        let (snapshot, parts) = (record.reference.id, self.tracker().take_dirty());
+        let snapshot = record.reference.id;
+        let parts = self.tracker().take_dirty();
         let operation = DiskOperation::Persist { snapshot, parts, record };
         self.disk.start(context, purpose, operation);
     }

@@ -110,7 +110,8 @@ impl Pull {
                 helper.is_exhausted = true;
                 continue;
             };
-            let (manifest, request) = (tracker.manifest(), context.next_id());
+            let manifest = tracker.manifest();
+            let request = context.next_id();
             let body = HelpRequest {
                 snapshot: self.offer.reference.id,
                 name: manifest.parts[range.part as usize].name.clone(),

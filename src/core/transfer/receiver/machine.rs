@@ -193,7 +193,8 @@ impl Receiver {
         {
             return;
         }
-        let (reference, index) = (record.reference.clone(), record.index);
+        let reference = record.reference.clone();
+        let index = record.index;
         let message_bytes = record.message_bytes;
         let offer = SnapshotOffer { reference, index, message_bytes, embedded: None };
         self.begin(now, offer, record.counters);
@@ -228,7 +229,8 @@ impl Receiver {
         let Some(pull) = &self.pull else { return };
         match stop {
             Stop::Failed { reason, remove } => {
-                let (id, index) = (pull.offer.reference.id, pull.offer.index);
+                let id = pull.offer.reference.id;
+                let index = pull.offer.index;
                 self.end(now, TransferState::Failed(reason.clone()), remove);
                 self.context.emit(Event::Failed { id, index, reason });
                 if let Some(offer) = self.context.alternative.take() {

@@ -309,7 +309,8 @@ impl Pull {
         if context.paused {
             return "paused".to_owned();
         }
-        let (node, error): (NodeId, _) = (self.source.node(), &self.source.last_error);
+        let node: NodeId = self.source.node();
+        let error = &self.source.last_error;
         match self.source.connection {
             Connection::Unavailable => format!("no source can serve the snapshot: {error}"),
             Connection::Up { .. } => match self.source.queued_ahead {
@@ -332,7 +333,8 @@ impl Pull {
     // ---- State.
 
     pub(super) fn enter(&mut self, state: TransferState) {
-        let (from, to) = (self.state.name(), state.name());
+        let from = self.state.name();
+        let to = state.name();
         assert!(may_follow(&self.state, &state), "{to} cannot follow {from}");
         self.state = state;
     }

@@ -239,7 +239,8 @@ impl Pull {
 
     pub(super) fn request_ranges(&mut self, context: &mut Context, now: Now, attempt: u64) {
         let streams = context.options.streams;
-        let (smallest, largest) = (context.options.run_bytes_min, context.options.run_bytes_max);
+        let smallest = context.options.run_bytes_min;
+        let largest = context.options.run_bytes_max;
         let snapshot = self.offer.reference.id;
         while self.requests.ranges.len() < streams {
             // Requests get smaller towards the end, so that all streams finish at about the same
@@ -303,7 +304,8 @@ impl Pull {
         self.progress.rate.add(now.monotonic_ms, piece.bytes);
         self.progress.counters.received += piece.bytes;
 
-        let (snapshot, ByteRange { part, offset, .. }) = (self.offer.reference.id, piece);
+        let snapshot = self.offer.reference.id;
+        let ByteRange { part, offset, .. } = piece;
         let operation = DiskOperation::Write { snapshot, part, offset, bytes: bytes.clone() };
         let ticket = self.disk.start(context, Purpose::Write, operation);
         self.progress.counters.resent += self.tracker().receive(ticket, piece, &bytes);

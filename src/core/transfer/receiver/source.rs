@@ -247,7 +247,8 @@ impl Pull {
         if !self.needs_source() {
             return None;
         }
-        let (source, options) = (&self.source, &context.options);
+        let source = &self.source;
+        let options = &context.options;
         if let Some(since_ms) = source.blocked_since_ms {
             let is_open =
                 matches!(source.connection, Connection::Up { .. } | Connection::Connecting { .. });

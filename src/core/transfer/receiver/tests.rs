@@ -237,8 +237,8 @@ impl Script {
             DiskOperation::Open { .. } => DiskResult::Opened { record: None },
             DiskOperation::Inspect { snapshot, part, .. } => {
                 let chunks = ChunkSet::new(self.by_id(*snapshot).1.manifest.chunks(*part));
-                let (origin, prefixes) = (Origin::Here, Vec::new());
-                DiskResult::Inspected(Finding::Staged { origin, chunks, prefixes })
+                let origin = Origin::Here;
+                DiskResult::Inspected(Finding::Staged { origin, chunks, prefixes: Vec::new() })
             }
             DiskOperation::Verify { snapshot, part } => {
                 let manifest = &self.by_id(*snapshot).1.manifest;
@@ -253,9 +253,11 @@ impl Script {
     fn chunk(&mut self, bytes: Option<usize>, is_bad: bool) -> Result<String, Box<dyn StdError>> {
         let (request, snapshot, ranges) =
             self.requested.front_mut().ok_or("there is no request")?;
-        let (request, snapshot) = (*request, *snapshot);
+        let request = *request;
+        let snapshot = *snapshot;
         let front = ranges.front_mut().ok_or("the request is complete")?;
-        let (part, offset) = (front.part, front.offset);
+        let part = front.part;
+        let offset = front.offset;
         let content = self.contents.iter().find(|(_, content)| content.id == snapshot);
         let content = &content.expect("a known snapshot").1;
         let manifest = &content.manifest;
@@ -328,13 +330,15 @@ impl Runner for Script {
                 let content = self.content(name.ok_or("no name")?)?;
                 let nodes: Result<Vec<u64>, _> =
                     args.take_key("from").unwrap_or("1").split(',').map(str::parse).collect();
-                let (reference, index) = (content.reference(&nodes?), content.manifest.index);
+                let reference = content.reference(&nodes?);
+                let index = content.manifest.index;
                 self.send(offer(reference, index))
             }
             "up" => self.send(Input::Connected { attempt: self.attempt }),
             "down" => {
                 self.requested.clear();
-                let (attempt, reason) = (self.attempt, "cut".to_owned());
+                let attempt = self.attempt;
+                let reason = "cut".to_owned();
                 self.send(Input::Disconnected { attempt, reason })
             }
             "manifest" => {
@@ -503,7 +507,8 @@ fn two_snapshots_of_the_same_index_are_distinguished() {
     script.contents.push(("other", other.clone()));
     let reference = script.content("s1").expect("known").reference(&[1]);
     script.send(offer(reference, 40));
-    let (attempt, reason) = (script.attempt, "refused".to_owned());
+    let attempt = script.attempt;
+    let reason = "refused".to_owned();
     script.send(Input::Disconnected { attempt, reason });
     let reference = other.reference(&[2]);
     script.send(offer(reference, 40));
@@ -618,8 +623,11 @@ fn many_small_parts_share_requests() {
     let manifest = Arc::new(Content::random(40, &[600; 5_000], 17).manifest);
     let mut tracker = chunk_tracker::ChunkTracker::new(manifest);
     for part in 0..5_000 {
-        let (chunks, prefixes) = (ChunkSet::new(1), Vec::new());
-        tracker.handle_inspected(part, Finding::Staged { origin: Origin::Here, chunks, prefixes });
+        let chunks = ChunkSet::new(1);
+        tracker.handle_inspected(
+            part,
+            Finding::Staged { origin: Origin::Here, chunks, prefixes: Vec::new() },
+        );
     }
     let requests = std::iter::repeat_with(|| tracker.take(RUN_BYTES_MIN));
     let requests = requests.take_while(|ranges| !ranges.is_empty()).count();
@@ -630,7 +638,8 @@ fn many_small_parts_share_requests() {
 fn embedded(damage: impl FnOnce(&mut EmbeddedSnapshot)) -> (Script, String) {
     let mut script = Script::new();
     let content = script.content("s1").expect("known");
-    let (manifest, parts) = (content.encoded.clone(), content.parts.clone());
+    let manifest = content.encoded.clone();
+    let parts = content.parts.clone();
     let mut embedded = EmbeddedSnapshot { manifest, parts };
     damage(&mut embedded);
     let Input::Offer(offer) = offer(content.reference(&[1]), 40) else { unreachable!() };

@@ -211,8 +211,15 @@ impl Sender {
             PullRequest::Manifest { snapshot } => (snapshot, Work::Manifest),
             PullRequest::Ranges { snapshot, ranges } => {
                 let left = ranges.into();
-                let in_flight = VecDeque::new();
-                (snapshot, Work::Ranges { left, is_answered: false, in_flight, ready: None })
+                (
+                    snapshot,
+                    Work::Ranges {
+                        left,
+                        is_answered: false,
+                        in_flight: VecDeque::new(),
+                        ready: None,
+                    },
+                )
             }
             PullRequest::Suspect { snapshot, part, .. } => {
                 (snapshot, Work::CheckPart { part, is_started: false })
@@ -275,7 +282,8 @@ impl Sender {
     fn begin_stream(&mut self, now_ms: u64, id: u64) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let Some(open) = self.snapshots.get(stream.snapshot) else { return };
-        let (snapshot, manifest) = (stream.snapshot, &open.manifest);
+        let snapshot = stream.snapshot;
+        let manifest = &open.manifest;
         let inside = |range: &ByteRange| {
             let part = manifest.parts.get(range.part as usize);
             let end = range.offset.checked_add(range.bytes);

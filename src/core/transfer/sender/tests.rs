@@ -135,7 +135,8 @@ impl Runner for Script {
             }
             "opened" => {
                 let content = self.content(&words[0])?;
-                let (manifest, encoded) = (content.manifest.clone(), content.encoded.clone());
+                let manifest = content.manifest.clone();
+                let encoded = content.encoded.clone();
                 let snapshot = content.id;
                 let result = Ok(Arc::new(OpenSnapshot { manifest, encoded }));
                 self.send(Input::Opened { snapshot, result })
@@ -200,7 +201,8 @@ fn network_faults_leak_no_slot() {
     let Content { id: snapshot, manifest, encoded, .. } = script.contents[0].1.clone();
     let opened = Arc::new(OpenSnapshot { manifest, encoded });
     for seed in 0..200 {
-        (script.sender, script.now_ms) = (Sender::new(SenderOptions::default()), 0);
+        script.sender = Sender::new(SenderOptions::default());
+        script.now_ms = 0;
         let mut random = Random::new(seed);
         for step in 1..200_u64 {
             let [connection, stream] = [random.below(8), random.below(40)];
@@ -222,8 +224,8 @@ fn network_faults_leak_no_slot() {
                 7 => Input::FrameSent { stream: stream * 100 },
                 8 => Input::StreamClosed { stream: stream * 100 },
                 9 => {
-                    let (is_corrupt, reason) = (false, "EIO".to_owned());
-                    Input::FrameFailed { stream: stream * 100, is_corrupt, reason }
+                    let reason = "EIO".to_owned();
+                    Input::FrameFailed { stream: stream * 100, is_corrupt: false, reason }
                 }
                 10 => Input::PieceReady { stream: stream * 100, bytes: 700 },
                 11 => Input::PartChecked { snapshot, part, result: Ok(true) },
@@ -252,7 +254,9 @@ fn read_ahead_respects_the_memory_limit() {
         ..SenderOptions::default()
     });
     let content = script.contents[0].1.clone();
-    let (snapshot, manifest, encoded) = (content.id, content.manifest, content.encoded);
+    let snapshot = content.id;
+    let manifest = content.manifest;
+    let encoded = content.encoded;
     let mut sent = 0;
     for node in 1..=4 {
         script.send(Input::Connected { connection: node, receiver: NodeId(node) });
@@ -277,7 +281,9 @@ fn read_ahead_respects_the_memory_limit() {
 fn a_stalled_receiver_loses_its_stream_and_its_slot() {
     let mut script = Script::new();
     let content = script.contents[0].1.clone();
-    let (snapshot, manifest, encoded) = (content.id, content.manifest, content.encoded);
+    let snapshot = content.id;
+    let manifest = content.manifest;
+    let encoded = content.encoded;
     script.send(Input::Connected { connection: 1, receiver: NodeId(1) });
     let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 100 }];
     let request = Ok(PullRequest::Ranges { snapshot, ranges });
@@ -300,7 +306,9 @@ fn a_stalled_receiver_loses_its_stream_and_its_slot() {
 fn the_rate_limit_applies_to_all_receivers_together() {
     let mut script = Script::new();
     let content = script.contents[0].1.clone();
-    let (snapshot, manifest, encoded) = (content.id, content.manifest, content.encoded);
+    let snapshot = content.id;
+    let manifest = content.manifest;
+    let encoded = content.encoded;
     let rate = 20_000;
     script.send(Input::Limit(rate));
     for node in 1..=4 {

@@ -147,7 +147,8 @@ pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json
 
 /// A large merge runs in the background.
 async fn await_end(call: &Call, mut status: v1::MergeResponse) -> Handled<Json<Merged>> {
-    let (namespace, began_index) = (call.name("namespace")?.to_string(), status.began_index);
+    let namespace = call.name("namespace")?.to_string();
+    let began_index = status.began_index;
     let request = v1::DescribeMergeRequest { namespace, began_index, consistency: None };
     while status.index == 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -187,7 +188,8 @@ pub(super) struct LogPage {
 }
 
 pub(super) async fn log(call: Call, query: LogQuery, (): ()) -> Handled<Json<LogPage>> {
-    let (scope, before) = (call.scope()?.to_string(), query.before.unwrap_or(0));
+    let scope = call.scope()?.to_string();
+    let before = query.before.unwrap_or(0);
     let request = v1::LogRequest { scope, before, consistency: None };
     let page = call.services().changes.log(call.request(request)).await?.into_inner();
     let entries = page.entries.iter().map(|entry| json!(entry)).collect();

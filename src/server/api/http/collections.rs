@@ -220,7 +220,8 @@ pub(super) struct TtlQuery {
 }
 
 pub(super) async fn set_ttl(call: Call, query: TtlQuery, (): ()) -> Handled<Json<Changed>> {
-    let (scope, ttl_ms) = (call.scope()?.to_string(), ttl_ms(Some(&query.ttl))?);
+    let scope = call.scope()?.to_string();
+    let ttl_ms = ttl_ms(Some(&query.ttl))?;
     let request = v1::SetTtlRequest { scope, ttl_ms, session: call.session()? };
     let changed = call.services().collections.set_ttl(call.request(request)).await?;
     Ok(Json(Changed { index: changed.get_ref().index }))

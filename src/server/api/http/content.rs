@@ -57,7 +57,8 @@ pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content
     };
     let record = call.services().records.get(call.request(request)).await?.into_inner().record;
     let record = record.unwrap_or_default();
-    let (version, file) = (record.version, record.file());
+    let version = record.version;
+    let file = record.file();
     let has_version = |tags: &str| is_listed(tags, version);
     if call.header(Header::IfMatch)?.is_some_and(|tags| !has_version(tags)) {
         return Err(Failure::new(

@@ -77,7 +77,8 @@ async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
     let to = call.scope()?.to_string();
     let from = query.from.or_else(|| query.from_at.as_ref().map(|_| to.clone()));
     let has_rules = query.on_conflict.is_some() || query.by_field;
-    let (on_conflict, by_field) = (on_conflict(query.on_conflict), query.by_field);
+    let on_conflict = on_conflict(query.on_conflict);
+    let by_field = query.by_field;
     let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
     Ok(v1::DiffRequest {
         from: from.unwrap_or_default(),
@@ -116,9 +117,10 @@ pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<D
 
 /// The document of `ratoon diff --stat --json`. If it has a `cursor`, it counts only the differences before.
 pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<Value>> {
-    let (mut request, is_namespace) =
-        (request_of(&call, query).await?, call.scope()?.name.is_none());
-    let (mut stat, mut to_index) = (Stat::default(), 0);
+    let mut request = request_of(&call, query).await?;
+    let is_namespace = call.scope()?.name.is_none();
+    let mut stat = Stat::default();
+    let mut to_index = 0;
     for _ in 0..STAT_PAGES_MAX {
         let mut page =
             call.services().changes.diff(call.request(request.clone())).await?.into_inner();
@@ -127,14 +129,15 @@ pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<V
             qualify_keys(&mut page);
         }
         page.differences.iter().for_each(|difference| stat.add(difference));
-        (request.cursor, to_index) = (page.cursor, page.to_index);
+        request.cursor = page.cursor;
+        to_index = page.to_index;
         if request.cursor.is_empty() {
             break;
         }
     }
     let mut document = stat.json();
-    (document["to_index"], document["cursor"]) =
-        (json!(to_index), json!(cursor_text(&request.cursor)));
+    document["to_index"] = json!(to_index);
+    document["cursor"] = json!(cursor_text(&request.cursor));
     Ok(Json(document))
 }
 

@@ -114,7 +114,8 @@ impl Position {
 
     /// The text for a response of the feed, which begins at this position's cursor. Moves the position.
     fn render(&mut self, response: v1::WatchResponse, namespace: &Name) -> String {
-        let (start, count) = (cursor_text(&self.cursor).unwrap_or_default(), response.events.len());
+        let start = cursor_text(&self.cursor).unwrap_or_default();
+        let count = response.events.len();
         let mut text = String::new();
         for (number, event) in response.events.into_iter().enumerate().skip(self.events_after) {
             let data =
@@ -219,7 +220,8 @@ mod tests {
     /// Reads a feed of six events from a position, in responses of a fixed size. Returns the ids with the index
     /// of their event; 0 for a heartbeat.
     fn read(id: &str, per_response: u8) -> Vec<(String, u64)> {
-        let (mut position, mut text) = (Position::parse(id).unwrap(), String::new());
+        let mut position = Position::parse(id).unwrap();
+        let mut text = String::new();
         while let [first @ ..7] = position.cursor[..] {
             let end = 7.min(first + per_response);
             let events =

@@ -197,7 +197,8 @@ async fn collect(
     if body.frames.body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large().into());
     }
-    let (mut pieces, mut all) = (std::pin::pin!(pieces(body)), BytesMut::new());
+    let mut pieces = std::pin::pin!(pieces(body));
+    let mut all = BytesMut::new();
     while let Some(piece) = pieces.try_next().await? {
         if all.len() + piece.len() > bytes_max {
             return Err(too_large().into());

@@ -84,7 +84,8 @@ pub(super) async fn serve(tcp: TcpListener, api: Arc<Api>, shutdown: Cancellatio
     let anonymous = Slots::new(limits::HTTP_CONNECTIONS_MAX, limits::HTTP_CONNECTION_MS_MAX);
     let cors = cors(&api.options.cors_origins, EXPOSED_HEADERS);
     let listener = Arc::new(Listener { cors, api, anonymous });
-    let (tasks, log) = (TaskTracker::new(), &listener.api.middleware.anonymous_log);
+    let tasks = TaskTracker::new();
+    let log = &listener.api.middleware.anonymous_log;
     while let Some((socket, from)) = shutdown.run_until_cancelled(accept_tcp(&tcp, log)).await {
         let slot = listener.anonymous.take(from.ip());
         tasks.spawn(listener.clone().connection(socket, from, slot, shutdown.child_token()));
@@ -172,7 +173,8 @@ impl Listener {
         connection: Arc<Connection>,
         request: Request<Incoming>,
     ) -> Response {
-        let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+        let version = request.version();
+        let is_head = request.method() == Method::HEAD;
         let answer =
             |request| self.api.clone().answer(connection.clone(), request).map(Ok::<_, Infallible>);
         let Ok(mut response) = match &self.cors {

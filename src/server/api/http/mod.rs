@@ -180,7 +180,8 @@ impl Api {
         head: Parts,
         body: Incoming,
     ) -> Result<Response, Problem> {
-        let (middleware, from) = (&self.middleware, connection.info.address);
+        let middleware = &self.middleware;
+        let from = connection.info.address;
         let method = middleware.methods[&route.rule];
         trace::note_method(route.name, method.pace);
         let authenticating = self.authenticate(connection, &head, route.is_event_stream);

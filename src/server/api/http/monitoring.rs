@@ -64,8 +64,8 @@ impl From<v1::StatusResponse> for Status {
             data_age_ms: node.data_age_ms,
         };
         let condition = |found: v1::HealthCondition| {
-            let (severity, v1::HealthCondition { code, subject, message, advice, age_ms, .. }) =
-                (found.severity().name(), found);
+            let severity = found.severity().name();
+            let v1::HealthCondition { code, subject, message, advice, age_ms, .. } = found;
             Condition { code, severity, subject, message, advice, age_ms }
         };
         Status {
@@ -104,7 +104,8 @@ pub(super) struct StaleQuery {
 }
 
 pub(super) async fn mirrors(call: Call, query: StaleQuery, (): ()) -> Handled<Json<Value>> {
-    let (services, consistency) = (call.services(), consistency(query.stale));
+    let services = call.services();
+    let consistency = consistency(query.stale);
     let links = services
         .links
         .list_links(call.request(v1::ListLinksRequest { consistency, ..Default::default() }))

@@ -21,7 +21,8 @@ pub fn openapi() -> &'static str {
 fn document() -> Value {
     let settings = SchemaSettings::draft2020_12()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
-    let (mut generator, mut paths) = (settings.into_generator(), json!({}));
+    let mut generator = settings.into_generator();
+    let mut paths = json!({});
     for route in routes::all() {
         paths[route.path][route.method.as_str().to_lowercase()] = operation(&route, &mut generator);
     }
@@ -81,7 +82,8 @@ fn query_parameters(query: &Schema) -> impl Iterator<Item = Value> {
     let fields = query.get("properties").and_then(Value::as_object).into_iter().flatten();
     fields.map(move |(name, field)| {
         let is_required = required.is_some_and(|names| names.iter().any(|required| required == name));
-        let (description, schema) = (&field["description"], without_null(field));
+        let description = &field["description"];
+        let schema = without_null(field);
         json!({"in": "query", "name": name, "required": is_required, "description": description, "schema": schema})
     })
 }
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn every_reference_resolves_and_no_query_parameter_is_nullable() {
-        let (document, text) = (document(), openapi());
+        let document = document();
+        let text = openapi();
         let references: Vec<&str> =
             text.split("\"$ref\": \"#").skip(1).filter_map(|rest| rest.split('"').next()).collect();
         assert!(references.len() > 50);

@@ -70,7 +70,8 @@ pub(super) async fn put(
     query: PutQuery,
     RawValue(value): RawValue,
 ) -> Handled<Written> {
-    let (content_type, expiry) = (call.content_type()?, parse_expiry(query.ttl.as_deref())?);
+    let content_type = call.content_type()?;
+    let expiry = parse_expiry(query.ttl.as_deref())?;
     write(&call, Action::Put(v1::PutAction { value, content_type, expiry })).await
 }
 
@@ -94,8 +95,9 @@ pub(super) async fn delete(call: Call, _: NoQuery, (): ()) -> Handled<Written> {
 }
 
 async fn write(call: &Call, action: Action) -> Handled<Written> {
-    let (collection, key, condition) =
-        (call.collection()?, call.parameter("key"), call.condition()?);
+    let collection = call.collection()?;
+    let key = call.parameter("key");
+    let condition = call.condition()?;
     let batch =
         execute(call, vec![v1::Write { collection, key, condition, action: Some(action) }]).await?;
     Ok(Written {
@@ -120,7 +122,8 @@ pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Han
     };
     let attributes = File { content_type: call.content_type()?, ..File::default() };
     let storing = async move {
-        let (files, bytes_max) = (&call.services().files, upload.bytes_max());
+        let files = &call.services().files;
+        let bytes_max = upload.bytes_max();
         files.store_file(&call.caller, put, attributes, bytes_max, upload.into_stream()).await
     };
     Ok(Written { version: spawn(storing).await?.version, existed: None, value: None })

@@ -69,8 +69,8 @@ impl Route {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
         let handler = move |call: Call, body| -> BoxFuture<'static, Handled<Response>> {
             Box::pin(async move {
-                let (query, budget) =
-                    (parse_query(call.head.uri.query())?, call.caller.budget.clone());
+                let query = parse_query(call.head.uri.query())?;
+                let budget = call.caller.budget.clone();
                 let input = In::read(body).await?;
                 let is_read = call.head.method.is_safe();
                 let response = handler(call, query, input).await?.respond(&budget);
@@ -121,7 +121,8 @@ fn parameter_name(segment: &'static str) -> Option<&'static str> {
 /// None if the path does not fit the pattern.
 fn parameters(pattern: &'static str, path: &str) -> Option<Parameters> {
     let count = if pattern.ends_with("{key}") { pattern.split('/').count() } else { usize::MAX };
-    let (mut segments, mut parameters) = (path.splitn(count, '/'), Vec::new());
+    let mut segments = path.splitn(count, '/');
+    let mut parameters = Vec::new();
     for expected in pattern.split('/') {
         let segment = segments.next()?;
         match parameter_name(expected) {

@@ -92,7 +92,8 @@ fn diff_options(
     state: &StateView,
     client: &RegisteredClient,
 ) -> Result<DiffOptions, Failure> {
-    let (to, moment): (Scope, _) = (request.to.parse()?, moment_from(request.to_moment)?);
+    let to: Scope = request.to.parse()?;
+    let moment = moment_from(request.to_moment)?;
     client.require(&to.namespace, Right::Read)?;
     let (other, against) = if request.from.is_empty() && request.from_moment.is_none() {
         let direction = Direction::of(request.update, &moment)?;
@@ -132,7 +133,8 @@ impl Changes for ChangesService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (client, request) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
         Ok(Response::new(self.open_watch(client, request).await.map_err(refuse)?.1))
     }
 

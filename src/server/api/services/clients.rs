@@ -92,7 +92,8 @@ impl Clients for ClientsService {
         &self,
         request: Request<CreateAccessTokenRequest>,
     ) -> Result<Response<CreateAccessTokenResponse>, Status> {
-        let (caller, request) = (client_of(&request)?, request.into_inner());
+        let caller = client_of(&request)?;
+        let request = request.into_inner();
         let client = match &*request.client {
             "" => caller.name.clone(),
             name => client_from(name).map_err(refuse)?,
@@ -103,7 +104,8 @@ impl Clients for ClientsService {
         let request = types::Request { session: None, client: Some(caller.principal()), command };
         propose(&self.handle, request, |_, reply| match reply {
             Reply::Moment { time_unix_ms: expires_unix_ms, .. } => {
-                let (id, token) = (token.id().to_string(), token.to_string());
+                let id = token.id().to_string();
+                let token = token.to_string();
                 Ok(CreateAccessTokenResponse { token, id, expires_unix_ms })
             }
             other => Err(other),

@@ -164,7 +164,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<ScrubRequest>,
     ) -> Result<Response<ScrubResponse>, Status> {
-        let (client, scrub) = (Some(client_of(&request)?.principal()), request.into_inner());
+        let client = Some(client_of(&request)?.principal());
+        let scrub = request.into_inner();
         if !scrub.collection.is_empty() {
             scrub.collection.parse::<types::CollectionName>().map_err(refuse)?;
         }
@@ -177,7 +178,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<TrustNodeRequest>,
     ) -> Result<Response<TrustNodeResponse>, Status> {
-        let (client, trusted) = (client_of(&request)?, node(request.get_ref().id).map_err(refuse)?);
+        let client = client_of(&request)?;
+        let trusted = node(request.get_ref().id).map_err(refuse)?;
         Ok(Response::new(TrustNodeResponse {
             nodes: self.handle.trust(&client.name, trusted).await.map_err(refuse)?,
         }))
@@ -187,7 +189,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<RotateAuthorityRequest>,
     ) -> Result<Response<RotateAuthorityResponse>, Status> {
-        let (client, grace_ms) = (client_of(&request)?, request.get_ref().grace_ms);
+        let client = client_of(&request)?;
+        let grace_ms = request.get_ref().grace_ms;
         if grace_ms > limits::ROTATION_GRACE_MS_MAX {
             return Err(refuse(Failure::new(
                 Code::InvalidArgument,
@@ -201,7 +204,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<FinalizeUpgradeRequest>,
     ) -> Result<Response<FinalizeUpgradeResponse>, Status> {
-        let (host, client) = (self.handle.host(), client_of(&request)?);
+        let host = self.handle.host();
+        let client = client_of(&request)?;
         admin::finalize_upgrade(&host, &client).await.map(Response::new).map_err(refuse)
     }
 

@@ -269,8 +269,9 @@ impl Collections for CollectionsService {
         &self,
         request: Request<MeasureUsageRequest>,
     ) -> Result<Response<Usage>, Status> {
-        let (client, request, handle) =
-            (client_of(&request)?, request.into_inner(), self.handle.clone());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let handle = self.handle.clone();
         let namespace = match client.require_operate() {
             Ok(()) if !request.namespace.is_empty() => {
                 Name::parse("namespace", &request.namespace).map(Some)
@@ -298,8 +299,8 @@ impl Collections for CollectionsService {
         request: Request<CreateTagRequest>,
     ) -> Result<Response<CreateTagResponse>, Status> {
         let CreateTagRequest { tag: name, note, .. } = request.get_ref().clone();
-        let (Note { author, message }, client) =
-            (note.unwrap_or_default(), client_of(&request)?.name.to_string());
+        let Note { author, message } = note.unwrap_or_default();
+        let client = client_of(&request)?.name.to_string();
         execute(&self.handle, request, |at, reply| match reply {
             Reply::Moment { index, time_unix_ms: unix_ms, .. } => {
                 let tag = Tag { name, index, unix_ms, client, author, message };

@@ -77,8 +77,8 @@ impl FilesService {
         client: &Caller,
         request: GetRequest,
     ) -> Result<(Chunks, Record, Index), Failure> {
-        let (name, consistency) =
-            (collection_from(request.collection)?, consistency_from(request.consistency)?);
+        let name = collection_from(request.collection)?;
+        let consistency = consistency_from(request.consistency)?;
         let chunks = self.chunks(client, name.namespace.as_str(), Right::Read)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             let found = read::get(
@@ -116,7 +116,8 @@ impl FilesService {
             data,
             last,
         } = next(&mut messages).await?.ok_or_else(incomplete)?;
-        let (bytes_max, budget) = (if last { data.len() as u64 } else { u64::MAX }, &client.budget);
+        let bytes_max = if last { data.len() as u64 } else { u64::MAX };
+        let budget = &client.budget;
         let rest = stream::try_unfold((messages, last), |(mut messages, has_ended)| async move {
             if has_ended {
                 return Ok::<_, Failure>(None);
@@ -149,7 +150,8 @@ impl FilesService {
         self.handle.host().catch_up().await?;
         read::describe(&*self.handle.state()?, &name)?;
         let file = chunks.write(attributes, bytes_max, content).await?;
-        let (value, content_type) = (file.encode_to_vec().into(), FILE_TYPE.to_owned());
+        let value = file.encode_to_vec().into();
+        let content_type = FILE_TYPE.to_owned();
         let put = PutRequest { value, content_type, ..put };
         let command = Command::Write(put.into());
         // An invalid condition or expiry must not reach the log.
@@ -166,7 +168,8 @@ impl FilesService {
         mut messages: Streaming<PutChunksRequest>,
     ) -> Result<(), Failure> {
         sink.handle.host().catch_up().await?;
-        let (mut waiting, mut due) = (Vec::new(), Instant::now());
+        let mut waiting = Vec::new();
+        let mut due = Instant::now();
         let receiving = async {
             let mut message = Some(first);
             while let Some(PutChunksRequest { piece, is_list, .. }) = message {
@@ -243,16 +246,15 @@ impl Files for FilesService {
         &self,
         request: Request<ReadFileRequest>,
     ) -> Result<Response<Self::ReadFileStream>, Status> {
-        let (client, ReadFileRequest { record, offset, length }) =
-            (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let ReadFileRequest { record, offset, length } = request.into_inner();
         let (chunks, record, index) =
             self.record(&client, record.unwrap_or_default()).await.map_err(refuse)?;
-        let (version, file) =
-            (record.version, spawn(async move { File::of(&record) }).await.map_err(refuse)?);
-        let (size, reader) = (
-            file.size,
-            FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX))),
-        );
+        let version = record.version;
+        let file = spawn(async move { File::of(&record) }).await.map_err(refuse)?;
+        let size = file.size;
+        let reader =
+            FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX)));
         let first = ReadFileResponse {
             file: Some(file.without_content()),
             version,
@@ -279,7 +281,8 @@ impl Files for FilesService {
         &self,
         request: Request<ChunksRequest>,
     ) -> Result<Response<FindChunksResponse>, Status> {
-        let (client, request) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
         let chunks = self.requested(&client, &request, Right::Write).map_err(refuse)?;
         self.handle.host().catch_up().await.map_err(refuse)?;
         let missing = chunks.local().missing(&request.chunks).await.map_err(refuse)?;
@@ -292,7 +295,8 @@ impl Files for FilesService {
         &self,
         request: Request<Streaming<PutChunksRequest>>,
     ) -> Result<Response<Self::PutChunksStream>, Status> {
-        let (client, mut messages) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let mut messages = request.into_inner();
         let first = next(&mut messages).await.map_err(refuse)?.unwrap_or_default();
         let sink = self.chunks(&client, &first.namespace, Right::Write).map_err(refuse)?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&sink.user.namespace));
@@ -305,7 +309,8 @@ impl Files for FilesService {
         &self,
         request: Request<ChunksRequest>,
     ) -> Result<Response<Self::ReadChunksStream>, Status> {
-        let (client, request) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
         let source = self.requested(&client, &request, Right::Read).map_err(refuse)?;
         let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
         // The next chunks are read while these are sent.
@@ -322,7 +327,8 @@ impl Files for FilesService {
                 Ok(stream::iter(chunks).map(Ok::<_, Failure>))
             })
         });
-        let (mut offset, accepts_zstd) = (request.offset as usize, request.accepts_zstd);
+        let mut offset = request.offset as usize;
+        let accepts_zstd = request.accepts_zstd;
         let cut = move |chunk| {
             stream::iter(chunk_pieces(chunk, std::mem::take(&mut offset), accepts_zstd).map(Ok))
         };
@@ -333,7 +339,8 @@ impl Files for FilesService {
         &self,
         request: Request<SetFileStoreRequest>,
     ) -> Result<Response<SetFileStoreResponse>, Status> {
-        let (client, request) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
         if !request.url.is_empty() {
             validate_store_url(&request.url).map_err(refuse)?;
             let url = files::packs_url(&request.url, self.handle.cluster());
@@ -365,7 +372,8 @@ impl Files for FilesService {
         &self,
         request: Request<CreateS3KeyRequest>,
     ) -> Result<Response<CreateS3KeyResponse>, Status> {
-        let (caller, client) = (client_of(&request)?, request.into_inner().client);
+        let caller = client_of(&request)?;
+        let client = request.into_inner().client;
         let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 24]>());
         let response = CreateS3KeyResponse {
             access_key_id: client.clone(),
@@ -388,7 +396,8 @@ impl Backups for FilesService {
         if BackupAction::try_from(request.get_ref().action).is_err() {
             return Err(refuse(Failure::new(Code::InvalidArgument, "the action is unknown")));
         }
-        let (client, command) = (client_of(&request)?, BackupCommand::Set(request.into_inner()));
+        let client = client_of(&request)?;
+        let command = BackupCommand::Set(request.into_inner());
         respond(
             self.execute(&client, Command::from(command))
                 .await

@@ -51,9 +51,11 @@ impl LinksService {
         upload.run(internal::Upload { scope: scope.clone(), end_step: None }.into()).await?;
         let mut pages = links::UploadPages::new(&name, settings);
         loop {
-            let (is_last, wire_bytes) = (chunk.last, chunk.encoded_len() as u64);
+            let is_last = chunk.last;
+            let wire_bytes = chunk.encoded_len() as u64;
             let page = pages.next(chunk, self.handle.current_view(HERE)?.now)?;
-            let (scope, step) = (scope.clone(), upload.step);
+            let scope = scope.clone();
+            let step = upload.step;
             upload
                 .run(internal::ReceivePage { scope, step, page, age_ms: 0, wire_bytes }.into())
                 .await?;
@@ -104,7 +106,8 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         if self.step > 0 {
-            let (scope, end_step) = (self.scope.to_string(), Some(self.step));
+            let scope = self.scope.to_string();
+            let end_step = Some(self.step);
             let command = Command::Upload(internal::Upload { scope, end_step });
             let handle = self.handle.clone();
             // If this fails, the next upload with this name replaces the link.
@@ -209,14 +212,15 @@ impl Links for LinksService {
         &self,
         request: Request<PullCollectionRequest>,
     ) -> Result<Response<Self::PullCollectionStream>, Status> {
-        let (client, request) = (client_of(&request)?, request.into_inner());
+        let client = client_of(&request)?;
+        let request = request.into_inner();
         let name = collection_from(request.collection).map_err(refuse)?;
         client.require(&name.namespace, Right::Read).map_err(refuse)?;
-        let (consistency, first_name) =
-            (consistency_from(request.consistency).map_err(refuse)?, name.clone());
+        let consistency = consistency_from(request.consistency).map_err(refuse)?;
+        let first_name = name.clone();
         let starting = move |state: &StateView, _: &RegisteredClient| {
-            let (moment, cursor) =
-                (state.resolve(moment_from(request.moment)?), cursor_from(request.cursor)?);
+            let moment = state.resolve(moment_from(request.moment)?);
+            let cursor = cursor_from(request.cursor)?;
             let options = ScanOptions { moment, cursor: cursor.clone(), ..ScanOptions::default() };
             let first = chunk(read::scan(&*state.view, &first_name, &options)?);
             let collection =
@@ -230,7 +234,9 @@ impl Links for LinksService {
             self.reads.read(client.clone(), consistency, starting).await.map_err(refuse)?;
         let reads = self.reads.clone();
         let rest = stream::try_unfold(first[1].cursor.clone(), move |cursor| {
-            let (reads, client, name) = (reads.clone(), client.clone(), name.clone());
+            let reads = reads.clone();
+            let client = client.clone();
+            let name = name.clone();
             async move {
                 if cursor.is_empty() {
                     return Ok(None);

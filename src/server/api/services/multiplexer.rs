@@ -81,7 +81,8 @@ impl<R: Records> Exchange<R> {
         mut requests: impl Stream<Item = Result<MultiplexRequest, Status>> + Unpin,
         responses: Responses,
     ) {
-        let (mut running, mut is_reading) = (FuturesUnordered::new(), true);
+        let mut running = FuturesUnordered::new();
+        let mut is_reading = true;
         let mut client_gone = std::pin::pin!(responses.closed());
         let mut shutdown = std::pin::pin!(self.shutdown.cancelled());
         while is_reading || !running.is_empty() {

@@ -139,7 +139,9 @@ impl LinksService {
     ) -> Result<PushState, Failure> {
         // For the decompressed pages.
         let _memory = client.budget.take_answer_bytes().await;
-        let (host, client, scope) = (self.handle.host(), client.principal(), scope.clone());
+        let host = self.handle.host();
+        let client = client.principal();
+        let scope = scope.clone();
         let receiving = async move { receive_pushed(&host, client, &scope, step, packed).await };
         self.handle.host().spawn(Priority::Normal, receiving).await
     }
@@ -148,7 +150,8 @@ impl LinksService {
 impl Source {
     /// It reads the disk, so it must not run on the threads of the API.
     async fn prepare(&self, mut request: PageRequest) -> Result<PageRequest, Failure> {
-        let (host, client) = (self.service.handle.host(), self.client.clone());
+        let host = self.service.handle.host();
+        let client = self.client.clone();
         let preparing =
             async move { prepare_pages(&host, &client, &mut request).await.map(|()| request) };
         self.service.handle.host().spawn(Priority::Normal, preparing).await
@@ -160,7 +163,8 @@ impl Source {
         let Some(piece) = begun.find(|piece| self.answers.offset(&piece.digest) > 0) else {
             return Ok(None);
         };
-        let (digest, offset) = (digest_from(&piece.digest)?, piece.offset as usize);
+        let digest = digest_from(&piece.digest)?;
+        let offset = piece.offset as usize;
         self.client.budget.reserve_read().await;
         let bytes = self.answers.kept(digest);
         let memory = self.client.budget.keep_read(bytes.len())?;
@@ -171,7 +175,8 @@ impl Source {
     /// Waits for a change if the answer would only be a heartbeat.
     async fn read(&self, asked: Asked, mut consistency: Consistency) -> Result<Packed, Failure> {
         let LinksService { handle, reads, .. } = &self.service;
-        let (mut poll, mut is_due) = (Poll::new(Duration::from_millis(LINK_HEARTBEAT_MS)), false);
+        let mut poll = Poll::new(Duration::from_millis(LINK_HEARTBEAT_MS));
+        let mut is_due = false;
         loop {
             // The mirror computes its lag from the time at which the pages were the newest state.
             let waited_ms = match consistency {
@@ -184,7 +189,8 @@ impl Source {
                 if !is_due && links::is_idle(&request, &pages) {
                     return Ok(None);
                 }
-                let (bytes, roots) = (pack(&pages)?, chunks_of_pages(&pages)?);
+                let bytes = pack(&pages)?;
+                let roots = chunks_of_pages(&pages)?;
                 // The receiver fetches files before it reads on, and they need the link first.
                 let following = answers_ahead.checked_sub(1).filter(|_| roots.is_empty());
                 let following = following.and_then(|answers_ahead| {
@@ -212,10 +218,12 @@ impl Source {
         packed: Packed,
     ) -> impl Stream<Item = Result<ReadPagesResponse, Status>> + Send + use<> {
         let Packed { digest, bytes, offset, waited_ms, following, memory } = packed;
-        let (host, answers) = (self.service.handle.host(), self.answers.clone());
+        let host = self.service.handle.host();
+        let answers = self.answers.clone();
         let is_followed = following.is_some();
         stream::iter(pieces(digest.0.to_vec().into(), bytes, offset)).then(move |piece| {
-            let (host, _held) = (host.clone(), &memory);
+            let host = host.clone();
+            let _held = &memory;
             answers.renew(digest);
             async move {
                 host.throttle(piece.data.len()).await;

@@ -107,7 +107,8 @@ impl ClientPartials {
     }
 
     pub(super) fn keep(&self, digest: Digest, content: &[u8]) {
-        let (key, content) = (self.key(digest), content.to_vec());
+        let key = self.key(digest);
+        let content = content.to_vec();
         self.node.lock().keep(&self.client, key, content, self.node.now_ms());
     }
 
@@ -148,7 +149,8 @@ impl Incoming {
         let wire_bytes = message.data.len();
         let piece = Piece::try_from(message)?;
         self.count_expansion(piece.bytes.len().saturating_sub(wire_bytes))?;
-        let (digest, bytes) = (piece.digest, piece.bytes.len() as u64);
+        let digest = piece.digest;
+        let bytes = piece.bytes.len() as u64;
         let piece = Piece { digest: self.partials.key(digest), ..piece };
         if !self.assembly.is_continued_by(&piece) {
             self.admit(&piece)?;
@@ -242,8 +244,10 @@ mod tests {
     #[test]
     fn content_is_visible_only_to_its_client_and_for_its_purpose() {
         let name = |text| Name::parse("name", text).unwrap();
-        let (node, digest) = (NodePartials::new(), Digest::of(b"pages"));
-        let (a, b) = (Scope::from(&name("a")), Scope::from(&name("b")));
+        let node = NodePartials::new();
+        let digest = Digest::of(b"pages");
+        let a = Scope::from(&name("a"));
+        let b = Scope::from(&name("b"));
         node.of(&name("us"), Purpose::ReadPages(&a)).keep(digest, b"pages");
         let offset = |client, purpose| node.of(&name(client), purpose).offset(&digest.0);
         assert_eq!(offset("us", Purpose::ReadPages(&a)), 5);

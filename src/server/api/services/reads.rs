@@ -83,8 +83,8 @@ impl Reads {
         consistency: Option<v1::Consistency>,
         reading: fn(M, &StateView, &RegisteredClient) -> Result<T, Failure>,
     ) -> Result<Response<T>, Status> {
-        let (client, consistency) =
-            (client_of(&request)?, consistency_from(consistency).map_err(refuse)?);
+        let client = client_of(&request)?;
+        let consistency = consistency_from(consistency).map_err(refuse)?;
         let read = self.read(client, consistency, move |state, client| {
             reading(request.into_inner(), state, client)
         });

@@ -180,7 +180,8 @@ impl Records for RecordsService {
         let name = collection_from(request.collection).map_err(refuse)?;
         client.require(&name.namespace, Right::Read).map_err(refuse)?;
         let moment = moment_from(request.moment).map_err(refuse)?;
-        let (collection, key) = (name.clone(), request.key);
+        let collection = name.clone();
+        let key = request.key;
         let reading = move |state: &StateView| {
             Ok(read::get(state.view.as_ref(), &collection, &key, &state.resolve(moment.clone()))?)
         };
@@ -201,7 +202,8 @@ impl Records for RecordsService {
         let consistency = consistency_from(request.consistency).map_err(refuse)?;
         let name = collection_from(request.collection).map_err(refuse)?;
         client.require(&name.namespace, Right::Read).map_err(refuse)?;
-        let (keys, digests_only) = (keys_from(request.keys).map_err(refuse)?, request.digests_only);
+        let keys = keys_from(request.keys).map_err(refuse)?;
+        let digests_only = request.digests_only;
         let moment = moment_from(request.moment).map_err(refuse)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             let moment = state.resolve(moment);

@@ -277,7 +277,8 @@ impl Driver {
     }
 
     fn connect(&mut self, attempt: u64, source: SnapshotSource) {
-        let (transport, connected) = (self.transport.clone(), self.connected.clone());
+        let transport = self.transport.clone();
+        let connected = self.connected.clone();
         let task = tokio::spawn(async move {
             let SnapshotSource { node, bulk_address } = source;
             let result = transport.pool.connect(node, &bulk_address, Patience::Handshake).await;
@@ -294,7 +295,8 @@ impl Driver {
         let Some(link) = self.links.get_mut(&attempt) else { return };
         link.connection = Some(connection.clone());
         link.connecting = None;
-        let (readers, data) = (link.readers.clone(), self.data.clone());
+        let readers = link.readers.clone();
+        let data = self.data.clone();
         tokio::spawn(async move {
             let error = connection.closed().await;
             // Deliver the data that was read before reporting the end.
@@ -332,7 +334,8 @@ impl Driver {
 
     fn ask(&mut self, helper: NodeId, request: u64, body: HelpRequest) {
         let HelpRequest { name, range: ByteRange { offset, bytes, .. }, crc32c, .. } = body;
-        let (transport, data) = (self.transport.clone(), self.data.clone());
+        let transport = self.transport.clone();
+        let data = self.data.clone();
         let task = tokio::spawn(async move {
             let file = BulkFile::State { name, crc32c };
             let answer = transport.read(helper, file, offset..offset + bytes, drop).await;

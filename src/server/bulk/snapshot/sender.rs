@@ -187,7 +187,8 @@ impl Driver {
     }
 
     fn handle_connected(&mut self, connection: Connection) {
-        let (id, receiver) = (connection.id(), connection.peer());
+        let id = connection.id();
+        let receiver = connection.peer();
         self.connections.insert(id, connection.clone());
         let messages = self.messages.clone();
         tokio::spawn(async move {
@@ -208,7 +209,8 @@ impl Driver {
         if connection.is_closed() {
             return;
         }
-        let (id, receiver) = (connection.id(), connection.peer());
+        let id = connection.id();
+        let receiver = connection.peer();
         if !self.connections.contains_key(&id) {
             self.handle_connected(connection);
         }
@@ -282,7 +284,8 @@ impl Driver {
 
     /// Runs a function on the blocking pool and handles its result.
     fn run_blocking(&self, run: impl FnOnce(&StoredParts) -> Input + Send + 'static) {
-        let (parts, messages) = (Arc::clone(&self.parts), self.messages.clone());
+        let parts = Arc::clone(&self.parts);
+        let messages = self.messages.clone();
         spawn_blocking(move || {
             // This fails only if the driver has stopped, because the node is shutting down.
             let _ = messages.blocking_send(Message::Input(run(&parts)));
@@ -322,7 +325,8 @@ impl Driver {
             }
             quarantined.insert(snapshot);
         });
-        let (parts, logger) = (Arc::clone(&self.parts), self.logger.clone());
+        let parts = Arc::clone(&self.parts);
+        let logger = self.logger.clone();
         spawn_blocking(move || {
             if let Err(error) = parts.store.set_aside(snapshot, &reason) {
                 info!(logger, "the damaged snapshot could not be quarantined on disk";

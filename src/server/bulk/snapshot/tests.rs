@@ -101,7 +101,8 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     let node = TestNode::start(founder, 9, &root.join("snapshots"));
     let mut options = ReceiverOptions::new(NodeId(9), CLUSTER, 1);
     options.disk_retry_ms = 50;
-    let (transport, store) = (node.transport.clone(), node.store.clone());
+    let transport = node.transport.clone();
+    let store = node.store.clone();
     let (receiver, events) =
         BulkReceiver::start(options, transport, staging, store, logger()).unwrap();
     Sink { receiver, events, incoming, node }
@@ -309,7 +310,8 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
 async fn move_all_kinds(source: &Source, sink: &mut Sink) {
     source.node.learn(sink.node.id(), sink.node.address());
     sink.node.learn(source.node.id(), source.node.address());
-    let (transport, from) = (sink.node.transport.clone(), source.node.id());
+    let transport = sink.node.transport.clone();
+    let from = source.node.id();
     let rows = RowsRequest { index: MIB as u64, ..RowsRequest::default() };
     assert!(transport.read_rows(from, rows).await.unwrap() == content(MIB));
     assert!(sink.offer(source.reference(&[(1, source)])));

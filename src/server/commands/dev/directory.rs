@@ -120,7 +120,8 @@ impl Directory {
         number: usize,
         settings: &[(String, String)],
     ) -> Result<Config, CliError> {
-        let (data, mut flags) = (self.data(number), Vec::new());
+        let data = self.data(number);
+        let mut flags = Vec::new();
         if !data.join(FILE_NAME).exists() {
             flags.extend(SMALL.map(|(key, value)| (key.to_owned(), value.to_owned())));
             for key in LISTENERS {
@@ -156,8 +157,8 @@ impl Directory {
     }
 
     pub fn save_credentials(&self, credentials: &Credentials) -> Result<(), CliError> {
-        let (path, text) =
-            (self.root.join(CREDENTIALS), serde_json::json!(credentials).to_string());
+        let path = self.root.join(CREDENTIALS);
+        let text = serde_json::json!(credentials).to_string();
         fs::write(&path, text)
             .map_err(CliError::file(format!("could not write {}", path.display())))
     }

@@ -146,8 +146,9 @@ impl DevCluster {
         let nodes = self.nodes.iter().map(|node| {
             json!({"url": node.url(), "grpc": node.config.listen.api, "pid": node.pid(), "log": node.log()})
         });
-        let (url, token, secret) =
-            (self.nodes[0].url(), &credentials.token, &credentials.s3_secret);
+        let url = self.nodes[0].url();
+        let token = &credentials.token;
+        let secret = &credentials.s3_secret;
         let s3_url = format!("http://{}", self.nodes[0].config.s3.listen);
         let console = ratoon_cli::console::link(&url, token);
         let document = json!({

@@ -89,7 +89,8 @@ mod tests {
 
     /// The limit after each round of 40 ms, until the ceiling has ended.
     fn course(lost_packets: u32) -> Vec<f64> {
-        let (mut path, mut now) = (Path::new(), Instant::now());
+        let mut path = Path::new();
+        let mut now = Instant::now();
         path.update(&round(1e6, 0));
         path.sample_loss(&round(1e6, lost_packets));
         let ceilings = std::iter::successors(Some(Ceiling::new(now, 100.0)), |ceiling| {

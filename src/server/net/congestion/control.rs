@@ -154,7 +154,8 @@ impl Control {
         if round.is_app_limited {
             return self.phase;
         }
-        let (path, streaks) = (&mut self.path, &mut self.streaks);
+        let path = &mut self.path;
+        let streaks = &mut self.streaks;
         if path.queue_ratio(round.round_trip) > FLOODED_QUEUE && round.rate < path.rate() / 2.0 {
             // The rate has dropped. With rounds this long, the old rates would count for many seconds.
             path.replace_rate(round.rate);

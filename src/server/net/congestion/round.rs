@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn an_outage_and_its_losses_are_in_no_round() {
         let began = Instant::now();
-        let (mut meter, ended) = (RoundMeter::new(began), began + 20 * ROUND_TRIP);
+        let mut meter = RoundMeter::new(began);
+        let ended = began + 20 * ROUND_TRIP;
         assert_eq!(acknowledge(&mut meter, ended - ROUND_TRIP, ended), None);
         meter.handle_loss(began, 1_000_000);
         let round = acknowledge(&mut meter, ended, ended + ROUND_TRIP).unwrap();

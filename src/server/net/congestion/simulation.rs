@@ -101,7 +101,8 @@ impl Network {
             connection: None,
             timer: None,
         };
-        let (mut sender, receiver) = (peer(None), peer(Some(Arc::new(server))));
+        let mut sender = peer(None);
+        let receiver = peer(Some(Arc::new(server)));
         let connecting =
             sender.endpoint.connect(self.epoch + self.now, client, ADDRESS, SERVER_NAME);
         sender.connection = Some(connecting.unwrap());

@@ -94,7 +94,8 @@ fn long_and_narrow_links_are_filled() {
 
 #[test]
 fn a_short_queue_and_a_policer_are_not_overrun() {
-    let (queue, policer) = (Bottleneck::Queue, Bottleneck::Policer);
+    let queue = Bottleneck::Queue;
+    let policer = Bottleneck::Policer;
     for bottleneck in [queue(ms(5)), policer(ms(10)), policer(ms(100))] {
         assert_pull(Link { bottleneck, ..usual() }, 0.8);
     }
@@ -141,7 +142,8 @@ fn the_window_follows_a_rate_that_drops_to_a_tenth_and_returns() {
 
 #[test]
 fn loss_that_begins_later_is_recognised_as_random() {
-    let (mut network, lossy) = (pull_over(usual()), Link { loss: 0.1, ..usual() });
+    let mut network = pull_over(usual());
+    let lossy = Link { loss: 0.1, ..usual() };
     network.run(3.0);
     network.forward = lossy.clone();
     network.run(3.0);
@@ -150,9 +152,11 @@ fn loss_that_begins_later_is_recognised_as_random() {
 
 #[test]
 fn a_longer_route_is_not_taken_for_a_queue() {
-    let (mut network, long) = (pull_over(Link::new(50.0, 10)), Link::new(50.0, 200));
+    let mut network = pull_over(Link::new(50.0, 10));
+    let long = Link::new(50.0, 200);
     network.run(3.0);
-    (network.forward, network.back) = (long.clone(), long.clone());
+    network.forward = long.clone();
+    network.back = long.clone();
     network.run(10.0);
     assert_efficient(network.run(5.0)[0], &long, 0.8);
 }
@@ -182,7 +186,8 @@ fn cubic_and_a_pull_each_keep_a_quarter_whichever_came_first() {
 
 #[test]
 fn three_sources_share_a_link_without_flooding_it() {
-    let (queue, policer) = (Bottleneck::Queue, Bottleneck::Policer);
+    let queue = Bottleneck::Queue;
+    let policer = Bottleneck::Policer;
     for bottleneck in [queue(ms(5)), queue(ms(500)), policer(ms(100))] {
         let mut network = pull_over(Link { bottleneck, ..usual() });
         for _ in 0..2 {
@@ -202,7 +207,8 @@ fn heartbeats_alone_never_change_the_window() {
     let began = Instant::now();
     let mut control = Control::new(began, 1200);
     for number in 0..1000 {
-        let (sent, round_trip) = (began + number * ms(20), ms(1 + u64::from(number % 50)));
+        let sent = began + number * ms(20);
+        let round_trip = ms(1 + u64::from(number % 50));
         let ack = Ack { sent, bytes: 100, is_app_limited: true, smoothed_round_trip: round_trip };
         control.handle_ack(sent + round_trip, ack);
         control.handle_end_of_acks(sent + round_trip);
@@ -216,7 +222,8 @@ fn a_mark_of_ecn_lowers_the_window_without_any_loss() {
         let began = Instant::now();
         let mut control = Control::new(began, 1200);
         for number in 0..4 {
-            let (sent, now) = (began + number * ms(50), began + (number + 1) * ms(50));
+            let sent = began + number * ms(50);
+            let now = began + (number + 1) * ms(50);
             let ack = Ack { sent, bytes: 1200, is_app_limited: false, smoothed_round_trip: ms(50) };
             (0..32).for_each(|_| control.handle_ack(now, ack));
             if is_marked && number == 3 {

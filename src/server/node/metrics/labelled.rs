@@ -156,8 +156,9 @@ impl Collector for Labelled {
                     let mut metric =
                         encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
                     for (labels, histogram) in all {
-                        let (sum, count, buckets) =
-                            (histogram.sum().as_secs_f64(), histogram.count(), histogram.buckets());
+                        let sum = histogram.sum().as_secs_f64();
+                        let count = histogram.count();
+                        let buckets = histogram.buckets();
                         if labels.is_empty() {
                             metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
                         } else {

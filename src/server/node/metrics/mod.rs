@@ -196,10 +196,8 @@ fn sizes(sources: &Sources) -> Vec<Metric> {
 }
 
 fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
-    let (own, last) = (
-        status.integrity.clone().unwrap_or_default(),
-        scrub.last_cycle.clone().unwrap_or_default(),
-    );
+    let own = status.integrity.clone().unwrap_or_default();
+    let last = scrub.last_cycle.clone().unwrap_or_default();
     let has_alarm = [&own.alarm, &own.repair_failure, &own.log_damage, &scrub.alarm]
         .iter()
         .any(|it| !it.is_empty());

@@ -114,7 +114,8 @@ impl Unfinished {
 
     /// None: the receiver has no unfinished frame.
     fn decode(mut bytes: Bytes) -> Option<Unfinished> {
-        let (frame_bytes, received_bytes) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?);
+        let frame_bytes = bytes.try_get_u64().ok()?;
+        let received_bytes = bytes.try_get_u64().ok()?;
         Some(Unfinished { frame_bytes, received_bytes, digest: Digest(bytes[..].try_into().ok()?) })
     }
 

@@ -75,7 +75,8 @@ async fn until(mut done: impl FnMut() -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_arrive_in_order_in_both_directions() {
     let sponsor = founder(1);
-    let (mut first, mut second) = (node(&sponsor, 1), node(&sponsor, 2));
+    let mut first = node(&sponsor, 1);
+    let mut second = node(&sponsor, 2);
     first.knows(2, &second);
     second.knows(1, &first);
     for number in 0..200u32 {
@@ -145,7 +146,8 @@ async fn an_urgent_frame_does_not_wait_behind_an_old_one() {
 async fn an_append_arrives_although_no_connection_carries_half_of_it() {
     use ratoon_harness::proxy::{self, Direction, Proxy, ProxyOptions};
     let sponsor = founder(1);
-    let (sender, mut receiver) = (node(&sponsor, 1), node(&sponsor, 2));
+    let sender = node(&sponsor, 1);
+    let mut receiver = node(&sponsor, 2);
     let frame: Bytes = (0..MIB).map(|_| rand::random::<u8>()).collect();
     let target = receiver.address;
     let breaking = async {
@@ -338,7 +340,8 @@ async fn calls_up_to_the_size_limit_are_answered() {
     caller.knows(2, &callee);
     let request = Bytes::from(vec![3; CALL_FRAME_BYTES_MAX]);
     let calling = {
-        let (peers, request) = (caller.peers.clone(), request.clone());
+        let peers = caller.peers.clone();
+        let request = request.clone();
         tokio::spawn(async move { peers.call(NodeId(2), request, PATIENCE).await })
     };
     let (from, received, respond) = callee.next_call().await;

@@ -57,7 +57,9 @@ fn files_of_the_data_directory() {
         generation: 5,
     };
     let seed = |id: u64, raft: &str| {
-        let (raft, bulk, api) = (raft.to_owned(), "a:7401".to_owned(), "a:7402".to_owned());
+        let raft = raft.to_owned();
+        let bulk = "a:7401".to_owned();
+        let api = "a:7402".to_owned();
         (id, stored::Node { raft, bulk, api, version: 3, learner: false, lacks_packs: false })
     };
     let seeds = vec![seed(1, "a:7400"), seed(2, "b:7400")];

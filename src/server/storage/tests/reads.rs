@@ -21,15 +21,22 @@ fn collection(name: &str) -> CollectionName {
 }
 
 fn write(name: &str, key: u64, action: Action) -> Command {
-    let (key, condition) = (Bytes::from(format!("k{key}")), Condition::Always);
+    let key = Bytes::from(format!("k{key}"));
+    let condition = Condition::Always;
     let write = Write { collection: collection(name), key, condition, action };
     Command::write(WriteBatch { writes: vec![write] })
 }
 
 fn clone(source: &str, target: &str) -> Command {
-    let (moment, settings) = (Moment::Now, SettingsChange::default());
-    let (source, target) = (collection(source), collection(target));
-    Command::clone_collection(CloneCollection { source, moment, target, settings })
+    let moment = Moment::Now;
+    let source = collection(source);
+    let target = collection(target);
+    Command::clone_collection(CloneCollection {
+        source,
+        moment,
+        target,
+        settings: SettingsChange::default(),
+    })
 }
 
 /// Commands that clone, overwrite, delete ranges of, collect and drop collections.
@@ -56,10 +63,11 @@ fn commands() -> Vec<Command> {
         }
     }
     // Layers are numbered from 1.
-    let (from, to) = (Bytes::new(), Bytes::new());
-    let purge = Purge { layer: 1, from, to, to_above: 0 };
+    let from = Bytes::new();
+    let purge = Purge { layer: 1, from, to: Bytes::new(), to_above: 0 };
     commands.push(Command::Purge(purge));
-    let (name, dependants) = (collection("d"), Dependants::Detach);
+    let name = collection("d");
+    let dependants = Dependants::Detach;
     commands.push(Command::drop_collection_with(name, dependants));
     commands
 }
@@ -116,7 +124,8 @@ fn histories(view: &dyn View) -> Vec<HistoryPage> {
 
 #[test]
 fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
-    let (disk, fake) = (Disk::new(), MemoryState::new());
+    let disk = Disk::new();
+    let fake = MemoryState::new();
     apply_commands(disk.state());
     apply_commands(&fake);
     let views = [disk.state().view(), fake.view()];

@@ -200,7 +200,8 @@ fn check_version_cursor(view: &dyn View, model: &Model, written: &BTreeSet<Vec<u
 }
 
 fn run(store: &mut impl CrashingState, steps: &[Step]) {
-    let (mut model, mut persisted) = (Model::new(), Model::new());
+    let mut model = Model::new();
+    let mut persisted = Model::new();
     let mut kept: Vec<(Arc<dyn View>, Model)> = Vec::new();
     let mut written = BTreeSet::new();
     for step in steps {

@@ -175,7 +175,8 @@ fn a_torn_tail_with_a_bad_checksum_is_cut_off() {
 fn a_write_truncated_at_any_byte_is_dropped_completely() {
     let killed = Killed::after(&[1000, 1000, 40_000]);
     killed.forget_witness();
-    let (begin, end) = (killed.ends[1], killed.ends[2]);
+    let begin = killed.ends[1];
+    let end = killed.ends[2];
     let whole = fs::read(wal(&killed.path())).unwrap();
     let path = wal(&killed.path());
     for cut in (begin..end).step_by(4999).chain([begin + 1, begin + 6, begin + 7, end - 1]) {

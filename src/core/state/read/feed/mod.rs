@@ -81,7 +81,8 @@ pub fn cursor_after(
     scope: &Scope,
     index: Index,
 ) -> Result<FeedCursor, RequestError> {
-    let (id, applied) = (catalog::scope_id(view, scope)?, require_applied(view, 0)?);
+    let id = catalog::scope_id(view, scope)?;
+    let applied = require_applied(view, 0)?;
     Ok(FeedCursor {
         index: index.saturating_add(1),
         scope_id: if scope.name.is_some() { id } else { 0 },

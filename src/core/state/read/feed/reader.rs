@@ -139,7 +139,8 @@ impl Reader<'_> {
             queue.extend(first.map(|index| (index, span.opening.collection_id, number)));
         }
         while let Some((index, collection_id, number)) = queue.pop_first() {
-            let (span, layer) = (&spans[number], &layers[number]);
+            let span = &spans[number];
+            let layer = &layers[number];
             let position = (self.cursor.index, self.cursor.collection_id);
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
@@ -326,7 +327,8 @@ impl Reader<'_> {
             readable_at(self.view, span.layer, layer, index)?
                 .ok_or_else(|| self.gap(layer.gc_horizon.index))
         };
-        let (before, after) = (at(self.cursor.index - 1)?, at(self.cursor.index)?);
+        let before = at(self.cursor.index - 1)?;
+        let after = at(self.cursor.index)?;
         Ok(self.lookup.value(&ReadView { time: after.time, ..before }, key)?)
     }
 
@@ -366,7 +368,8 @@ impl Reader<'_> {
         let Row::Value { expires, content_type, value } = rows::decode_record(&row)? else {
             return Err(StateError::corrupt("a put has written a tombstone").into());
         };
-        let (content_type, bytes) = (content_type.to_owned(), row.slice_ref(value));
+        let content_type = content_type.to_owned();
+        let bytes = row.slice_ref(value);
         Ok(Value { version, expires, content_type, bytes })
     }
 
@@ -379,7 +382,8 @@ impl Reader<'_> {
             readable_at(self.view, span.layer, layer, index)?
                 .ok_or_else(|| self.gap(layer.gc_horizon.index))?
         };
-        let (start, prefix) = (self.cursor.key.clone(), self.cursor.prefix.clone());
+        let start = self.cursor.key.clone();
+        let prefix = self.cursor.prefix.clone();
         let keys = Keys { start, prefix, ..Keys::default() };
         let mut records = MergeIterator::new(self.view, &read_view, &keys, false, self.reads_left)?;
         loop {

@@ -161,7 +161,8 @@ fn current_places(
     }
     let collections = rows::collections(Some(namespace)).rows(view).map(|row| {
         let (name, entry) = row?;
-        let (namespace, name) = (namespace.to_string(), name.name.to_string());
+        let namespace = namespace.to_string();
+        let name = name.name.to_string();
         Ok((entry.collection_id, Placement { namespace, name, layer: entry.layer }))
     });
     collections.collect()

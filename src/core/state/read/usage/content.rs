@@ -126,7 +126,9 @@ impl<'a> Content<'a> {
             ranges,
         };
         let deletions = RangeDeletionMap::of(self.view, &whole)?;
-        let (mut named, mut last_key, mut found_bytes) = (Named::default(), Bytes::new(), 0_u64);
+        let mut named = Named::default();
+        let mut last_key = Bytes::new();
+        let mut found_bytes = 0_u64;
         // A large layer with few files must leave some of the budget to the others.
         let reserved_bytes = self.budget_bytes / 2;
         for row in versions(self.view, &rows::records(part.id)) {
@@ -147,7 +149,8 @@ impl<'a> Content<'a> {
     }
 
     fn count(&mut self, roots: &[ChunkRef]) -> Result<Found, StateError> {
-        let (mut found, mut waiting) = (Found::default(), roots.to_vec());
+        let mut found = Found::default();
+        let mut waiting = roots.to_vec();
         while let Some(chunk) = waiting.pop().filter(|_| self.spend(ITEM_BYTES)) {
             let start = chunk.digest.first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
             if !self.seen.insert(start) {

@@ -67,7 +67,8 @@ fn equal_content_counts_once_and_replaced_content_is_history() {
     put_file(&mut replica, "c", "abc").unwrap();
     put_file(&mut replica, "c", "abd").unwrap();
     put_file(&mut replica, "copy", "abe").unwrap();
-    let ((first, _), (copy, _)) = (of(&replica, "c"), of(&replica, "copy"));
+    let (first, _) = of(&replica, "c");
+    let (copy, _) = of(&replica, "copy");
     assert_eq!((first.file_bytes, first.history_bytes / 1_000), (3_000, 1));
     assert_eq!((copy.file_bytes, copy.shared_bytes), (1_000, 2_000));
 }

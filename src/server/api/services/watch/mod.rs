@@ -61,7 +61,8 @@ impl Watcher {
         let scope: Scope = request.scope.parse()?;
         client.require(&scope.namespace, Right::Read)?;
         validate(&request)?;
-        let (consistency, is_latest) = (consistency_from(request.consistency)?, request.latest);
+        let consistency = consistency_from(request.consistency)?;
+        let is_latest = request.latest;
         let watched = scope.clone();
         let starting = move |state: &StateView, _: &RegisteredClient| {
             let cursor = first_cursor(state, &watched, &request)?;
@@ -122,8 +123,9 @@ impl Watcher {
     }
 
     async fn read_page(&mut self, is_heartbeat: bool) -> Result<WatchResponse, Failure> {
-        let (scope, mut cursor, is_latest) =
-            (self.scope.clone(), self.cursor.clone(), self.is_latest);
+        let scope = self.scope.clone();
+        let mut cursor = self.cursor.clone();
+        let is_latest = self.is_latest;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             Ok((read::watch(&*state.view, &scope, &mut cursor, is_latest, PAGE_SIZE)?, cursor))
         };
@@ -184,7 +186,8 @@ fn first_cursor(
     request: &WatchRequest,
 ) -> Result<FeedCursor, Failure> {
     // Slices are copied, so that the watch does not keep the whole request in memory.
-    let (prefix, with_previous) = (request.prefix.to_vec().into(), request.with_previous);
+    let prefix = request.prefix.to_vec().into();
+    let with_previous = request.with_previous;
     if request.cursor.is_empty() {
         let from = state.resolve(moment_from(request.from.clone())?);
         let is_initial = request.with_content && !request.has_content;

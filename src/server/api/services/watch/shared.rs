@@ -56,7 +56,8 @@ impl SharedFeeds {
     /// The subscription gets the events after some index that this node has already applied. `cursor` must
     /// be between two commits.
     pub(super) fn subscribe(&self, scope: &Scope, cursor: &FeedCursor) -> Subscription {
-        let (collection_id, with_previous) = (cursor.scope_id, cursor.with_previous);
+        let collection_id = cursor.scope_id;
+        let with_previous = cursor.with_previous;
         let feed = FeedId { scope: scope.clone(), collection_id, with_previous };
         let mut running = self.running.lock();
         let subscribers = running.entry(feed.clone()).or_insert_with(|| {
@@ -94,7 +95,8 @@ impl SharedFeeds {
         scope: &Scope,
         subscribers: &Mutex<Subscribers>,
     ) -> Result<Duration, Failure> {
-        let (scope, mut cursor) = (scope.clone(), subscribers.lock().position().clone());
+        let scope = scope.clone();
+        let mut cursor = subscribers.lock().position().clone();
         let next_entry = Consistency::Stale { min_index: cursor.min_index + 1 };
         let Ok(waited) = timeout(HEARTBEAT, self.handle.wait_for(next_entry)).await else {
             return Ok(Duration::ZERO);

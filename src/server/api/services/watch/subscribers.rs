@@ -175,7 +175,8 @@ mod tests {
 
     /// The indexes that a watch at `from` gets, where it is then, and whether its subscription has ended.
     fn taken(subscribers: &mut Subscribers, id: SubscriberId, from: u64) -> (Vec<u64>, u64, bool) {
-        let (delivery, mut cursor) = (subscribers.take(id), before(from));
+        let delivery = subscribers.take(id);
+        let mut cursor = before(from);
         let has_ended = delivery.has_ended;
         let indexes = delivery.advance(&mut cursor).iter().map(|event| event.index).collect();
         (indexes, cursor.index, has_ended)
