@@ -147,8 +147,8 @@ pub fn byte_rate(text: &str) -> Result<u64, String> {
 
 /// A duration of at least one millisecond: `30s`, `1h`, `2m 30s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write for example 30s, 10m or 1h"))?;
+    let duration =
+        sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m or 1h"))?;
     match duration.as_millis() {
         0 => Err("the duration is zero; write for example 30s".to_owned()),
         _ => Ok(duration),
@@ -157,8 +157,24 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// A duration that may be zero: `0s`.
 pub fn duration_or_none(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write for example 30s, 10m, 1h or 0s"))
+    sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m, 1h or 0s"))
+}
+
+/// Parses each term of `2m 30s` separately. humantime 2.4 panics if fractions of a second carry into a
+/// sum that overflows, which cannot happen within one term.
+fn sum_of_terms(text: &str) -> Result<Duration, humantime::DurationError> {
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    loop {
+        let from_unit = rest.trim_start_matches(|c: char| !c.is_alphabetic());
+        let following = from_unit.trim_start_matches(|c: char| !c.is_ascii_digit());
+        let term = humantime::parse_duration(&rest[..rest.len() - following.len()])?;
+        sum = sum.checked_add(term).ok_or(humantime::DurationError::NumberOverflow)?;
+        if following.is_empty() {
+            return Ok(sum);
+        }
+        rest = following;
+    }
 }
 
 /// A number of records, absolute or in percent.
@@ -242,6 +258,20 @@ mod tests {
             "18446744073709551615GiB",
         ] {
             assert!(byte_count(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn a_duration_is_the_sum_of_its_terms_unless_that_overflows() {
+        for text in ["150s", "2m30s", " 2 min 30 s ", "2.5m", "149s 999ms 1000µs"] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(150)), "{text}");
+        }
+        for carry in ["1s", "1000ms", "0.5s 0.5s", "1000000000ns"] {
+            let text = format!("{}s{carry}", u64::MAX);
+            assert!(duration(&text).is_err() && duration_or_none(&text).is_err(), "{text}");
+        }
+        for text in ["", "s", "5", "2m 30", "2m-30s", "2m.5s"] {
+            assert!(duration_or_none(text).is_err(), "{text:?} was accepted");
         }
     }
 

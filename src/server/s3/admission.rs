@@ -75,6 +75,7 @@ pub(super) fn screen(head: &Parts, now_unix_seconds: u64) -> Outcome<()> {
         return Err(refusal!(NotImplemented, "upload with a signed PUT instead of a form"));
     }
     require_unambiguous(&head.headers)?;
+    require_decodable_metadata(&head.headers)?;
     require_version_4(&head.headers)?;
     require_timely_expiry(&head.uri, now_unix_seconds)?;
     require_no_header_in_query(head)?;
@@ -141,6 +142,21 @@ fn require_unambiguous(headers: &HeaderMap) -> Outcome<()> {
         || is_repeated(CONTENT_SHA256)
     {
         return Err(refusal!(InvalidRequest, "a header is repeated, or is not UTF-8"));
+    }
+    Ok(())
+}
+
+/// The library takes `=?=` for an encoded word of RFC 2047, whose delimiters overlap, and panics.
+fn require_decodable_metadata(headers: &HeaderMap) -> Outcome<()> {
+    for (name, value) in headers {
+        if !name.as_str().starts_with("x-amz-meta-") {
+            continue;
+        }
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let is_encoded = value.trim().starts_with("=?") && value.trim().ends_with("?=");
+        if is_encoded && value.split_whitespace().any(|word| word == "=?=") {
+            return Err(refusal!(InvalidArgument, "{name} is not a valid RFC 2047 encoded word"));
+        }
     }
     Ok(())
 }
@@ -255,6 +271,23 @@ mod tests {
         assert_eq!(screened("GET /\nx-amz-meta-a: é"), "OK");
         for name in ["authorization", CONTENT_SHA256] {
             assert_eq!(screened(format!("{SIGNED}\n{name}: again")), "InvalidRequest");
+        }
+    }
+
+    #[test]
+    fn metadata_that_the_library_cannot_decode_is_refused() {
+        for (value, expected) in [
+            ("=?=", "InvalidArgument"),
+            ("\u{2003}=?=", "InvalidArgument"),
+            ("=?UTF-8?Q?a?= =?=", "InvalidArgument"),
+            ("=?UTF-8?B?YQ==?=", "OK"),
+            ("a =?= b", "OK"),
+        ] {
+            assert_eq!(
+                screened(format!("PUT /media/a\nx-amz-meta-a: {value}")),
+                expected,
+                "{value}"
+            );
         }
     }
 
