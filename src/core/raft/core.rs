@@ -145,9 +145,10 @@ impl Core {
     /// When `advance` must be called even without an input, by the monotonic clock. None: not before the
     /// next tick.
     pub fn timeout_ms(&self) -> Option<u64> {
-        let notice_ms = self.notice.due_ms().filter(|_| self.cx.leads());
-        let due = notice_ms.into_iter().chain(self.proposals.held_until_ms);
-        due.min().filter(|_| self.install.is_idle())
+        if !self.cx.leads() || !self.install.is_idle() {
+            return None;
+        }
+        self.notice.due_ms().into_iter().chain(self.proposals.held_until_ms).min()
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {
@@ -162,7 +163,7 @@ impl Core {
                 self.take_message(from, &bytes, report, embedded)?
             }
             Input::Client { request_id, request, forwarded } => {
-                self.take_new_request(request_id, request, forwarded)
+                self.take_request(request_id, request, forwarded)
             }
             Input::Forwarded { request_id, result } => {
                 self.proposals.finish_forwarded(cx, request_id, result)
@@ -274,7 +275,12 @@ impl Core {
         self.draw_election_timeout();
         self.keep_time();
         self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
-        self.release_parked();
+        // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
+        // leader cannot date an entry before it knows the clock of the state.
+        let is_paced = self.proposals.pace(&mut self.cx);
+        if self.cx.has_time() && !is_paced && !self.writes.is_busy() {
+            self.propose_parked();
+        }
         if self.notice.take_due(self.cx.now.monotonic_ms) && self.cx.leads() {
             self.cx.raw.raft.bcast_append();
         }
@@ -344,16 +350,6 @@ impl Core {
         self.compaction.tick(cx);
     }
 
-    /// A follower parks the commands of its clients, so that `release_parked` can forward them in groups.
-    fn take_new_request(&mut self, request_id: RequestId, request: ClientRequest, forwarded: bool) {
-        let follows = self.cx.remote_leader().is_some() && self.install.is_idle();
-        if follows && !forwarded && request.command().is_some() {
-            self.proposals.park(&mut self.cx, request_id, request, forwarded);
-        } else {
-            self.take_request(request_id, request, forwarded);
-        }
-    }
-
     pub(super) fn take_request(
         &mut self,
         request_id: RequestId,
@@ -411,21 +407,6 @@ impl Core {
             }
             ClientRequest::CompactLog => self.compaction.request(cx, request_id),
             ClientRequest::BuildSnapshot => self.build.request(cx, request_id),
-        }
-    }
-
-    /// Forwards or proposes the parked commands, unless they wait for a larger group.
-    fn release_parked(&mut self) {
-        if self.proposals.pace(&mut self.cx) {
-            return;
-        }
-        if self.cx.remote_leader().is_some() {
-            return self.retry_parked();
-        }
-        // Commands that arrive during a log write go into the next one: larger groups are cheaper. A new
-        // leader cannot date an entry before it knows the clock of the state.
-        if self.cx.has_time() && !self.writes.is_busy() {
-            self.propose_parked();
         }
     }
 

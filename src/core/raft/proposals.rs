@@ -24,22 +24,18 @@ use crate::types::{Code, Failure, Index, NodeId, Term};
 const REPLACED_LEADER_MS: u64 = 100;
 /// What an entry adds to its command in an append: index, term, time and framing.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// A follower paces its commands so that about this many calls are under way. Its groups are smaller than the
-/// leader's, because they wait there again.
-const PACED_CALLS: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Proposals {
     /// Appended to the log by this node as leader, by index.
     proposed: BTreeMap<Index, Proposed>,
     forwarded: BTreeMap<RequestId, Forwarded>,
-    /// Waiting for a leader, or for the next group; oldest first.
+    /// Waiting for a leader, or for the next round of this leader; oldest first.
     parked: Vec<Parked>,
     /// Bytes of forwarded and parked requests. They are kept even if their clients disconnect.
     waiting_bytes: usize,
-    /// When requests were last proposed or forwarded.
-    sent_ms: u64,
-    last_forwarded: RequestId,
+    /// When commands were last proposed.
+    proposed_ms: u64,
     /// While `pace` holds commands back: when it releases them at the latest.
     pub held_until_ms: Option<u64>,
     /// The last index of the group whose commit is being timed, and when it was proposed.
@@ -118,31 +114,19 @@ impl Proposals {
         self.propose_group(cx, group);
     }
 
-    /// Whether the parked commands wait until earlier ones are answered, to become a larger group. Call it
+    /// Whether the parked commands wait until earlier ones are applied, to become a larger group. Call it
     /// after every input, because it times the commits.
     pub fn pace(&mut self, cx: &mut Context) -> bool {
         let now_ms = cx.now.monotonic_ms;
         if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
             cx.pacing.note_round(begun_ms, now_ms);
         }
-        let under_way = UnderWay { requests: self.wanted_group_size(cx), begun_ms: self.sent_ms };
+        let under_way = UnderWay { requests: self.proposed.len(), begun_ms: self.proposed_ms };
         let holds = self.has_parked()
             && self.waiting_bytes < APPEND_BYTES_MAX as usize
             && cx.pacing.holds(now_ms, self.parked.len(), under_way);
         self.held_until_ms = holds.then(|| under_way.overdue_ms());
         holds
-    }
-
-    /// Fewer parked commands than this wait for more.
-    fn wanted_group_size(&self, cx: &Context) -> usize {
-        if cx.leads() {
-            self.proposed.len()
-        } else if self.forwarded.contains_key(&self.last_forwarded) {
-            self.forwarded.len().div_ceil(PACED_CALLS)
-        } else {
-            // The newest call has overtaken all others, so these may be stalled.
-            0
-        }
     }
 
     fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
@@ -158,7 +142,7 @@ impl Proposals {
         }
         match cx.propose_all(&group.commands) {
             Ok(indexes) => {
-                self.sent_ms = cx.now.monotonic_ms;
+                self.proposed_ms = cx.now.monotonic_ms;
                 self.timed.get_or_insert((*indexes.end(), cx.now.monotonic_ms));
                 for (request_id, index) in group.request_ids.into_iter().zip(indexes) {
                     self.await_applied(cx, request_id, index);
@@ -201,8 +185,6 @@ impl Proposals {
         };
         self.forwarded.insert(request_id, Forwarded { to, successor, bytes, deadline_ms });
         self.waiting_bytes += bytes;
-        self.last_forwarded = request_id;
-        self.sent_ms = cx.now.monotonic_ms;
         match cx.outputs.back_mut() {
             Some(Output::Forward { to: leader, requests })
                 if *leader == to && may_join(requests, &request) =>
@@ -215,7 +197,7 @@ impl Proposals {
         }
     }
 
-    /// Keeps a request until it can be proposed or forwarded.
+    /// Keeps a request until a leader can propose it.
     pub fn park(
         &mut self,
         cx: &mut Context,

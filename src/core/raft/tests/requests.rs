@@ -297,46 +297,7 @@ fn only_small_commands_share_a_call_to_the_leader() {
     let transfer = ClientRequest::TransferLeader(NodeId(3));
     let few = [command(10), command(10), transfer, command(10), command(FORWARDED_BYTES_MAX)];
     node.together(few.into_iter().chain(vec![command(10); FORWARDED_COMMANDS_MAX + 1]));
-    // The transfer does not wait for a group, so it is first.
-    assert_eq!(node.take_calls(), [1, 3, 1, FORWARDED_COMMANDS_MAX, 1]);
-}
-
-/// A follower near its leader. It has forwarded the twelve returned commands, and holds two more back.
-fn busy_follower() -> (Tester, Vec<RequestId>) {
-    let mut node = Tester::up_to_date();
-    let forwarded = node.together(vec![command(10); 12]);
-    node.together(vec![command(10); 2]);
-    assert_eq!(node.take_calls(), [12]);
-    (node, forwarded)
-}
-
-#[test]
-fn a_busy_follower_calls_once_a_quarter_of_its_forwarded_commands_wait() {
-    let (mut node, _) = busy_follower();
-    node.request(command(10));
-    assert_eq!(node.take_calls(), [3]);
-
-    let (mut node, forwarded) = busy_follower();
-    for &request_id in &forwarded[..4] {
-        node.input(Input::Forwarded { request_id, result: Ok(Answer::Applied(7, Reply::Done)) });
-    }
-    assert_eq!(node.take_calls(), [2]);
-}
-
-#[test]
-fn a_follower_waits_neither_for_a_stalled_call_nor_for_a_replaced_leader() {
-    let (mut node, _) = busy_follower();
-    assert_eq!(node.core.timeout_ms(), Some(node.now.monotonic_ms + 50));
-    node.time_out();
-    assert_eq!((node.take_calls(), node.core.timeout_ms()), (vec![2], None));
-    let result = Ok(Answer::Applied(7, Reply::Done));
-    node.input(Input::Forwarded { request_id: node.last_request, result });
-    node.request(command(10));
-    assert_eq!(node.take_calls(), [1]);
-
-    let (mut node, _) = busy_follower();
-    node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
-    assert_eq!(node.take_calls(), [2]);
+    assert_eq!(node.take_calls(), [2, 1, 1, 1, FORWARDED_COMMANDS_MAX, 1]);
 }
 
 #[test]
