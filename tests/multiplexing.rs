@@ -12,7 +12,7 @@ use ratoon_core::limits::{API_REQUESTS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_core::proto::v1::{self, multiplex_request, multiplex_response};
 use tokio::runtime::Runtime;
 
-use crate::bad_input::callers::{Api, name, refused, runtime};
+use crate::bad_input::callers::{Api, name, runtime};
 use crate::cluster::Cluster;
 
 const TASKS: usize = 100;
@@ -217,53 +217,20 @@ fn a_stalled_stream_does_not_stop_the_reads_of_other_processes_of_its_client() {
     });
 }
 
-/// Without the client library.
-fn plain_put(key: &str) -> v1::PutRequest {
-    let value = format!("of {key}").into();
-    let key = key.to_owned().into();
-    v1::PutRequest { collection: name("default", "notes"), key, value, ..Default::default() }
-}
-
 #[test]
-fn plain_puts_share_versions_only_within_their_connection_and_fail_alone() {
-    let cluster = Cluster::of_three(&[]);
-    let runtime = runtime();
-    let client = &prepare(&cluster, &runtime);
-    let put_and_check = async |api: &Api, key: String| {
-        if key.ends_with("/70") {
-            // Only the state refuses this, so its group has a log entry.
-            let expiry = Some(v1::Expiry { kind: Some(v1::expiry::Kind::AtUnixMs(1)) });
-            let expired = v1::PutRequest { expiry, ..plain_put(&key) };
-            refused("an expired record", Code::InvalidArgument, api.records().put(expired).await);
-        }
-        let version = api.records().put(plain_put(&key)).await.unwrap().into_inner().version;
-        let record = client.get(&notes(), key.clone()).await.unwrap().unwrap();
-        assert_eq!((record.version, record.value), (version, plain_put(&key).value));
-        version
-    };
-    let connections = (0..6).map(async |connection| {
-        let api = Api::new(&cluster, 1 + connection % 3);
-        let puts = (0..3 * TASKS).map(|task| put_and_check(&api, format!("{connection}/{task}")));
-        BTreeSet::from_iter(stream::iter(puts).buffered(TASKS).collect::<Vec<_>>().await)
-    });
-    let versions = Vec::from_iter(runtime.block_on(join_all(connections)).into_iter().flatten());
-    assert!(versions.len() < 6 * 3 * TASKS, "no puts have shared an entry");
-    assert_eq!(BTreeSet::from_iter(&versions).len(), versions.len());
-}
-
-#[test]
-fn plain_puts_have_their_own_versions_until_the_upgrade_is_finalized() {
-    let cluster = Cluster::of_one(&["bootstrap.feature_level=2"]);
+fn concurrent_puts_of_a_generated_client_have_their_own_versions() {
+    let cluster = Cluster::of_one(&[]);
     let runtime = runtime();
     prepare(&cluster, &runtime);
-    let count_versions = async || {
+    let versions = runtime.block_on(async {
         let api = Api::new(&cluster, 1);
-        let puts = (0..5 * TASKS).map(async |task| {
-            api.records().put(plain_put(&task.to_string())).await.unwrap().into_inner().version
+        let puts = (0..TASKS).map(async |task| {
+            let collection = name("default", "notes");
+            let put =
+                v1::PutRequest { collection, key: task.to_string().into(), ..Default::default() };
+            api.records().put(put).await.unwrap().into_inner().version
         });
-        stream::iter(puts).buffered(TASKS).collect::<BTreeSet<_>>().await.len()
-    };
-    assert_eq!(runtime.block_on(count_versions()), 5 * TASKS);
-    cluster.ok(&["upgrade", "finalize"]);
-    assert!(runtime.block_on(count_versions()) < 5 * TASKS);
+        BTreeSet::from_iter(join_all(puts).await)
+    });
+    assert_eq!(versions.len(), TASKS);
 }

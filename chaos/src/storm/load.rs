@@ -43,7 +43,7 @@ const SHORT_TIMEOUT_MS: (u64, u64) = (500, 2_000);
 /// The last clients share a connection, so that their requests travel on a multiplexed stream, and their
 /// puts in groups.
 const MULTIPLEXED_CLIENTS: usize = 3;
-/// In every fifth round, the multiplexed clients each send a put without the library. The node groups these puts.
+/// In every fifth round, the multiplexed clients each send a put without the library.
 const ROUNDS_PER_UNARY_TURN: u64 = 5;
 /// Pause in such puts after an unknown outcome. Too many unknown outcomes would make the history undecidable.
 const UNARY_BACKOFF_US: u64 = 3_000_000;

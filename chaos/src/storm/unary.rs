@@ -1,5 +1,4 @@
-//! Puts as generated gRPC code sends them: without a session, and only once. A node executes such puts as one batch
-//! if they arrive together on one connection.
+//! Puts as generated gRPC code sends them: without a session, and only once.
 
 use std::error::Error;
 use std::time::Duration;

@@ -39,9 +39,7 @@ pub use read::{
     Consistency, HistoryOptions, HistoryPage, KeyVersion, Moment, Record, ScanOptions, ScanPage,
     ScanShow,
 };
-pub use release::{
-    COMPRESSED_PACKS, FeatureLevel, FeatureLevels, GROUPED_CHANGES, GROUPED_PUTS, Release,
-};
+pub use release::{COMPRESSED_PACKS, FeatureLevel, FeatureLevels, GROUPED_CHANGES, Release};
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};
 pub use status::REPAIR_COMPLETED;

@@ -15,8 +15,6 @@ pub type FeatureLevel = u32;
 pub const COMPRESSED_PACKS: FeatureLevel = 2;
 /// From this level on, the writes of a batch share rows of the change log. Since 0.4.0.
 pub const GROUPED_CHANGES: FeatureLevel = 3;
-/// From this level on, concurrent puts of one gRPC connection may share a version. Since 0.4.0.
-pub const GROUPED_PUTS: FeatureLevel = 3;
 
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

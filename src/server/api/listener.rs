@@ -24,7 +24,6 @@ use super::budget::Deadlines;
 use super::coalescing::Coalescer;
 use super::methods::Access;
 use super::middleware::Middleware;
-use super::put_groups::PutGroups;
 use super::shares::{Resource, Units};
 use crate::net::{ClientCertificate, IdleStream, Slot, Slots, accept_tcp, shortened};
 use ratoon_core::limits;
@@ -55,27 +54,15 @@ pub(super) struct ConnectionInfo {
     /// rights: each request is authorized.
     pub client: Option<(Name, Units)>,
     pub deadlines: Deadlines,
-    /// Only for gRPC, where all requests of a connection have the same client. A group runs with its rights.
-    pub put_groups: PutGroups,
     certificate: Result<ClientCertificate, Failure>,
 }
 
 impl ConnectionInfo {
-    fn new(address: SocketAddr, certificate: Result<ClientCertificate, Failure>) -> ConnectionInfo {
-        ConnectionInfo {
-            address,
-            client: None,
-            deadlines: Deadlines::default(),
-            put_groups: PutGroups::default(),
-            certificate,
-        }
-    }
-
     /// For a protocol whose requests carry their own credentials.
     pub fn without_certificate(address: SocketAddr) -> ConnectionInfo {
         let certificate =
             Err(Failure::new(Code::Unauthenticated, "the connection has no certificate"));
-        ConnectionInfo::new(address, certificate)
+        ConnectionInfo { address, client: None, deadlines: Deadlines::default(), certificate }
     }
 
     pub fn certificate(&self) -> Result<&ClientCertificate, Failure> {
@@ -175,7 +162,8 @@ impl Listener {
         let stream = Box::new(self.tls.accept(IdleStream::new(socket, IDLE)).await?);
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = self.middleware.authorization.certificate(leaf.map(AsRef::as_ref));
-        let mut info = ConnectionInfo::new(address, certificate);
+        let mut info =
+            ConnectionInfo { address, client: None, deadlines: Deadlines::default(), certificate };
         let found =
             timeout(LOOKUP, self.middleware.authorization.client(&info, Access::RegisteredKey))
                 .await;

@@ -62,7 +62,7 @@ pub(super) struct NodeHeaders {
 /// The authorized client of a request, for its service.
 #[derive(Clone)]
 pub(super) struct Caller {
-    pub client: Arc<RegisteredClient>,
+    client: Arc<RegisteredClient>,
     pub budget: Arc<Budget>,
 }
 

@@ -13,7 +13,6 @@ mod http;
 mod listener;
 mod methods;
 mod middleware;
-mod put_groups;
 mod server;
 mod services;
 mod shares;

@@ -96,18 +96,7 @@ pub fn failure() -> Option<Code> {
     CURRENT.try_with(|trace| trace.lock().failure).ok().flatten()
 }
 
-/// How long some work has waited in each stage.
-pub type Waits = [(Stage, Duration); Stage::ALL.len()];
-
-/// Runs work on behalf of several requests. Each of them passes the waits to `note_waits`.
-pub async fn with_waits<T>(work: impl Future<Output = T>) -> (T, Waits) {
-    let trace = Arc::<Mutex<Trace>>::default();
-    let done = CURRENT.scope(trace.clone(), work).await;
-    let waited = trace.lock().waited;
-    (done, Stage::ALL.map(|stage| (stage, waited[stage as usize])))
-}
-
-pub fn note_waits(waits: &[(Stage, Duration)]) {
+pub(super) fn note_waits(waits: &[(Stage, Duration)]) {
     note(|trace| waits.iter().for_each(|(stage, waited)| trace.waited[*stage as usize] += *waited));
 }
 

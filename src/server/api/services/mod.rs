@@ -84,7 +84,7 @@ pub(super) fn routes(
     let collections = CollectionsService { handle: handle.clone(), reads: reads.clone() };
     let clients = ClientsService { handle: handle.clone(), reads: reads.clone() };
     let cluster = ClusterService { handle: handle.clone(), reads: reads.clone() };
-    let records = RecordsService::new(handle.clone(), reads);
+    let records = RecordsService { handle: handle.clone(), reads };
     let snapshots = SnapshotsService { handle: handle.clone() };
     let enrollment = EnrollmentService { handle: handle.clone() };
     macro_rules! sized {

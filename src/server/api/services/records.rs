@@ -1,13 +1,10 @@
 //! Records: put, get, patch, delete, batch, scan, history, sessions.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, moment_from};
 use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
-    self, Code, Command, Consistency, DeleteRange, Failure, GROUPED_PUTS, HistoryOptions, Index,
+    self, Code, Command, Consistency, DeleteRange, Failure, HistoryOptions, Index,
     RegisteredClient, Reply, Right, ScanOptions,
 };
 use tonic::{Request, Response, Status};
@@ -15,53 +12,15 @@ use tonic::{Request, Response, Status};
 use super::reads::Reads;
 use super::{client_of, execute, propose, refuse};
 use crate::api::grpc::records_server::Records;
-use crate::api::listener::connection_of;
 use crate::api::middleware::Caller;
-use crate::api::put_groups::{self, BatchWriter};
 use crate::node::{Handle, StateView};
 
 pub(in crate::api) struct RecordsService {
-    handle: Handle,
-    reads: Reads,
-    /// Once true, it stays so: a feature level is never lowered.
-    may_group_puts: AtomicBool,
-}
-
-/// Writes without a session.
-#[derive(Clone)]
-struct ClientWriter {
-    handle: Handle,
-    client: Arc<RegisteredClient>,
-}
-
-impl BatchWriter for ClientWriter {
-    async fn write(&self, writes: Vec<Write>) -> Result<Index, Failure> {
-        let command = admit(BatchRequest { writes, session: None }.into(), &self.client)?;
-        let request =
-            types::Request { session: None, client: Some(self.client.principal()), command };
-        // Most puts leave this to their group, and should not carry the large future.
-        let (index, _) = Box::pin(self.handle.execute(request)).await?;
-        Ok(index)
-    }
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
 }
 
 impl RecordsService {
-    pub(super) fn new(handle: Handle, reads: Reads) -> RecordsService {
-        RecordsService { handle, reads, may_group_puts: AtomicBool::new(false) }
-    }
-
-    /// Clients can see that puts share a version, so this begins only when an upgrade is finalized.
-    fn may_group_puts(&self) -> bool {
-        if self.may_group_puts.load(Ordering::Relaxed) {
-            return true;
-        }
-        // If the state cannot be read, the put is executed alone.
-        let level = self.handle.state().and_then(|view| Ok(read::feature_level(&*view)?));
-        let may_group = level.is_ok_and(|level| level >= GROUPED_PUTS);
-        self.may_group_puts.fetch_or(may_group, Ordering::Relaxed);
-        may_group
-    }
-
     /// Executes a batch. `respond` converts its result, which has an item for each write.
     async fn write<Answer>(
         &self,
@@ -119,16 +78,7 @@ impl Records for RecordsService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        if !(put_groups::is_plain(request.get_ref()) && self.may_group_puts()) {
-            let respond = |batch: BatchResponse| PutResponse { version: batch.version };
-            return Box::pin(self.write(request.map(Into::into), respond)).await;
-        }
-        let writer =
-            ClientWriter { handle: self.handle.clone(), client: client_of(&request)?.client };
-        let connection = connection_of(request.extensions()).clone();
-        let version =
-            connection.put_groups.put(request.into_inner(), writer).await.map_err(refuse)?;
-        Ok(Response::new(PutResponse { version }))
+        self.write(request.map(Into::into), |batch| PutResponse { version: batch.version }).await
     }
 
     async fn patch(
