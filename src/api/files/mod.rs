@@ -5,7 +5,6 @@
 
 mod chunker;
 pub mod compression;
-mod md5_group;
 mod meter;
 mod partial;
 mod pieces;
@@ -32,13 +31,12 @@ use crate::types::{Action, Code, Digest, Failure, Record};
 use crate::v1::{ChunkList, S3Checksum};
 
 pub use crate::v1::{ChunkRef, File};
-pub use md5_group::Md5Group;
 pub use meter::{Meter, Progress};
 pub use partial::{PartialError, Partials, Piece};
 pub use pieces::{Assembly, chunk_pieces, damaged_content, digest_from, pieces};
 pub use reader::FileReader;
 pub use upload::Upload;
-pub use writer::{ChunkedFile, FileWriter, concatenate};
+pub use writer::{FileWriter, concatenate};
 
 /// The content type of a record that is a file.
 pub const FILE_TYPE: &str = "application/vnd.ratoon.file";

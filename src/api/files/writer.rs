@@ -6,7 +6,6 @@ use md5::{Digest as _, Md5};
 use prost::Message;
 
 use super::chunker::Chunker;
-use super::md5_group::{Md5Group, Md5Hasher};
 use super::{Chunk, ChunkRef, File, Upload};
 use crate::limits::{KIB, LIST_CHUNKS_MAX, ROOT_CHUNKS_MAX};
 use crate::types::Failure;
@@ -55,21 +54,16 @@ pub struct FileWriter {
     chunker: Chunker,
     size: u64,
     blake3: Box<blake3::Hasher>,
-    md5: Md5Hasher,
+    md5: Md5,
     tree: Tree,
 }
 
 impl FileWriter {
-    /// A writer that computes its MD5 together with the other writers of the group. Up to 5 MiB of its content
-    /// may wait for that.
-    pub fn in_group(group: &Md5Group) -> FileWriter {
-        FileWriter { md5: group.hasher(), ..FileWriter::default() }
-    }
-
     /// While no content arrives, call it with empty data: the upload must renew its chunks.
     pub async fn write(&mut self, upload: &mut Upload, mut data: &[u8]) -> Result<(), Failure> {
         self.size += data.len() as u64;
         self.blake3.update(data);
+        self.md5.update(data);
         while let Some(content) = self.chunker.next_chunk(&mut data, upload.chunk_bytes) {
             self.add_chunk(upload, content).await?;
         }
@@ -78,55 +72,29 @@ impl FileWriter {
     }
 
     async fn add_chunk(&mut self, upload: &mut Upload, content: Bytes) -> Result<(), Failure> {
-        let chunk = Chunk::new(content.clone(), false)?;
-        self.md5.update(content).await;
-        let reference = upload.add(chunk).await?;
+        let reference = upload.add(Chunk::new(content, false)?).await?;
         self.tree.push(upload, reference).await
     }
 
     /// Returns `attributes` with the content. Flush the upload before the record is written.
-    pub async fn finish(self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
-        Ok(self.finish_chunks(upload, attributes).await?.finish().await)
-    }
-
-    /// The first half of [`finish`](Self::finish). The upload can be flushed during the second half, which takes
-    /// some milliseconds for a writer [in a group](Self::in_group).
-    pub async fn finish_chunks(
-        mut self,
-        upload: &mut Upload,
-        attributes: File,
-    ) -> Result<ChunkedFile, Failure> {
+    pub async fn finish(mut self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
         let rest = self.chunker.rest();
         let mut inline = Bytes::new();
         if self.size <= upload.chunk_bytes as u64 / 4 {
-            self.md5.update(rest.clone()).await;
             inline = rest;
         } else if !rest.is_empty() {
             self.add_chunk(upload, rest).await?;
         }
-        let file = File {
+        Ok(File {
             size: self.size,
             blake3: self.blake3.finalize().as_bytes().to_vec().into(),
+            md5: self.md5.finalize().to_vec().into(),
             etag: String::new(),
             inline,
             chunks: self.tree.finish(upload).await?,
             chunk_bytes: upload.chunk_bytes as u32,
             ..attributes
-        };
-        Ok(ChunkedFile { file, md5: self.md5 })
-    }
-}
-
-/// A file whose chunks are all in an upload, but whose MD5 is not complete yet.
-pub struct ChunkedFile {
-    file: File,
-    md5: Md5Hasher,
-}
-
-impl ChunkedFile {
-    /// Hashes the remaining content.
-    pub async fn finish(self) -> File {
-        File { md5: self.md5.finalize().await, ..self.file }
+        })
     }
 }
 

@@ -4,20 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join;
 use futures::{Stream, TryStreamExt, stream};
 use parking_lot::Mutex;
-use ratoon_api::files::Md5Group;
 use ratoon_core::files::{
-    ChunkRef, ChunkSource, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
+    ChunkRef, File, FileReader, FileWriter, LocalChunks, Packs, Upload, User,
 };
-use ratoon_core::limits::{CUT_UPLOAD_BYTES, FILE_CHUNK_BYTES, FILE_CHUNK_BYTES_MAX};
+use ratoon_core::limits::CUT_UPLOAD_BYTES;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Failure, Name};
 use tokio::sync::Semaphore;
 
-use super::download::Download;
-use super::runtimes::let_other_tasks_run;
 use super::{Handle, Options};
 use crate::objects::{Cache, PackDirectory, Store};
 
@@ -33,7 +29,6 @@ pub(super) struct Files {
     uploads: Semaphore,
     /// Each client gets at most half of them.
     shares: Mutex<BTreeMap<Option<Name>, Arc<Semaphore>>>,
-    md5: Md5Group,
 }
 
 impl Files {
@@ -45,18 +40,8 @@ impl Files {
             stores: Mutex::default(),
             uploads: Semaphore::new(options.memory.upload_bytes),
             shares: Mutex::default(),
-            md5: Md5Group::new(std::thread::available_parallelism().map_or(1, usize::from)),
         })
     }
-
-    fn writer(&self, bytes_max: u64) -> FileWriter {
-        if shares_md5(bytes_max) { FileWriter::in_group(&self.md5) } else { FileWriter::default() }
-    }
-}
-
-/// The upload of a small file ends too soon to meet others in the group.
-fn shares_md5(bytes_max: u64) -> bool {
-    bytes_max > FILE_CHUNK_BYTES_MAX as u64
 }
 
 /// The content of files, for one user. Reads do not check whether the user may see it.
@@ -101,27 +86,13 @@ impl Chunks {
             .clone();
         let _memory = (share.acquire_many(bytes).await, files.uploads.acquire_many(bytes).await);
         let mut upload = Upload::new(Arc::new(self.local()), BATCHES_IN_FLIGHT_MAX);
-        let mut writer = files.writer(bytes_max);
+        let mut writer = FileWriter::default();
         let mut content = std::pin::pin!(content);
-        let mut turn_bytes = 0;
         while let Some(data) = content.try_next().await? {
             writer.write(&mut upload, &data).await?;
-            turn_bytes += data.len();
-            if turn_bytes >= FILE_CHUNK_BYTES {
-                // If uploads advance in step, each of them has content when their MD5 is computed together.
-                turn_bytes = 0;
-                let_other_tasks_run().await;
-            }
         }
-        let chunked = writer.finish_chunks(&mut upload, attributes).await?;
-        let hashing = async {
-            if shares_md5(bytes_max) {
-                // The task that stores the last batch must get to the disk first.
-                let_other_tasks_run().await;
-            }
-            Ok(chunked.finish().await)
-        };
-        let ((), file) = try_join(upload.flush(), hashing).await?;
+        let file = writer.finish(&mut upload, attributes).await?;
+        upload.flush().await?;
         Ok(File { modified_unix_ms: self.handle.now().unix_ms, ..file })
     }
 
@@ -130,25 +101,10 @@ impl Chunks {
         self,
         reader: FileReader,
     ) -> impl Stream<Item = Result<Bytes, Failure>> + Send + 'static {
-        read_all(reader, self.local())
+        stream::try_unfold((reader, self.local()), |(mut reader, source)| async move {
+            Ok(reader.next(&source).await?.map(|data| (data, (reader, source))))
+        })
     }
-
-    /// Like `stream`, but faster, because the polling task reads and verifies most chunks itself. It must come from `spawn`.
-    pub fn stream_in_task(
-        self,
-        reader: FileReader,
-    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send + 'static {
-        read_all(reader, Download::new(self))
-    }
-}
-
-fn read_all(
-    reader: FileReader,
-    source: impl ChunkSource,
-) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
-    stream::try_unfold((reader, source), |(mut reader, source)| async move {
-        Ok(reader.next(&source).await?.map(|data| (data, (reader, source))))
-    })
 }
 
 impl Handle {

@@ -12,7 +12,6 @@ mod channels;
 mod digests;
 mod disk;
 mod dispatch;
-mod download;
 mod enroll;
 mod files;
 mod handle;

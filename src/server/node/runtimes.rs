@@ -76,10 +76,3 @@ pub fn spawn<T: Send + 'static>(
     let task = AbortOnDropHandle::new(NORMAL.spawn(work));
     Box::pin(async { task.await.map_err(ended)? })
 }
-
-/// `yield_now` alone is not enough: a task that also drives its HTTP connection wakes itself. It would then run again
-/// before the runtime has looked for other sockets with data.
-pub(super) async fn let_other_tasks_run() {
-    // This fails only if the runtime is shutting down.
-    let _ended = tokio::spawn(tokio::task::yield_now()).await;
-}

@@ -17,7 +17,7 @@ use ratoon_core::fault::{self, Point};
 use ratoon_core::objects::{Listing, Objects, PutMode};
 use ratoon_core::types::{Code, Failure};
 
-use super::{blocking, page_cache};
+use super::blocking;
 
 const TEMPORARY: &str = ".partial-";
 
@@ -54,11 +54,6 @@ impl PackDirectory {
         let leftovers = names(&path)?.into_iter().filter(|name| name.starts_with(TEMPORARY));
         leftovers.map(|name| path.join(name)).try_for_each(fs::remove_file)?;
         Ok(PackDirectory { path, durable: Arc::default() })
-    }
-
-    /// Like `get`, but it never waits for the disk. None: not all bytes are in the page cache, or anything has failed.
-    pub fn get_cached(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
-        page_cache::read(&self.file(name), range)
     }
 
     fn file(&self, name: &str) -> PathBuf {

@@ -3,7 +3,6 @@
 mod cache;
 mod directory;
 mod encrypted;
-mod page_cache;
 
 use ratoon_core::types::{Code, Failure};
 

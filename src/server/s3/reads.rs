@@ -27,7 +27,7 @@ impl Bucket {
         let span = select(&file, &headers, input.range, input.part_number)?;
         let output = describe(&file, span.as_ref(), input);
         let reader = FileReader::new(&file, span.unwrap_or(0..file.size));
-        let mut content = self.chunks().stream_in_task(reader).boxed();
+        let mut content = self.chunks().stream(reader).boxed();
         // A failure here still becomes an error response. A later one can only break the connection.
         let first = content.try_next().await?;
         let body = SyncStream::new(stream::iter(first.map(Ok)).chain(content));

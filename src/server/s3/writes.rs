@@ -129,7 +129,7 @@ impl Bucket {
         if span.end > file.size {
             return Err(refusal!(InvalidRange, "the range is outside of the source"));
         }
-        let content = source.bucket.chunks().stream_in_task(FileReader::new(&file, span));
+        let content = source.bucket.chunks().stream(FileReader::new(&file, span));
         let attributes = File { content_type: file.content_type, ..File::default() };
         Ok(self.chunks().write(attributes, file.size, content).await?)
     }

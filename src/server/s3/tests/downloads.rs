@@ -1,10 +1,9 @@
-//! Reads of objects whose content is in packs. They behave the same whether or not the page cache has it.
+//! Reads of objects whose content is in packs.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use ratoon_core::limits::{KIB, MIB};
-use rustix::fs::{Advice, fadvise};
 
 use super::server::Server;
 
@@ -14,24 +13,18 @@ fn random_text(bytes: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_is_read_from_the_page_cache_the_disk_or_both() {
+async fn an_object_is_read_across_plain_and_compressed_chunks() {
     let (server, s3) = Server::start().await;
     let content = [random_text(5 * MIB), "compressed".repeat(MIB / 4), random_text(MIB)].concat();
     s3.ok("PUT /media/a", &content).await;
-    for cached_bytes in [8 * MIB, MIB, 0] {
-        for pack in server.pack_files() {
-            fadvise(File::open(pack).unwrap(), cached_bytes as u64, None, Advice::DontNeed)
-                .unwrap();
-        }
-        let span = s3.ok("GET /media/a\nrange: bytes=4000001-6000002", "").await.body;
-        assert!(span == content[4_000_001..=6_000_002]);
-        assert!(s3.get("/media/a").await == content);
-    }
+    let span = s3.ok("GET /media/a\nrange: bytes=4000001-6000002", "").await.body;
+    assert!(span == content[4_000_001..=6_000_002]);
+    assert!(s3.get("/media/a").await == content);
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_byte_in_the_page_cache_is_not_sent() {
+async fn a_wrong_byte_in_a_pack_is_not_sent() {
     let (server, s3) = Server::start().await;
     s3.ok("PUT /media/a", &random_text(100 * KIB)).await;
     s3.get("/media/a").await;
