@@ -74,7 +74,7 @@ enum Edition {
 
 /// The baseline uses the same allocator as a node.
 #[global_allocator]
-static ALLOCATOR: ratoon::allocator::BySize = ratoon::allocator::BySize;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {

@@ -146,7 +146,7 @@ async fn http_store(
 
 /// The clients share the processors with the stores, and spent a fifth of their time in `malloc` and `free`.
 #[global_allocator]
-static ALLOCATOR: ratoon::allocator::BySize = ratoon::allocator::BySize;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {

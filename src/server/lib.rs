@@ -2,7 +2,6 @@
 //!
 //! Decisions are made in `ratoon-core`; this crate executes them on real disks and networks.
 
-pub mod allocator;
 pub mod api;
 pub mod bulk;
 pub mod commands;

@@ -1,10 +1,8 @@
 //! The program `ratoon`: the command line, with the commands that need a node.
 
-use ratoon::allocator;
-
 /// RocksDB uses `malloc`: replacing that, too, breaks libraries that are preloaded.
 #[global_allocator]
-static ALLOCATOR: allocator::BySize = allocator::BySize;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 // Release binaries contain no failpoints, whatever features a build enables.
 #[cfg(feature = "faults")]

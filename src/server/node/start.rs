@@ -595,8 +595,6 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
     }
     if options.memory.is_tight() {
         super::process::return_large_blocks();
-    } else {
-        crate::allocator::keep_large_blocks();
     }
     let databases = storage::Shared::new(&options.storage, logger.clone());
     let reserve_bytes = options.snapshots.disk_reserve_bytes / 2;

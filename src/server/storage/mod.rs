@@ -12,7 +12,6 @@ mod log_size;
 mod newest_versions;
 mod open_files;
 mod options;
-mod owned_snapshot;
 mod raft_log;
 mod recovery;
 mod reserve;

@@ -21,7 +21,6 @@ use rocksdb::{
 };
 
 use super::newest_versions::NewestVersions;
-use super::owned_snapshot::HoldsDatabase;
 use super::rocksdb_error::table_number;
 use super::shared_view::SharedView;
 use super::state_view::{LatestView, Purpose, SnapshotView};
@@ -84,12 +83,6 @@ pub(super) struct Inner {
     pub(super) newest_versions: NewestVersions,
     /// Held while a batch is written, so that `newest_versions` gets the batches in the order of RocksDB.
     writing: Mutex<()>,
-}
-
-impl HoldsDatabase for Inner {
-    fn database(&self) -> &DB {
-        &self.database
-    }
 }
 
 impl Inner {

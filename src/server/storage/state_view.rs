@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 
-use super::owned_snapshot::OwnedSnapshot;
 use super::state_db::Inner;
 use ratoon_core::kv::{Cursor, Family, KvError, StoreFault, View};
 
@@ -19,9 +18,18 @@ pub(super) enum Purpose {
     Sweeping,
 }
 
+self_cell::self_cell!(
+    /// A RocksDB snapshot together with the database that it borrows, so that it can move between threads.
+    struct OwnedSnapshot {
+        owner: Arc<Inner>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+);
+
 /// A point-in-time view of the state.
 pub(super) struct SnapshotView {
-    snapshot: OwnedSnapshot<Inner>,
+    snapshot: OwnedSnapshot,
     /// The snapshot contains at least the writes up to this number.
     sequence: u64,
     purpose: Purpose,
@@ -30,16 +38,17 @@ pub(super) struct SnapshotView {
 impl SnapshotView {
     pub(super) fn new(inner: Arc<Inner>, purpose: Purpose) -> Self {
         let sequence = inner.database().latest_sequence_number();
-        SnapshotView { snapshot: OwnedSnapshot::new(inner), sequence, purpose }
+        let snapshot = OwnedSnapshot::new(inner, |inner| inner.database().snapshot());
+        SnapshotView { snapshot, sequence, purpose }
     }
 }
 
 impl View for SnapshotView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        let inner = self.snapshot.owner();
+        let inner = self.snapshot.borrow_owner();
         inner.check()?;
         self.snapshot
-            .snapshot()
+            .borrow_dependent()
             .get_pinned_cf_opt(inner.family(family), key, read_options(self.purpose))
             .map(|value| value.map(|slice| Bytes::copy_from_slice(&slice)))
             .map_err(|error| read_failure(inner, self.purpose, "reading a key of the state", error))
@@ -57,14 +66,14 @@ impl View for SnapshotView {
         let open = || self.iterate(Family::Records, lookup_options(self.purpose));
         match self.purpose {
             Purpose::Serving | Purpose::Cached => {
-                with_cache(self.snapshot.owner(), self.sequence, open)
+                with_cache(self.snapshot.borrow_owner(), self.sequence, open)
             }
             Purpose::Sweeping => open(),
         }
     }
 
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
-        let inner = self.snapshot.owner();
+        let inner = self.snapshot.borrow_owner();
         inner.check()?;
         let range = rocksdb::Range::new(start, end);
         Ok(inner.database().get_approximate_sizes_cf(inner.family(family), &[range]).iter().sum())
@@ -73,8 +82,9 @@ impl View for SnapshotView {
 
 impl SnapshotView {
     fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
-        let inner = self.snapshot.owner();
-        let iterator = self.snapshot.snapshot().raw_iterator_cf_opt(inner.family(family), options);
+        let inner = self.snapshot.borrow_owner();
+        let iterator =
+            self.snapshot.borrow_dependent().raw_iterator_cf_opt(inner.family(family), options);
         Box::new(RocksCursor { iterator, inner, purpose: self.purpose, is_latest: false })
     }
 }
