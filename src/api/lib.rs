@@ -2,10 +2,13 @@
 //! files. It performs no I/O, and depends on neither raft nor a database.
 
 pub mod backoff;
+pub mod diff;
+pub mod documents;
 pub mod fault;
 pub mod files;
 pub mod limits;
 pub mod objects;
+pub mod parse;
 pub mod proto;
 pub mod types;
 

@@ -1,13 +1,10 @@
 //! Addresses on the command line: `[PROFILE:]NS/NAME[@MOMENT]`.
-//!
-//! The syntax alone determines the kind of a moment: digits are a log index, a leading `-` is a
-//! duration before now, text with a `T` or a `:` is a time, and everything else is a tag.
 
 use std::fmt;
 
-use ratoon_api::types::{CollectionName, Failure, Moment, Name, Scope};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+pub use ratoon_api::parse::{bare_moment, tag, time};
+use ratoon_api::parse::{explain, moment};
+use ratoon_api::types::{CollectionName, Moment, Name, Scope};
 
 use super::parse;
 
@@ -138,11 +135,6 @@ pub fn scope_with_moment(text: &str) -> Result<Scoped, String> {
     location_with_moment(&format!("{name}{slash}{moment}")).map(Scoped::from)
 }
 
-/// `[@]MOMENT`.
-pub fn bare_moment(text: &str) -> Result<Moment, String> {
-    moment(text.strip_prefix('@').unwrap_or(text))
-}
-
 /// `[@]MOMENT` of a backup, which has no tags.
 pub fn restore_point(text: &str) -> Result<Moment, String> {
     const FORMS: &str = "write a log index, a time like 2026-01-31T12:00:00Z, or -10m";
@@ -172,80 +164,10 @@ fn refuse_moment(text: &str, moment: &Moment) -> Result<(), String> {
     }
 }
 
-/// Parses the text after the `@`.
-fn moment(text: &str) -> Result<Moment, String> {
-    let wrong = |problem: &str| {
-        Err(format!(
-            "@{text} {problem}; write @INDEX, a time like @2026-01-31T12:00:00Z, @-10m, or @TAG"
-        ))
-    };
-    if text.is_empty() {
-        return wrong("is empty");
-    }
-    if let Some(ago) = text.strip_prefix('-') {
-        return match parse::duration(ago) {
-            Ok(ago) => Ok(Moment::Ago(parse::milliseconds(ago))),
-            Err(_) => wrong("is not a duration"),
-        };
-    }
-    if let Some(age) = text.strip_prefix("within=") {
-        return parse::duration(age).map(|age| Moment::Within(parse::milliseconds(age)));
-    }
-    if let Some(index) = text.strip_prefix("source=") {
-        return index.parse().map(Moment::SourceIndex).or_else(|_| wrong("has no log index"));
-    }
-    if is_index(text) {
-        return match text.parse() {
-            Ok(0) | Err(_) => wrong("is not a log index"),
-            Ok(index) => Ok(Moment::Index(index)),
-        };
-    }
-    if text.contains(['T', ':']) {
-        return match time(text) {
-            Ok(time) => Ok(Moment::Time(time)),
-            Err(_) => wrong("is not a time"),
-        };
-    }
-    match Name::parse("tag", text) {
-        Ok(tag) => Ok(Moment::Tag(tag)),
-        Err(_) => wrong("is neither a moment nor the name of a tag"),
-    }
-}
-
-fn is_index(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Parses the name of a tag. Rejects names that an address would read as a log index.
-pub fn tag(text: &str) -> Result<Name, String> {
-    if !text.is_empty() && is_index(text) {
-        return Err(format!("@{text} would mean a log index; use a tag name with a letter in it"));
-    }
-    Name::parse("tag", text).map_err(explain)
-}
-
-/// Parses an RFC 3339 time with `Z` or an offset to ms since 1970.
-pub fn time(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a time; write for example 2026-01-31T12:00:00Z");
-    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| wrong())?;
-    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).map_err(|_| wrong())
-}
-
-fn explain(failure: Failure) -> String {
-    match failure.hint.is_empty() {
-        true => failure.message,
-        false => format!("{}; {}", failure.message, failure.hint),
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-
-    fn at(text: &str) -> Moment {
-        moment(text).unwrap()
-    }
 
     #[test]
     fn an_address_names_a_collection_and_optionally_a_profile() {
@@ -274,23 +196,6 @@ mod tests {
             "a/b@7@7",
         ] {
             assert!(collection_with_moment(text).is_err(), "{text:?} was accepted");
-        }
-    }
-
-    #[test]
-    fn the_syntax_of_a_moment_determines_its_kind() {
-        let tag = |text: &str| Moment::Tag(Name::parse("tag", text).unwrap());
-        assert_eq!(at("7"), Moment::Index(7));
-        assert_eq!(at("007"), Moment::Index(7));
-        assert_eq!(at("-10m"), Moment::Ago(600_000));
-        assert_eq!(at("-1h 30m"), Moment::Ago(5_400_000));
-        assert_eq!(at("1970-01-01T00:00:01Z"), Moment::Time(1_000));
-        assert_eq!(at("1970-01-01T00:00:01.5Z"), Moment::Time(1_500));
-        assert_eq!(at("1970-01-01T01:00:01+01:00"), Moment::Time(1_000));
-        assert_eq!(at("1970-01-01T00:00:01-00:30"), Moment::Time(1_801_000));
-        // Everything else is a tag.
-        for text in ["v1", "10m", "2026-01-31", "7a", "1e9", "before-import", "2026.1"] {
-            assert_eq!(at(text), tag(text));
         }
     }
 
@@ -344,12 +249,5 @@ mod tests {
         assert_eq!((whole.profile.as_deref(), whole.moment), (Some("eu"), Moment::Index(7)));
         assert!(matches!(location("prod/users").unwrap().what, Named::Collection(_)));
         assert!(collection("prod/").unwrap_err().contains("prod/NAME"));
-    }
-
-    #[test]
-    fn a_tag_that_an_address_could_not_name_is_refused() {
-        assert!(tag("123").unwrap_err().contains("index"));
-        assert!(tag("").is_err() && tag("A").is_err());
-        assert_eq!(tag("v1").unwrap().as_str(), "v1");
     }
 }

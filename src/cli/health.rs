@@ -15,14 +15,6 @@ pub fn code(name: &str) -> Result<ConditionCode, String> {
     })
 }
 
-/// `ok`, `warning` or `critical`. Notices do not count.
-pub fn summary(conditions: &[HealthCondition]) -> &'static str {
-    match conditions.iter().map(HealthCondition::severity).max() {
-        None | Some(Severity::Notice) => "ok",
-        Some(worst) => worst.name(),
-    }
-}
-
 /// For each code its conditions, and what to do. None if there are none.
 pub fn list(conditions: &[HealthCondition]) -> Option<String> {
     let groups: Vec<String> =
@@ -64,6 +56,8 @@ pub fn check(conditions: &[HealthCondition], ignored: &[ConditionCode]) -> Resul
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_api::documents::health_summary;
+
     use super::*;
 
     fn condition(code: ConditionCode) -> HealthCondition {
@@ -86,7 +80,7 @@ mod tests {
             assert!(listed.contains(code.as_str()) && listed.contains(code.advice()), "{listed}");
             let is_notice = code.severity() == Severity::Notice;
             assert_eq!(
-                (check(&conditions, &[]).is_ok(), summary(&conditions) == "ok"),
+                (check(&conditions, &[]).is_ok(), health_summary(&conditions) == "ok"),
                 (is_notice, is_notice)
             );
             assert_eq!(check(&conditions, &[*code]), Ok(()));

@@ -1,6 +1,5 @@
 //! `mirror`: read-only copies that follow another cluster, and can take over from it.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,6 +9,7 @@ use super::address::{self, Scoped};
 use super::context::Context;
 use super::failure::CliError;
 use super::{fetch, parse, text};
+use ratoon_api::documents::followers;
 use ratoon_api::types::LinkAction;
 use ratoon_api::v1::{self, LinkState};
 
@@ -188,15 +188,6 @@ async fn list(context: &Context) -> Result<(), CliError> {
     };
     let document = json!({"links": links, "followers": followers});
     context.list_result(links.is_empty() && followers.is_empty(), document, &tables).await
-}
-
-/// The slots of mirrors in other clusters, the one that is furthest behind first.
-pub fn followers(mut slots: Vec<v1::Slot>) -> Vec<v1::Slot> {
-    slots.retain(|slot| slot.mirror.is_some());
-    slots.sort_by_key(|slot| {
-        Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))
-    });
-    slots
 }
 
 fn followers_table(followers: &[v1::Slot]) -> String {

@@ -3,13 +3,13 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::failure::CliError;
 use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
+pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds};
 use ratoon_api::proto::check_address;
 use ratoon_api::types::{Name, NodeId, unescape};
 
@@ -25,7 +25,6 @@ pub fn namespace(text: &str) -> Result<Name, String> {
     Name::parse("namespace", text).map_err(|failure| failure.message)
 }
 
-/// The name of a slot or a remote.
 /// An absolute path stands for a directory.
 pub fn store_url(text: &str) -> Result<String, String> {
     let url = format!(
@@ -36,6 +35,7 @@ pub fn store_url(text: &str) -> Result<String, String> {
     ratoon_api::types::validate_store_url(&url).map(|()| url).map_err(|failure| failure.hint)
 }
 
+/// The name of a slot or a remote.
 pub fn name(text: &str) -> Result<Name, String> {
     Name::parse("the", text).map_err(|failure| failure.message)
 }
@@ -110,28 +110,6 @@ fn decode_hex(text: &[u8], what: &str) -> Result<Bytes, CliError> {
     })
 }
 
-/// A size with a unit: `500000`, `64KiB`, `20MiB`, `1GiB`, `10MB`; a trailing `/s` is allowed.
-pub fn byte_count(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size; write for example 20MiB, 500KB or 1000000");
-    let plain = text.trim().strip_suffix("/s").unwrap_or(text.trim());
-    let digits = plain.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = plain.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" => 1_000,
-        "m" | "mb" => 1_000_000,
-        "g" | "gb" => 1_000_000_000,
-        "t" | "tb" => 1_000_000_000_000,
-        "kib" => 1 << 10,
-        "mib" => 1 << 20,
-        "gib" => 1 << 30,
-        "tib" => 1 << 40,
-        _ => return Err(wrong()),
-    };
-    number.checked_mul(factor).ok_or_else(wrong)
-}
-
 /// A rate in bytes per second; `none` and `0` mean no limit.
 pub fn byte_rate(text: &str) -> Result<u64, String> {
     match text {
@@ -142,38 +120,6 @@ pub fn byte_rate(text: &str) -> Result<u64, String> {
             }
             rate => Ok(rate),
         },
-    }
-}
-
-/// A duration of at least one millisecond: `30s`, `1h`, `2m 30s`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let duration =
-        sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m or 1h"))?;
-    match duration.as_millis() {
-        0 => Err("the duration is zero; write for example 30s".to_owned()),
-        _ => Ok(duration),
-    }
-}
-
-/// A duration that may be zero: `0s`.
-pub fn duration_or_none(text: &str) -> Result<Duration, String> {
-    sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m, 1h or 0s"))
-}
-
-/// Parses each term of `2m 30s` separately. humantime 2.4 panics if fractions of a second carry into a
-/// sum that overflows, which cannot happen within one term.
-fn sum_of_terms(text: &str) -> Result<Duration, humantime::DurationError> {
-    let mut sum = Duration::ZERO;
-    let mut rest = text;
-    loop {
-        let from_unit = rest.trim_start_matches(|c: char| !c.is_alphabetic());
-        let following = from_unit.trim_start_matches(|c: char| !c.is_ascii_digit());
-        let term = humantime::parse_duration(&rest[..rest.len() - following.len()])?;
-        sum = sum.checked_add(term).ok_or(humantime::DurationError::NumberOverflow)?;
-        if following.is_empty() {
-            return Ok(sum);
-        }
-        rest = following;
     }
 }
 
@@ -202,10 +148,6 @@ pub fn share(text: &str) -> Result<Share, String> {
             _ => Err(wrong()),
         },
     }
-}
-
-pub fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The first key after all keys with `prefix`; empty if there is none.
@@ -258,20 +200,6 @@ mod tests {
             "18446744073709551615GiB",
         ] {
             assert!(byte_count(text).is_err(), "{text:?} was accepted");
-        }
-    }
-
-    #[test]
-    fn a_duration_is_the_sum_of_its_terms_unless_that_overflows() {
-        for text in ["150s", "2m30s", " 2 min 30 s ", "2.5m", "149s 999ms 1000µs"] {
-            assert_eq!(duration(text), Ok(Duration::from_secs(150)), "{text}");
-        }
-        for carry in ["1s", "1000ms", "0.5s 0.5s", "1000000000ns"] {
-            let text = format!("{}s{carry}", u64::MAX);
-            assert!(duration(&text).is_err() && duration_or_none(&text).is_err(), "{text}");
-        }
-        for text in ["", "s", "5", "2m 30", "2m-30s", "2m.5s"] {
-            assert!(duration_or_none(text).is_err(), "{text:?} was accepted");
         }
     }
 

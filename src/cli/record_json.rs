@@ -8,8 +8,9 @@ use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use ratoon_api::documents::set_key;
 use ratoon_api::files::File;
-use ratoon_api::types::{Record, unescape};
+use ratoon_api::types::Record;
 
 /// The fields of a record, with exactly one variant of the key and of the value. `version`, `file` and
 /// `value_bytes` are ignored when reading.
@@ -69,21 +70,6 @@ pub fn encode_file(record: &Record, file: &File) -> Value {
     document["version"] = record.version.into();
     record.expires_unix_ms.iter().for_each(|time| document["expires_unix_ms"] = json!(time));
     document
-}
-
-/// Sets `field`, or `field_hex` if the key is not plain text.
-pub fn set_key(document: &mut Value, field: &str, key: &[u8]) {
-    match std::str::from_utf8(key) {
-        Ok(key) if is_typeable(key) => document[field] = key.into(),
-        _ => document[format!("{field}_hex")] = HEXLOWER.encode(key).into(),
-    }
-}
-
-/// Whether the text, as an argument, names the same key. A shell drops NUL and trailing newlines, and
-/// a `-` begins an option.
-fn is_typeable(key: &str) -> bool {
-    let is_option = key.len() > 1 && key.starts_with('-');
-    !is_option && !key.contains(char::is_control) && unescape(key.as_bytes()) == key.as_bytes()
 }
 
 /// Parses a line to a record, with version 0. The error describes what is wrong with the line.

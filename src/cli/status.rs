@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::CliError;
 use super::transfer::transfers_text;
 use super::{channels, health, jobs, parse, text};
+use ratoon_api::documents::{health_summary, pins_of, status_document, transfers_of};
 use ratoon_api::types::ConditionCode;
 use ratoon_api::v1;
 
@@ -82,22 +82,6 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     }
 }
 
-/// The whole status as one document.
-pub fn status_document(status: &v1::StatusResponse) -> Value {
-    json!({
-        "cluster_id": status.cluster_id,
-        "leader": status.leader,
-        "health": health::summary(&status.conditions),
-        "conditions": status.conditions,
-        "nodes": status.nodes,
-        "transfers": transfers_of(status),
-        "pins": pins_of(status),
-        "files": status.files,
-        "scrub": status.scrub,
-        "backups": status.backups,
-    })
-}
-
 /// The whole status as text: the cluster, its nodes, transfers in progress, and pins.
 fn status_text(status: &v1::StatusResponse) -> String {
     let leader = match status.leader {
@@ -105,7 +89,7 @@ fn status_text(status: &v1::StatusResponse) -> String {
         leader => format!("node {leader}"),
     };
     let mut lines = vec![format!("cluster  {}", status.cluster_id), format!("leader   {leader}")];
-    lines.push(format!("health   {}", health::summary(&status.conditions)));
+    lines.push(format!("health   {}", health_summary(&status.conditions)));
     let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
     lines.extend(files.map(|it| format!("files    {}", super::file::storage_text(it))));
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
@@ -176,23 +160,6 @@ fn clients_table(status: &v1::StatusResponse) -> Option<String> {
     (!rows.is_empty()).then(|| text::table(&header, &[1, 2, 3, 4], rows))
 }
 
-/// The transfers of all nodes, sorted by receiver. Only the receiver reports a transfer.
-fn transfers_of(status: &v1::StatusResponse) -> Vec<&v1::Transfer> {
-    let mut transfers: Vec<&v1::Transfer> =
-        status.nodes.iter().flat_map(|node| &node.transfers).collect();
-    transfers.sort_by_key(|transfer| (transfer.receiver, transfer.started_unix_ms));
-    transfers
-}
-
-/// The node with the highest applied index: pins and the clock are replicated.
-fn newest(status: &v1::StatusResponse) -> Option<&v1::NodeStatus> {
-    status.nodes.iter().max_by_key(|node| node.applied_index)
-}
-
-fn pins_of(status: &v1::StatusResponse) -> &[v1::Pin] {
-    newest(status).map_or(&[], |node| &node.pins)
-}
-
 fn pin_text(pin: &v1::Pin) -> String {
     let snapshot = match pin.snapshot_id.get(..12) {
         Some(id) => format!("snapshot {id} on node {}", pin.source),
@@ -209,6 +176,8 @@ fn pin_text(pin: &v1::Pin) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -10,6 +10,7 @@ use super::address::{self, Address, Scoped};
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, record_json, text};
+use ratoon_api::documents::set_key;
 use ratoon_api::types::{Moment, Name, Retry, Scope};
 use ratoon_api::v1::{self, event::Kind};
 use ratoon_client::{Client, WatchOptions};
@@ -184,10 +185,10 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     let mut document =
         if kind == Kind::Put { record_json::encode(&record, true) } else { json!({}) };
     match kind {
-        Kind::Delete => record_json::set_key(&mut document, "key", &record.key),
+        Kind::Delete => set_key(&mut document, "key", &record.key),
         Kind::DeleteRange => {
-            record_json::set_key(&mut document, "start", &record.key);
-            record_json::set_key(&mut document, "end", &event.end);
+            set_key(&mut document, "start", &record.key);
+            set_key(&mut document, "end", &event.end);
         }
         Kind::Rename => document["from"] = previous.into(),
         _ => {}

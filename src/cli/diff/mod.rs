@@ -1,25 +1,19 @@
 //! `diff`. The commands that write a diff are in `merge.rs`.
 
-mod content;
-mod fields;
 pub(crate) mod merge;
 mod print;
 mod screen;
-mod stat;
 
 use clap::Args;
 
-pub use self::content::{Patch, Side};
 use self::merge::RuleFlags;
 use self::print::{Form, Printed, Printer};
-pub use self::stat::Stat;
 use super::address::{self, Address, Location, Named};
 use super::context::Context;
 use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
 use super::fetch;
 use super::range_flags::RangeFlags;
-use crate::export::directory_of_marker;
 use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
     CloneCollection, CollectionName, Failure, LinkAction, MergeOptions, Moment, Name,
@@ -208,77 +202,4 @@ async fn temporary_clone(
         .clone_collection(&CloneCollection { source, moment, target, settings })
         .await?
         .collection_id)
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Operation {
-    Add,
-    Change,
-    Delete,
-}
-
-impl Operation {
-    fn of(difference: &v1::Difference) -> Operation {
-        match (&difference.from, &difference.to) {
-            (None, _) => Operation::Add,
-            (_, None) => Operation::Delete,
-            _ => Operation::Change,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Operation::Add => "add",
-            Operation::Change => "change",
-            Operation::Delete => "delete",
-        }
-    }
-}
-
-/// Like git, a diff does not show that a directory comes or goes. It shows any other change of a marker.
-fn is_marker(v1::Difference { key, from, to, conflict }: &v1::Difference) -> bool {
-    let ((Some(only), None) | (None, Some(only))) = (from, to) else { return false };
-    directory_of_marker(key).is_some() && only.content_bytes() == 0 && !conflict
-}
-
-/// The name of the collection that a page belongs to, without its namespace.
-fn collection_of(page: &v1::DiffResponse) -> &str {
-    page.from.as_ref().or(page.to.as_ref()).map_or("", |name| &name.name)
-}
-
-/// Lets each key of a page begin with its collection and a slash, as the diff of a namespace shows it.
-pub fn qualify_keys(page: &mut v1::DiffResponse) {
-    let prefix = format!("{}/", collection_of(page));
-    for difference in &mut page.differences {
-        difference.key = [prefix.as_bytes(), &difference.key].concat().into();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    pub fn added(key: &'static str, value: &'static str) -> v1::Difference {
-        let to = Some(v1::Record { value: value.into(), ..Default::default() });
-        v1::Difference { key: key.into(), to, ..Default::default() }
-    }
-
-    #[test]
-    fn only_an_empty_record_without_a_conflict_is_hidden_as_a_folder_marker() {
-        assert!(is_marker(&added("dir/", "")));
-        assert!(!is_marker(&added("dir/", "content")) && !is_marker(&added("file", "")));
-        assert!(!is_marker(&v1::Difference { conflict: true, ..added("dir/", "") }));
-    }
-
-    #[test]
-    fn in_a_namespace_a_key_has_the_name_of_its_collection_in_the_target() {
-        let name =
-            |name: &str| Some(v1::CollectionName { name: name.into(), ..Default::default() });
-        let from = name("users");
-        let to = name("renamed");
-        let differences = vec![added("k", "")];
-        let mut page = v1::DiffResponse { from, to, differences, ..Default::default() };
-        qualify_keys(&mut page);
-        assert_eq!(page.differences[0].key, "users/k");
-    }
 }

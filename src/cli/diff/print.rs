@@ -3,13 +3,15 @@
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 
-use super::content::{COMPARED_BYTES_MAX, Line, Patch, Side, Style};
 use super::screen::Screen;
-use super::stat::Stat;
-use super::{Operation, collection_of, is_marker, qualify_keys};
 use crate::failure::CliError;
 use crate::output::Output;
 use crate::{record_json, text};
+use ratoon_api::diff::{
+    COMPARED_BYTES_MAX, Line, Operation, Patch, Side, Stat, Style, collection_of, is_marker,
+    qualify_keys,
+};
+use ratoon_api::documents::set_key;
 use ratoon_api::proto::collection_from;
 use ratoon_api::types::{Failure, Index, KeyBounds, Moment, Record, Scope};
 use ratoon_api::v1::{self, DiffResponse, Difference};
@@ -105,7 +107,8 @@ impl Printer {
         if self.form == Form::Stat {
             let mut document = stat.json();
             document["to_index"] = printed.to_index.into();
-            self.output.result(document, &stat.text())?;
+            self.output
+                .result(document, &text::table(&Stat::HEADER, &[1, 2, 3, 4, 5], stat.rows()))?;
         }
         if stat.folder_markers > 0 && !self.output.json {
             let markers = text::counted(stat.folder_markers, "folder marker");
@@ -193,7 +196,7 @@ fn document(difference: &Difference, has_values: bool) -> Value {
         "to": to.as_ref().map(encode),
         "conflict": conflict,
     });
-    record_json::set_key(&mut document, "key", key);
+    set_key(&mut document, "key", key);
     document
 }
 
@@ -216,7 +219,11 @@ fn summary(difference: &Difference, has_values: bool) -> Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diff::tests::added;
+
+    fn added(key: &'static str, value: &'static str) -> Difference {
+        let to = Some(Record { value: value.into(), ..Default::default() });
+        Difference { key: key.into(), to, ..Default::default() }
+    }
 
     #[test]
     fn a_summary_has_values_only_on_request() {

@@ -4,9 +4,9 @@ use std::env;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
-use super::content::{Line, Style};
 use crate::failure::CliError;
 use crate::output::{Output, output_error};
+use ratoon_api::diff::{Line, Style};
 
 pub struct Screen {
     output: Output,

@@ -15,6 +15,7 @@ use crate::file::{self, GetArguments};
 use crate::format::Format;
 use crate::parse;
 use crate::text::{self, Listing};
+use ratoon_api::diff::directory_of_marker;
 use ratoon_api::types::{ScanOptions, ScanShow};
 
 pub async fn get(context: &Context, arguments: GetArguments) -> Result<Preview, CliError> {
@@ -46,7 +47,7 @@ pub async fn export(context: &Context, arguments: export::Arguments) -> Result<P
         if export::is_root_marker(&record.key, &prefix) {
             continue;
         }
-        let named = export::directory_of_marker(relative).unwrap_or(relative);
+        let named = directory_of_marker(relative).unwrap_or(relative);
         if let Some(problem) = export::unsafe_path(named) {
             let message =
                 format!("the key {} is no safe path: {problem}", text::escape(&record.key));

@@ -27,11 +27,12 @@ use super::format::Format;
 use super::parse;
 use super::progress::Progress;
 use super::text::{self, Listing};
+use ratoon_api::diff::directory_of_marker;
 use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::types::{CollectionName, Moment, ScanOptions, ScanPage, ScanShow};
 use ratoon_client::{Client, Pages};
 
-pub use self::path::{directory_of_marker, unsafe_path};
+pub use self::path::unsafe_path;
 pub use self::sink::check as check_target;
 
 const EXAMPLES: &str = "\

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::failure::CliError;
+use ratoon_api::diff::directory_of_marker;
 
 /// Longest file or directory name, bytes.
 const COMPONENT_BYTES_MAX: usize = 255;
@@ -51,11 +52,6 @@ impl PathChecker {
             false => Ok(()),
         }
     }
-}
-
-/// Programs for S3 write an empty record `a/b/`, a *folder marker*, for the directory `a/b`.
-pub fn directory_of_marker(key: &[u8]) -> Option<&[u8]> {
-    key.strip_suffix(b"/")
 }
 
 /// Why `key` is not a safe relative path; None if it is.

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use super::path::{PathChecker, directory_of_marker};
+use super::path::PathChecker;
 use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::output::output_error;
 use crate::{record_json, text};
+use ratoon_api::diff::directory_of_marker;
 use ratoon_api::types::{Code, Record};
 use ratoon_client::Download;
 use tokio_util::sync::CancellationToken;

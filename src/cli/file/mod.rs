@@ -13,6 +13,7 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, record_json, text};
+use ratoon_api::documents::set_key;
 use ratoon_api::types::{Name, NodeId, Record, ScanOptions, ScanShow, Write};
 use ratoon_api::v1::FileStorage;
 use ratoon_client::{Client, File};
@@ -276,7 +277,7 @@ async fn list(
                 Some(_) if directory == last => {}
                 Some(key) => {
                     let mut document = json!({});
-                    record_json::set_key(&mut document, "directory", key);
+                    set_key(&mut document, "directory", key);
                     context.output.result(document, &format!("-\t-\t{}", text::escape(key)))?;
                 }
                 None => {

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use ratoon_cli::parse;
+use ratoon_api::parse;
 use ratoon_core::limits;
 use ratoon_core::proto::check_address;
 use toml::{Table, Value};

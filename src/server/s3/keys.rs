@@ -11,7 +11,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use ratoon_cli::address;
+use ratoon_api::parse;
 use ratoon_core::types::{Action, CollectionName, Index, Moment, Name, Write};
 
 /// A collection that belongs to the endpoint. It does not appear as a directory.
@@ -93,7 +93,7 @@ impl PastKey<'_> {
         let (first, rest) = key.split_once('/')?;
         let (name, moment) = first.split_once('@')?;
         let collection = CollectionName::parse(namespace.as_str(), name).ok()?;
-        let moment = address::bare_moment(moment).ok()?;
+        let moment = parse::bare_moment(moment).ok()?;
         let directory = &key[..=first.len()];
         let is_reserved = Reserved::of(&collection).is_some();
         (!is_reserved).then_some(PastKey { collection, moment, directory, rest })

@@ -1,6 +1,6 @@
 //! Namespaces, collections, clones and tags.
 
-use ratoon_cli::{address, parse};
+use ratoon_api::parse;
 use ratoon_core::proto::{scope_fields, v1};
 use ratoon_core::types::{CollectionName, Name};
 use schemars::JsonSchema;
@@ -311,7 +311,7 @@ pub(super) struct TagQuery {
 
 pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<Json<Tag>> {
     // A name of digits would be read as a log index.
-    let tag = address::tag(call.name("tag")?.as_str())
+    let tag = parse::tag(call.name("tag")?.as_str())
         .map_err(|problem| Problem::invalid(problem, "choose another name"))?;
     let (collection, namespace) = scope_fields(&call.scope()?);
     let request = v1::CreateTagRequest {

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use futures::TryStreamExt;
-use ratoon_cli::diff::{Patch, Side, Stat, qualify_keys};
+use ratoon_api::diff::{Patch, Side, Stat, qualify_keys};
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, CollectionName, Failure, KeyBounds};

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
-use ratoon_cli::{address, parse};
+use ratoon_api::parse;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, Consistency, Failure, Moment};
 use schemars::JsonSchema;
@@ -115,7 +115,7 @@ pub(super) fn parse_cursor(text: Option<&str>) -> Handled<Bytes> {
 /// Accepts the forms of the command line.
 pub(super) fn parse_moment(text: &str) -> Handled<Moment> {
     let hint = "a moment is a log index, a time like 2026-01-31T12:00:00Z, -10m, or a tag";
-    address::bare_moment(text)
+    parse::bare_moment(text)
         .map_err(|_| Problem::invalid(format!("{:?} is not a moment", shortened(&text)), hint))
 }
 

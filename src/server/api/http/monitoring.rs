@@ -1,6 +1,6 @@
 //! The health of the cluster, its mirrors, and what uses its disks. The console reads these routes.
 
-use ratoon_cli::{health, mirror, status};
+use ratoon_api::documents::{followers, health_summary, status_document};
 use ratoon_core::proto::v1;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ impl From<v1::StatusResponse> for Status {
         Status {
             cluster_id: status.cluster_id,
             leader: (status.leader != 0).then_some(status.leader),
-            health: health::summary(&status.conditions),
+            health: health_summary(&status.conditions),
             conditions: status.conditions.into_iter().map(condition).collect(),
             nodes: status.nodes.iter().map(node).collect(),
         }
@@ -92,7 +92,7 @@ pub(super) async fn status(call: Call, _: NoQuery, (): ()) -> Handled<Json<Statu
 }
 
 pub(super) async fn details(call: Call, _: NoQuery, (): ()) -> Handled<Json<Value>> {
-    Ok(Json(status::status_document(&cluster_status(&call).await?)))
+    Ok(Json(status_document(&cluster_status(&call).await?)))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -113,7 +113,7 @@ pub(super) async fn mirrors(call: Call, query: StaleQuery, (): ()) -> Handled<Js
     let slots =
         services.changes.list_slots(call.request(v1::ListSlotsRequest { consistency })).await?;
     Ok(Json(
-        json!({"links": links.into_inner().links, "followers": mirror::followers(slots.into_inner().slots)}),
+        json!({"links": links.into_inner().links, "followers": followers(slots.into_inner().slots)}),
     ))
 }
 

@@ -1,7 +1,7 @@
 //! What has changed within one record: its attributes, and its content by field, by line, or as a whole.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -9,10 +9,9 @@ use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::fields::{self, FieldChange};
-use crate::text;
-use ratoon_api::files::UPLOAD_ID_HEADER;
-use ratoon_api::limits::MIB;
-use ratoon_api::types::Record;
+use crate::files::UPLOAD_ID_HEADER;
+use crate::limits::MIB;
+use crate::types::{Record, ShownSize, ShownTime, printable};
 
 /// Larger content is not downloaded, and counts as binary.
 pub const COMPARED_BYTES_MAX: u64 = 16 * MIB as u64;
@@ -21,8 +20,9 @@ const CONTEXT_CHARACTERS_MAX: usize = 200;
 const CONTEXT_LINES: usize = 3;
 
 /// After it, a comparison settles for a result that is correct, but longer than necessary.
-pub fn deadline() -> Instant {
-    Instant::now() + Duration::from_secs(2)
+#[allow(clippy::disallowed_types, reason = "no replicated decision depends on a comparison")]
+pub fn deadline() -> std::time::Instant {
+    std::time::Instant::now() + Duration::from_secs(2)
 }
 
 /// A record on one side of a diff. The default is an absent record.
@@ -42,7 +42,9 @@ impl Side {
         if !content_type.is_empty() {
             attributes.insert("content type".to_owned(), content_type.clone());
         }
-        attributes.extend(record.expires_unix_ms.map(|time| ("expiry".into(), text::time(time))));
+        attributes.extend(
+            record.expires_unix_ms.map(|time| ("expiry".into(), ShownTime(time).to_string())),
+        );
         let mut file = file.unwrap_or_default();
         file.headers.remove(UPLOAD_ID_HEADER);
         for (kind, all) in [("metadata", file.metadata), ("header", file.headers)] {
@@ -132,8 +134,8 @@ impl<'a> Patch<'a> {
             Content::Equal => lines.push(remark("the bytes are equal")),
             Content::Layout => lines.push(remark("only the layout of the JSON differs")),
             Content::Binary => {
-                let from = text::size(self.from.size);
-                let to = text::size(self.to.size);
+                let from = ShownSize(self.from.size);
+                let to = ShownSize(self.to.size);
                 lines.push(remark(&format!("binary or large content: {from}, now {to}")));
             }
         }
@@ -200,8 +202,7 @@ fn line(style: Style, whole: &str) -> Line {
     let excess = whole.char_indices().nth(CONTEXT_CHARACTERS_MAX).filter(|_| style == Style::Plain);
     let end = excess.map_or(whole.len(), |(at, _)| at);
     let (start, rest) = whole.split_at(end);
-    let cells: Vec<String> =
-        start.split('\t').map(|cell| text::printable(cell.as_bytes())).collect();
+    let cells: Vec<String> = start.split('\t').map(|cell| printable(cell.as_bytes())).collect();
     let more = match rest.chars().count() {
         0 => String::new(),
         count => format!(" (and {count} more characters)"),

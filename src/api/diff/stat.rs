@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Operation, is_marker};
-use crate::{record_json, text};
-use ratoon_api::types::Record;
-use ratoon_api::v1::Difference;
+use crate::documents::set_key;
+use crate::types::{Record, ShownSize, escape};
+use crate::v1::Difference;
 
 const ROWS_MAX: usize = 18;
 /// With fewer rows, the table goes one level deeper.
@@ -51,7 +51,7 @@ impl Counts {
 
     fn row(&self, name: String) -> Vec<String> {
         let sign = if self.to_bytes < self.from_bytes { '-' } else { '+' };
-        let growth = format!("{sign}{}", text::size(self.to_bytes.abs_diff(self.from_bytes)));
+        let growth = format!("{sign}{}", ShownSize(self.to_bytes.abs_diff(self.from_bytes)));
         let counts = [self.added, self.changed, self.deleted, self.conflicts];
         [name].into_iter().chain(counts.map(|count| count.to_string())).chain([growth]).collect()
     }
@@ -91,6 +91,8 @@ impl Default for Stat {
 }
 
 impl Stat {
+    pub const HEADER: [&str; 6] = ["DIRECTORY", "ADDED", "CHANGED", "DELETED", "CONFLICTS", "SIZE"];
+
     pub fn add(&mut self, difference: &Difference) {
         if is_marker(difference) {
             self.folder_markers += 1;
@@ -124,20 +126,20 @@ impl Stat {
     pub fn json(&self) -> Value {
         let entry = |(path, counts): (Vec<u8>, Counts)| {
             let mut document = json!(counts);
-            record_json::set_key(&mut document, "prefix", &path);
+            set_key(&mut document, "prefix", &path);
             document
         };
         let directories: Vec<Value> = self.level().into_iter().map(entry).collect();
         json!({"total": self.total, "directories": directories, "folder_markers": self.folder_markers})
     }
 
-    /// With the directories that have the most differences.
-    pub fn text(&self) -> String {
+    /// The cells of a table with [`Stat::HEADER`], for the directories that have the most differences.
+    pub fn rows(&self) -> Vec<Vec<String>> {
         let mut shown: Vec<_> = self.level().into_iter().collect();
         shown.sort_by_key(|(_, counts)| (Reverse(counts.conflicts), Reverse(counts.records())));
         let others = shown.split_off(ROWS_MAX.min(shown.len()));
         shown.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let name = |path: &[u8]| if path.is_empty() { "(top)".into() } else { text::escape(path) };
+        let name = |path: &[u8]| if path.is_empty() { "(top)".into() } else { escape(path) };
         let mut rows: Vec<_> = shown.iter().map(|(path, counts)| counts.row(name(path))).collect();
         if !others.is_empty() {
             let mut rest = Counts::default();
@@ -147,8 +149,7 @@ impl Stat {
         if rows.len() != 1 {
             rows.push(self.total.row("(total)".to_owned()));
         }
-        let header = ["DIRECTORY", "ADDED", "CHANGED", "DELETED", "CONFLICTS", "SIZE"];
-        text::table(&header, &[1, 2, 3, 4, 5], rows)
+        rows
     }
 }
 
@@ -172,8 +173,8 @@ mod tests {
     }
 
     fn words(stat: &Stat) -> Vec<String> {
-        let text = stat.text();
-        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+        let rows = stat.rows().into_iter().map(|row| row.join(" "));
+        [Stat::HEADER.join(" ")].into_iter().chain(rows).collect()
     }
 
     #[test]

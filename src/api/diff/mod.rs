@@ -1,0 +1,89 @@
+//! Presents the differences that the `Diff` RPC returns, in the same way on the command line and over HTTP.
+//!
+//! [`Patch`] compares the two sides of one record, and [`Stat`] counts many differences by directory.
+
+mod content;
+mod fields;
+mod stat;
+
+pub use self::content::{COMPARED_BYTES_MAX, Line, Patch, Side, Style};
+pub use self::stat::Stat;
+use crate::v1;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation {
+    Add,
+    Change,
+    Delete,
+}
+
+impl Operation {
+    pub fn of(difference: &v1::Difference) -> Operation {
+        match (&difference.from, &difference.to) {
+            (None, _) => Operation::Add,
+            (_, None) => Operation::Delete,
+            _ => Operation::Change,
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Operation::Add => "add",
+            Operation::Change => "change",
+            Operation::Delete => "delete",
+        }
+    }
+}
+
+/// Like git, a diff does not show that a directory comes or goes. It shows any other change of a marker.
+pub fn is_marker(v1::Difference { key, from, to, conflict }: &v1::Difference) -> bool {
+    let ((Some(only), None) | (None, Some(only))) = (from, to) else { return false };
+    directory_of_marker(key).is_some() && only.content_bytes() == 0 && !conflict
+}
+
+/// The name of the collection that a page belongs to, without its namespace.
+pub fn collection_of(page: &v1::DiffResponse) -> &str {
+    page.from.as_ref().or(page.to.as_ref()).map_or("", |name| &name.name)
+}
+
+/// Lets each key of a page begin with its collection and a slash, as the diff of a namespace shows it.
+pub fn qualify_keys(page: &mut v1::DiffResponse) {
+    let prefix = format!("{}/", collection_of(page));
+    for difference in &mut page.differences {
+        difference.key = [prefix.as_bytes(), &difference.key].concat().into();
+    }
+}
+
+/// Programs for S3 write an empty record `a/b/`, a *folder marker*, for the directory `a/b`.
+pub fn directory_of_marker(key: &[u8]) -> Option<&[u8]> {
+    key.strip_suffix(b"/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn added(key: &'static str, value: &'static str) -> v1::Difference {
+        let to = Some(v1::Record { value: value.into(), ..Default::default() });
+        v1::Difference { key: key.into(), to, ..Default::default() }
+    }
+
+    #[test]
+    fn only_an_empty_record_without_a_conflict_is_hidden_as_a_folder_marker() {
+        assert!(is_marker(&added("dir/", "")));
+        assert!(!is_marker(&added("dir/", "content")) && !is_marker(&added("file", "")));
+        assert!(!is_marker(&v1::Difference { conflict: true, ..added("dir/", "") }));
+    }
+
+    #[test]
+    fn in_a_namespace_a_key_has_the_name_of_its_collection_in_the_target() {
+        let name =
+            |name: &str| Some(v1::CollectionName { name: name.into(), ..Default::default() });
+        let from = name("users");
+        let to = name("renamed");
+        let differences = vec![added("k", "")];
+        let mut page = v1::DiffResponse { from, to, differences, ..Default::default() };
+        qualify_keys(&mut page);
+        assert_eq!(page.differences[0].key, "users/k");
+    }
+}

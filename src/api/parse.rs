@@ -1,0 +1,189 @@
+//! Parsers for what people type, in arguments, URLs, S3 keys and settings: sizes, durations and points in
+//! time. An error is a sentence that describes the expected syntax.
+//!
+//! The syntax alone determines the kind of a moment: digits are a log index, a leading `-` is a
+//! duration before now, text with a `T` or a `:` is a time, and everything else is a tag.
+
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::types::{Failure, Moment, Name};
+
+/// A size with a unit: `500000`, `64KiB`, `20MiB`, `1GiB`, `10MB`; a trailing `/s` is allowed.
+pub fn byte_count(text: &str) -> Result<u64, String> {
+    let wrong = || format!("{text:?} is not a size; write for example 20MiB, 500KB or 1000000");
+    let plain = text.trim().strip_suffix("/s").unwrap_or(text.trim());
+    let digits = plain.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = plain.split_at(digits);
+    let number: u64 = number.parse().map_err(|_| wrong())?;
+    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" | "kb" => 1_000,
+        "m" | "mb" => 1_000_000,
+        "g" | "gb" => 1_000_000_000,
+        "t" | "tb" => 1_000_000_000_000,
+        "kib" => 1 << 10,
+        "mib" => 1 << 20,
+        "gib" => 1 << 30,
+        "tib" => 1 << 40,
+        _ => return Err(wrong()),
+    };
+    number.checked_mul(factor).ok_or_else(wrong)
+}
+
+/// A duration of at least one millisecond: `30s`, `1h`, `2m 30s`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let duration =
+        sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m or 1h"))?;
+    match duration.as_millis() {
+        0 => Err("the duration is zero; write for example 30s".to_owned()),
+        _ => Ok(duration),
+    }
+}
+
+/// A duration that may be zero: `0s`.
+pub fn duration_or_none(text: &str) -> Result<Duration, String> {
+    sum_of_terms(text).map_err(|error| format!("{error}; write for example 30s, 10m, 1h or 0s"))
+}
+
+/// Parses each term of `2m 30s` separately. humantime 2.4 panics if fractions of a second carry into a
+/// sum that overflows, which cannot happen within one term.
+fn sum_of_terms(text: &str) -> Result<Duration, humantime::DurationError> {
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    loop {
+        let from_unit = rest.trim_start_matches(|c: char| !c.is_alphabetic());
+        let following = from_unit.trim_start_matches(|c: char| !c.is_ascii_digit());
+        let term = humantime::parse_duration(&rest[..rest.len() - following.len()])?;
+        sum = sum.checked_add(term).ok_or(humantime::DurationError::NumberOverflow)?;
+        if following.is_empty() {
+            return Ok(sum);
+        }
+        rest = following;
+    }
+}
+
+pub fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// `[@]MOMENT`.
+pub fn bare_moment(text: &str) -> Result<Moment, String> {
+    moment(text.strip_prefix('@').unwrap_or(text))
+}
+
+/// Parses the text after the `@`.
+pub fn moment(text: &str) -> Result<Moment, String> {
+    let wrong = |problem: &str| {
+        Err(format!(
+            "@{text} {problem}; write @INDEX, a time like @2026-01-31T12:00:00Z, @-10m, or @TAG"
+        ))
+    };
+    if text.is_empty() {
+        return wrong("is empty");
+    }
+    if let Some(ago) = text.strip_prefix('-') {
+        return match duration(ago) {
+            Ok(ago) => Ok(Moment::Ago(milliseconds(ago))),
+            Err(_) => wrong("is not a duration"),
+        };
+    }
+    if let Some(age) = text.strip_prefix("within=") {
+        return duration(age).map(|age| Moment::Within(milliseconds(age)));
+    }
+    if let Some(index) = text.strip_prefix("source=") {
+        return index.parse().map(Moment::SourceIndex).or_else(|_| wrong("has no log index"));
+    }
+    if is_index(text) {
+        return match text.parse() {
+            Ok(0) | Err(_) => wrong("is not a log index"),
+            Ok(index) => Ok(Moment::Index(index)),
+        };
+    }
+    if text.contains(['T', ':']) {
+        return match time(text) {
+            Ok(time) => Ok(Moment::Time(time)),
+            Err(_) => wrong("is not a time"),
+        };
+    }
+    match Name::parse("tag", text) {
+        Ok(tag) => Ok(Moment::Tag(tag)),
+        Err(_) => wrong("is neither a moment nor the name of a tag"),
+    }
+}
+
+fn is_index(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Parses the name of a tag. Rejects names that an address would read as a log index.
+pub fn tag(text: &str) -> Result<Name, String> {
+    if !text.is_empty() && is_index(text) {
+        return Err(format!("@{text} would mean a log index; use a tag name with a letter in it"));
+    }
+    Name::parse("tag", text).map_err(explain)
+}
+
+/// Parses an RFC 3339 time with `Z` or an offset to ms since 1970.
+pub fn time(text: &str) -> Result<u64, String> {
+    let wrong = || format!("{text:?} is not a time; write for example 2026-01-31T12:00:00Z");
+    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| wrong())?;
+    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).map_err(|_| wrong())
+}
+
+/// The message and the hint of a failure, as the error of a parser.
+pub fn explain(failure: Failure) -> String {
+    match failure.hint.is_empty() {
+        true => failure.message,
+        false => format!("{}; {}", failure.message, failure.hint),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_is_the_sum_of_its_terms_unless_that_overflows() {
+        for text in ["150s", "2m30s", " 2 min 30 s ", "2.5m", "149s 999ms 1000µs"] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(150)), "{text}");
+        }
+        for carry in ["1s", "1000ms", "0.5s 0.5s", "1000000000ns"] {
+            let text = format!("{}s{carry}", u64::MAX);
+            assert!(duration(&text).is_err() && duration_or_none(&text).is_err(), "{text}");
+        }
+        for text in ["", "s", "5", "2m 30", "2m-30s", "2m.5s"] {
+            assert!(duration_or_none(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    fn at(text: &str) -> Moment {
+        moment(text).unwrap()
+    }
+
+    #[test]
+    fn the_syntax_of_a_moment_determines_its_kind() {
+        let tag = |text: &str| Moment::Tag(Name::parse("tag", text).unwrap());
+        assert_eq!(at("7"), Moment::Index(7));
+        assert_eq!(at("007"), Moment::Index(7));
+        assert_eq!(at("-10m"), Moment::Ago(600_000));
+        assert_eq!(at("-1h 30m"), Moment::Ago(5_400_000));
+        assert_eq!(at("1970-01-01T00:00:01Z"), Moment::Time(1_000));
+        assert_eq!(at("1970-01-01T00:00:01.5Z"), Moment::Time(1_500));
+        assert_eq!(at("1970-01-01T01:00:01+01:00"), Moment::Time(1_000));
+        assert_eq!(at("1970-01-01T00:00:01-00:30"), Moment::Time(1_801_000));
+        // Everything else is a tag.
+        for text in ["v1", "10m", "2026-01-31", "7a", "1e9", "before-import", "2026.1"] {
+            assert_eq!(at(text), tag(text));
+        }
+    }
+
+    #[test]
+    fn a_tag_that_an_address_could_not_name_is_refused() {
+        assert!(tag("123").unwrap_err().contains("index"));
+        assert!(tag("").is_err() && tag("A").is_err());
+        assert_eq!(tag("v1").unwrap().as_str(), "v1");
+    }
+}
