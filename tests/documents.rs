@@ -72,8 +72,8 @@ fn pages_name_only_make_targets_that_exist() {
 
 #[test]
 fn every_metric_is_documented() {
-    let mut metrics = load_file("src/server/node/metrics/mod.rs");
-    metrics.text += &load_file("src/server/node/metrics/labelled.rs").text;
+    let mut metrics = load_file("src/node/metrics/mod.rs");
+    metrics.text += &load_file("src/node/metrics/labelled.rs").text;
     assert_none(&check_metrics(&load_file("docs/operating/metrics.md"), &metrics));
 }
 

@@ -29,5 +29,6 @@ mod proxy;
 mod replacement;
 mod replication;
 mod resume;
+mod s3;
 mod scrub;
 mod watches;

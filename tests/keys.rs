@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use ratoon::net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use ratoon_client::{Client, Code, CollectionName, Grants, Name, NodeId, Profile, v1};
 use ratoon_core::state::read;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::Keyring;
+use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 
 use crate::bad_input::callers::{Api, bind, failure_of, profile, runtime};
 use crate::bad_input::peers::{connect, identity, remove};
@@ -23,7 +23,7 @@ fn now_unix_ms() -> u64 {
 
 /// The keyring in the files of a node.
 fn keyring_on_disk(cluster: &Cluster, number: usize) -> Keyring {
-    let state = ratoon::node::read_state(&cluster.node(number).data, &Default::default());
+    let state = ratoon_node::read_state(&cluster.node(number).data, &Default::default());
     read::cluster(&*state.unwrap().unwrap().view()).unwrap().1
 }
 

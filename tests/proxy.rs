@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ratoon::net::{Channel, Connection, Endpoint, Identity, NetError};
 use ratoon_core::limits::{BULK_IDLE_TIMEOUT_MS, MIB};
 use ratoon_core::types::{ClusterId, NodeId};
 use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
+use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
 use slog::{Discard, Logger, o};
 
 const SOURCE: NodeId = NodeId(1);

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ratoon::storage::{DataDir, LiveFile, Options, Shared, StateDb};
 use ratoon_core::kv::{Batch, Family};
 use ratoon_core::storage::{Generations, StateStorage};
 use ratoon_harness::files::{files_ending, flip_bit};
+use ratoon_storage::{DataDir, LiveFile, Options, Shared, StateDb};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -47,7 +47,7 @@ fn tables(cluster: &mut Cluster, number: usize, family: Family) -> Vec<(PathBuf,
         let stored = || files_ending(&state_directory(it, number), ".sst");
         let before = stored();
         std::thread::sleep(SETTLING);
-        let state = ratoon::node::read_state(&it.node(number).data, &Options::small()).ok()??;
+        let state = ratoon_node::read_state(&it.node(number).data, &Options::small()).ok()??;
         state.live_files().ok().filter(|live| live.len() == before.len() && stored() == before)
     });
     files

@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::sync::mpsc;
 
-use ratoon::storage::{Options, RaftLog, Shared, StateDb};
 use ratoon_core::kv::{Batch, Family, VERSION_BYTES};
 use ratoon_core::limits::{IMPORT_BATCHES_IN_FLIGHT, IMPORT_RUN_RECORDS};
 use ratoon_core::raft::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_core::storage::{LogStorage, StateStorage, StorageError};
+use ratoon_storage::{Options, RaftLog, Shared, StateDb};
 use serde::Deserialize;
 use slog::{Discard, Logger, o};
 

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use ratoon::storage::{Options, Shared, StateDb};
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{Chunk, Pack};
 use ratoon_core::kv::{Batch, Family};
@@ -11,6 +10,7 @@ use ratoon_core::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_core::state::{State, applied_key, files};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{Command, Committed, FileCommand, Payload, Request};
+use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
 use crate::support::Failed;

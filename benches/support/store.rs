@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon::storage::{Options, Shared, StateDb};
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::kv::Batch;
 use ratoon_core::limits::SCAN_PAGE_BYTES_MAX;
@@ -17,6 +16,7 @@ use ratoon_core::types::{
     Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Keyring, Moment,
     Node, NodeId, Payload, Request, ScanOptions, SettingsChange,
 };
+use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
 use crate::support::Failed;

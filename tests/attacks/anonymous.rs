@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ratoon::net::{Channel, PrivateKey};
 use ratoon_core::limits::*;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, JoinToken};
+use ratoon_net::{Channel, PrivateKey};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};

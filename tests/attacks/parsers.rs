@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use rand::RngExt;
-use ratoon::net::Channel;
 use ratoon_core::limits::HANDSHAKES_MAX;
 use ratoon_core::types::NodeId;
+use ratoon_net::Channel;
 
 use crate::bad_input::callers::{bind, runtime};
 use crate::bad_input::peers::{enrol, identity, remove};

@@ -284,7 +284,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
 
 /// All methods, as the services describe them.
 fn paths() -> Vec<&'static str> {
-    let files = prost_types::FileDescriptorSet::decode(ratoon::api::grpc::FILE_DESCRIPTOR_SET);
+    let files = prost_types::FileDescriptorSet::decode(ratoon_frontend::grpc::FILE_DESCRIPTOR_SET);
     let mut paths = Vec::new();
     for file in files.expect("the descriptors are complete").file {
         for service in &file.service {

@@ -5,7 +5,6 @@ use std::future::Future;
 use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut};
-use ratoon::net::{self, Identity};
 use ratoon_client::Profile;
 use ratoon_client::grpc::cluster_client::ClusterClient;
 use ratoon_client::grpc::collections_client::CollectionsClient;
@@ -18,6 +17,7 @@ use ratoon_client::grpc::snapshots_client::SnapshotsClient;
 use ratoon_client::status::failure_in_status;
 use ratoon_core::proto::v1::CollectionName;
 use ratoon_core::types::{Code, Failure};
+use ratoon_net::Identity;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -199,12 +199,16 @@ pub fn field(number: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// Binds an endpoint with the identity of a node. Must be called inside a tokio runtime.
-pub fn bind(channel: net::Channel, listen: SocketAddr, identity: &Identity) -> net::Endpoint {
+pub fn bind(
+    channel: ratoon_net::Channel,
+    listen: SocketAddr,
+    identity: &Identity,
+) -> ratoon_net::Endpoint {
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let deadline = std::time::Instant::now() + crate::cluster::DEADLINE;
     loop {
         // A closed endpoint releases its port asynchronously.
-        match net::Endpoint::bind(channel, listen, identity, &logger) {
+        match ratoon_net::Endpoint::bind(channel, listen, identity, &logger) {
             Ok(endpoint) => return endpoint,
             Err(error) if std::time::Instant::now() >= deadline => panic!("cannot bind: {error}"),
             Err(_) => std::thread::sleep(std::time::Duration::from_millis(50)),

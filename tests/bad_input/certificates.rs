@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
-use ratoon::net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use ratoon_client::Profile;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{ClusterId, Code, JoinToken, Name};
+use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use serde_json::Value;
 
 use super::callers::{Api, KeyPair, bind, failure_of, name, profile, refused, runtime, wait_for};

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use ratoon::net::{Channel, Connection, Endpoint, Identity, NetError};
 use ratoon_core::codec::bulk::{decode_pull_response, encode_pull_request};
 use ratoon_core::codec::peer::{decode_answer, encode_call, encode_envelope};
 use ratoon_core::codec::{encode_entry, encode_request};
@@ -18,6 +17,7 @@ use ratoon_core::types::{
     Action, ByteRange, Code, CollectionName, Command, Condition, Digest, NodeId, PullRequest,
     PullResponse, RefusalReason, Request, Write, WriteBatch,
 };
+use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
 
 use super::callers::{bind, field, runtime, wait_for};
 use super::{assert_unaffected, cluster_with_records, read_content};

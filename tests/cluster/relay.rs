@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ratoon::net::{Channel, Connection, Endpoint, Identity, NetError, RecvStream, SendStream};
+use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError, RecvStream, SendStream};
 use slog::{Discard, Logger, o};
 use tokio::runtime::Runtime;
 

@@ -1,4 +1,4 @@
-//! Creates, boots and crashes nodes: the counterpart of `src/server/node/start.rs` on in-memory
+//! Creates, boots and crashes nodes: the counterpart of `src/node/start.rs` on in-memory
 //! fakes of the storage.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,7 +1,7 @@
 //! A whole cluster in one thread, driven by a queue of events.
 //!
 //! Time jumps from event to event. Events replace the threads, sockets and files of
-//! `src/server/node`. The core cannot tell the difference.
+//! `src/node`. The core cannot tell the difference.
 
 mod boot;
 mod bounds;

@@ -1,5 +1,5 @@
 //! A cluster loses its majority, and another one begins from the disk of a survivor: the counterpart of
-//! `src/server/service/recover.rs`.
+//! `src/ratoon/service/recover.rs`.
 
 use anyhow::{Context, Result, ensure};
 use ratoon_core::files::PackId;

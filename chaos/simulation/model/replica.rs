@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use ratoon::storage::{Options, Shared, StateDb};
 use ratoon_core::kv::{Batch, View};
 use ratoon_core::state::{Genesis, Outcome, State, genesis};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
 use ratoon_core::types::Committed;
+use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 

@@ -5,11 +5,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use ratoon::storage::{Options, RaftLog, Shared, StateDb};
 use ratoon_core::kv::{Batch, Family};
 use ratoon_core::raft::{HardState, LogEntry, LogStart, LogStore, LogWrite};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
+use ratoon_storage::{Options, RaftLog, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
 use super::child;

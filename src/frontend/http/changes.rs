@@ -1,0 +1,197 @@
+//! Merges, resets and the log.
+
+use std::time::Duration;
+
+use ratoon_core::proto::{failure_from_proto, v1};
+use ratoon_core::types::{Code, Failure, KeyBounds};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::call::Call;
+use super::input::{Json, Optional};
+use super::problem::Problem;
+use super::route::Handled;
+use crate::grpc::changes_server::Changes;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct MergeQuery {
+    /// Merge the clone as it was then, for example at `to_index` of the diff that was reviewed.
+    at: Option<String>,
+    /// The other direction: the clone is the target, and gets the newer changes of its source.
+    update: bool,
+    /// A condition: the target is this collection or namespace.
+    into: String,
+    /// A condition: no record of the target was written after this moment.
+    if_unchanged_since: Option<String>,
+    /// Without this, a conflict fails the merge, which then changes nothing.
+    on_conflict: Option<Side>,
+    /// Merge JSON objects field by field. A chosen side then decides only the fields that both have changed.
+    by_field: bool,
+    /// Why, for the log.
+    message: String,
+    /// Who, if the name of the client does not say it.
+    author: String,
+}
+
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Side {
+    /// Keep the record of the target.
+    Ours,
+    /// Take the record of the other side.
+    Theirs,
+}
+
+/// The number of `OnConflict`.
+pub(super) fn on_conflict(side: Option<Side>) -> i32 {
+    i32::from(match side {
+        None => v1::OnConflict::Refuse,
+        Some(Side::Ours) => v1::OnConflict::Ours,
+        Some(Side::Theirs) => v1::OnConflict::Theirs,
+    })
+}
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Resolutions {
+    /// Exceptions from `on_conflict`; at most 1,000.
+    resolutions: Vec<Resolution>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Resolution {
+    /// In the merge of a namespace: the name of a collection of the target. Without it: any.
+    #[serde(default)]
+    collection: String,
+    key: String,
+    take: Side,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Merged {
+    /// The collection or namespace that has changed.
+    target: String,
+    /// The number of records that were written or deleted.
+    changed: u64,
+    /// The log index from which on readers see them.
+    index: u64,
+    /// The moment of the other side that it has taken.
+    from_index: u64,
+}
+
+pub(super) async fn merge(
+    call: Call,
+    query: MergeQuery,
+    Optional(body): Optional<Resolutions>,
+) -> Handled<Json<Merged>> {
+    let resolution = |Resolution { collection, key, take }| v1::Resolution {
+        collection,
+        key: key.into(),
+        take: on_conflict(Some(take)),
+    };
+    let rules = v1::MergeRules {
+        on_conflict: on_conflict(query.on_conflict),
+        resolutions: body.resolutions.into_iter().map(resolution).collect(),
+        by_field: query.by_field,
+    };
+    let request = v1::MergeRequest {
+        clone: call.scope()?.to_string(),
+        rules: Some(rules),
+        step_rows: 0,
+        session: call.session()?,
+        moment: call.moment(query.at.as_deref()).await?,
+        update: query.update,
+        target: query.into,
+        if_unchanged_since: call.moment(query.if_unchanged_since.as_deref()).await?,
+        note: Some(v1::Note { message: query.message, author: query.author }),
+    };
+    let began = call.services().changes.merge(call.request(request)).await?;
+    await_end(&call, began.into_inner()).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResetQuery {
+    /// The earlier moment: a log index, a time, `-10m`, or a tag.
+    at: String,
+    /// Only keys that begin with this.
+    #[serde(default)]
+    prefix: String,
+    /// Why, for the log.
+    #[serde(default)]
+    message: String,
+    /// Who, if the name of the client does not say it.
+    #[serde(default)]
+    author: String,
+}
+
+pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json<Merged>> {
+    let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
+    let request = v1::ResetRangeRequest {
+        collection: call.collection()?,
+        moment: call.moment(Some(&query.at)).await?,
+        start,
+        end,
+        step_rows: 0,
+        session: call.session()?,
+        note: Some(v1::Note { message: query.message, author: query.author }),
+    };
+    let began = call.services().changes.reset_range(call.request(request)).await?;
+    await_end(&call, began.into_inner()).await
+}
+
+/// A large merge runs in the background.
+async fn await_end(call: &Call, mut status: v1::MergeResponse) -> Handled<Json<Merged>> {
+    let namespace = call.name("namespace")?.to_string();
+    let began_index = status.began_index;
+    let request = v1::DescribeMergeRequest { namespace, began_index, consistency: None };
+    while status.index == 0 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let described = call.services().changes.describe_merge(call.request(request.clone())).await;
+        call.caller.budget.release_read();
+        status = described.map(tonic::Response::into_inner).map_err(|cause| {
+            let cause = cause.message();
+            let message =
+                format!("the merge began at index {began_index}, but its end is unknown: {cause}");
+            Failure::new(Code::OutcomeUnknown, message)
+                .hint("the log of the target shows whether it was done")
+        })?;
+    }
+    match status {
+        v1::MergeResponse { failure: Some(failure), .. } => {
+            Err(Problem::from(failure_from_proto(failure)))
+        }
+        v1::MergeResponse { target, changed, index, from_index, .. } => {
+            Ok(Json(Merged { target, changed, index, from_index }))
+        }
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LogQuery {
+    /// Only entries below this log index: `next` of the previous page.
+    before: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LogPage {
+    /// The newest first, as in `ratoon log --json`.
+    entries: Vec<Value>,
+    /// For the next page; null at the end.
+    next: Option<u64>,
+}
+
+pub(super) async fn log(call: Call, query: LogQuery, (): ()) -> Handled<Json<LogPage>> {
+    let scope = call.scope()?.to_string();
+    let before = query.before.unwrap_or(0);
+    let request = v1::LogRequest { scope, before, consistency: None };
+    let page = call.services().changes.log(call.request(request)).await?.into_inner();
+    let entries = page.entries.iter().map(|entry| json!(entry)).collect();
+    Ok(Json(LogPage { entries, next: (page.next > 0).then_some(page.next) }))
+}

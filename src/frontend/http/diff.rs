@@ -1,0 +1,194 @@
+//! Diffs: by record, counted by directory, and within one record.
+
+use bytes::BytesMut;
+use futures::TryStreamExt;
+use ratoon_api::diff::{Patch, Side, Stat, qualify_keys};
+use ratoon_core::limits::MIB;
+use ratoon_core::proto::v1;
+use ratoon_core::types::{Code, CollectionName, Failure, KeyBounds};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::call::Call;
+use super::changes::{self, on_conflict};
+use super::input::Json;
+use super::json::{Key, Stored, cursor_text, full_name, parse_cursor};
+use super::problem::Problem;
+use super::route::Handled;
+use crate::grpc::changes_server::Changes;
+use crate::grpc::records_server::Records;
+
+/// The pages of a diff that one request counts.
+const STAT_PAGES_MAX: usize = 200;
+/// Larger content counts as binary. The command line compares more, with the memory of its own machine.
+const COMPARED_BYTES_MAX: u64 = MIB as u64;
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct DiffQuery {
+    /// What to compare with: `NAMESPACE/NAME`, or for a namespace another one. Without it and `from_at`: what
+    /// a merge of this clone would change in its source.
+    from: Option<String>,
+    /// The moment of `from`; without `from`, an earlier moment of the same collection or namespace.
+    from_at: Option<String>,
+    /// The moment of the new content: a log index, a time, `-10m`, or a tag.
+    at: Option<String>,
+    /// Only keys that begin with this.
+    prefix: String,
+    /// As for a merge.
+    update: bool,
+    /// As for a merge.
+    on_conflict: Option<changes::Side>,
+    /// As for a merge.
+    by_field: bool,
+    /// Omit the values.
+    keys_only: bool,
+    /// From the previous page. Repeat the other parameters with it.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Difference {
+    #[serde(flatten)]
+    key: Key,
+    /// Null if the key is absent there.
+    from: Option<Stored>,
+    to: Option<Stored>,
+    /// Both sides have changed the record, and the parameters do not resolve that.
+    conflict: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct DiffPage {
+    /// In key order. All belong to the same collections.
+    differences: Vec<Difference>,
+    /// The collection with the old content; for a merge, its target. Null if only the other namespace has it.
+    from: Option<String>,
+    to: Option<String>,
+    /// The moments of both sides. They are the same in all pages.
+    from_index: u64,
+    to_index: u64,
+    /// For the next page; null at the end.
+    cursor: Option<String>,
+}
+
+async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
+    let to = call.scope()?.to_string();
+    let from = query.from.or_else(|| query.from_at.as_ref().map(|_| to.clone()));
+    let has_rules = query.on_conflict.is_some() || query.by_field;
+    let on_conflict = on_conflict(query.on_conflict);
+    let by_field = query.by_field;
+    let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
+    Ok(v1::DiffRequest {
+        from: from.unwrap_or_default(),
+        from_moment: call.moment(query.from_at.as_deref()).await?,
+        to,
+        to_moment: call.moment(query.at.as_deref()).await?,
+        cursor: parse_cursor(query.cursor.as_deref())?,
+        keys_only: query.keys_only,
+        consistency: None,
+        start,
+        end,
+        rules: has_rules.then(|| v1::MergeRules { on_conflict, by_field, resolutions: Vec::new() }),
+        update: query.update,
+    })
+}
+
+pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<DiffPage>> {
+    let stored = Stored::converter(query.keys_only);
+    let request = request_of(&call, query).await?;
+    let page = call.services().changes.diff(call.request(request)).await?.into_inner();
+    let convert = |v1::Difference { key, from, to, conflict }| Difference {
+        key: Key::of(&key),
+        from: from.map(stored),
+        to: to.map(stored),
+        conflict,
+    };
+    Ok(Json(DiffPage {
+        differences: page.differences.into_iter().map(convert).collect(),
+        from: page.from.as_ref().map(full_name),
+        to: page.to.as_ref().map(full_name),
+        from_index: page.from_index,
+        to_index: page.to_index,
+        cursor: cursor_text(&page.cursor),
+    }))
+}
+
+/// The document of `ratoon diff --stat --json`. If it has a `cursor`, it counts only the differences before.
+pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<Value>> {
+    let mut request = request_of(&call, query).await?;
+    let is_namespace = call.scope()?.name.is_none();
+    let mut stat = Stat::default();
+    let mut to_index = 0;
+    for _ in 0..STAT_PAGES_MAX {
+        let mut page =
+            call.services().changes.diff(call.request(request.clone())).await?.into_inner();
+        call.caller.budget.release_read();
+        if is_namespace {
+            qualify_keys(&mut page);
+        }
+        page.differences.iter().for_each(|difference| stat.add(difference));
+        request.cursor = page.cursor;
+        to_index = page.to_index;
+        if request.cursor.is_empty() {
+            break;
+        }
+    }
+    let mut document = stat.json();
+    document["to_index"] = json!(to_index);
+    document["cursor"] = json!(cursor_text(&request.cursor));
+    Ok(Json(document))
+}
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct PatchQuery {
+    /// The collection with the old content, `NAMESPACE/NAME`; by default the same.
+    from: Option<String>,
+    /// The moment of the old content: a log index, a time, `-10m`, or a tag.
+    from_at: Option<String>,
+    /// The moment of the new content.
+    at: Option<String>,
+}
+
+/// The fields `content`, `attributes`, and `fields` or `unified` of `ratoon diff --patch --json`.
+pub(super) async fn patch(call: Call, query: PatchQuery, (): ()) -> Handled<Json<Value>> {
+    let to: CollectionName = call.scope()?.to_string().parse()?;
+    let from = query.from.map_or(Ok(to.clone()), |name| name.parse())?;
+    let from = side(&call, &from, query.from_at.as_deref()).await?;
+    let to = side(&call, &to, query.at.as_deref()).await?;
+    let comparing = tokio::task::spawn_blocking(move || {
+        let mut document = json!({});
+        Patch::new(&from, &to).describe(&mut document);
+        document
+    });
+    let document = comparing.await.map_err(|error| Failure::new(Code::Internal, error.to_string()));
+    Ok(Json(document?))
+}
+
+async fn side(call: &Call, collection: &CollectionName, at: Option<&str>) -> Handled<Side> {
+    let request = v1::GetRequest {
+        collection: Some(collection.into()),
+        key: call.parameter("key"),
+        consistency: None,
+        moment: call.moment(at).await?,
+    };
+    let found = call.services().records.get(call.request(request)).await.map_err(Problem::from);
+    let record = match found {
+        Err(problem) if problem.code() == Code::RecordNotFound => return Ok(Side::default()),
+        found => found?.into_inner().record.unwrap_or_default(),
+    };
+    call.caller.budget.release_read();
+    let content = match record.file() {
+        _ if record.content_bytes() > COMPARED_BYTES_MAX => None,
+        None => Some(record.value.clone()),
+        Some(file) => {
+            let files = &call.services().files;
+            let pieces =
+                files.read_content(&call.caller, &collection.namespace, &file, 0..file.size)?;
+            Some(pieces.try_collect::<BytesMut>().await?.freeze())
+        }
+    };
+    Ok(Side::new(&record, content))
+}

@@ -1,0 +1,470 @@
+//! Writes of records and files, batches, scans and the history of a key.
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use bytes::Bytes;
+use data_encoding::BASE64;
+use hyper::header::ETAG;
+use ratoon_core::files::{FILE_TYPE, File};
+use ratoon_core::limits::BATCH_WRITES_MAX;
+use ratoon_core::proto::v1::{self, condition, write::Action};
+use ratoon_core::types::CollectionName;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use super::call::{Call, entity_tag};
+use super::input::{Json, NoQuery, RawValue, Upload};
+use super::json::{Key, Stored, consistency, cursor_text, parse_cursor, parse_expiry};
+use super::output::Output;
+use super::problem::Problem;
+use super::route::Handled;
+use crate::budget::Budget;
+use crate::grpc::records_server::Records;
+use ratoon_node::spawn;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PutQuery {
+    /// The record expires after this time, like `30s` or `2h`.
+    ttl: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct IncrementQuery {
+    /// What to add; by default 1.
+    by: Option<i64>,
+}
+
+/// The result of a write. The header `ETag` has the version, too.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Written {
+    /// The log index of the write, which is the new version of the record.
+    version: u64,
+    /// Whether the key existed before. Absent for a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    existed: Option<bool>,
+    /// The sum, after an increment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<i64>,
+}
+
+impl Output for Written {
+    fn describe(generator: &mut SchemaGenerator) -> Value {
+        Json::<Written>::describe(generator)
+    }
+
+    fn respond(self, budget: &Arc<Budget>) -> Handled<Response> {
+        let tag = entity_tag(self.version).parse().expect("digits are a valid header");
+        let mut response = Json(self).respond(budget)?;
+        response.headers_mut().insert(ETAG, tag);
+        Ok(response)
+    }
+}
+
+pub(super) async fn put(
+    call: Call,
+    query: PutQuery,
+    RawValue(value): RawValue,
+) -> Handled<Written> {
+    let content_type = call.content_type()?;
+    let expiry = parse_expiry(query.ttl.as_deref())?;
+    write(&call, Action::Put(v1::PutAction { value, content_type, expiry })).await
+}
+
+pub(super) async fn patch(call: Call, _: NoQuery, RawValue(patch): RawValue) -> Handled<Written> {
+    // A JSON Patch (RFC 6902) is an array, which as a merge patch would replace the whole value.
+    if call.content_type()?.starts_with("application/json-patch") {
+        return Err(Problem::invalid(
+            "JSON Patch is not supported",
+            "send a JSON merge patch (RFC 7396)",
+        ));
+    }
+    write(&call, Action::Patch(v1::PatchAction { patch })).await
+}
+
+pub(super) async fn increment(call: Call, query: IncrementQuery, (): ()) -> Handled<Written> {
+    write(&call, Action::Increment(v1::IncrementAction { by: query.by.unwrap_or(1) })).await
+}
+
+pub(super) async fn delete(call: Call, _: NoQuery, (): ()) -> Handled<Written> {
+    write(&call, Action::Delete(v1::DeleteAction {})).await
+}
+
+async fn write(call: &Call, action: Action) -> Handled<Written> {
+    let collection = call.collection()?;
+    let key = call.parameter("key");
+    let condition = call.condition()?;
+    let batch =
+        execute(call, vec![v1::Write { collection, key, condition, action: Some(action) }]).await?;
+    Ok(Written {
+        version: batch.version,
+        existed: batch.existed.first().copied(),
+        value: batch.sums.first().copied(),
+    })
+}
+
+async fn execute(call: &Call, writes: Vec<v1::Write>) -> Handled<v1::BatchResponse> {
+    let request = v1::BatchRequest { writes, session: call.session()? };
+    Ok(call.services().records.batch(call.request(request)).await?.into_inner())
+}
+
+pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Handled<Written> {
+    let put = v1::PutRequest {
+        collection: call.collection()?,
+        key: call.parameter("key"),
+        condition: call.condition()?,
+        expiry: parse_expiry(query.ttl.as_deref())?,
+        ..v1::PutRequest::default()
+    };
+    let attributes = File { content_type: call.content_type()?, ..File::default() };
+    let storing = async move {
+        let files = &call.services().files;
+        let bytes_max = upload.bytes_max();
+        files.store_file(&call.caller, put, attributes, bytes_max, upload.into_stream()).await
+    };
+    Ok(Written { version: spawn(storing).await?.version, existed: None, value: None })
+}
+
+/// Writes that are executed all or none. Each key may appear once.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Batch {
+    /// At most 10,000.
+    #[serde(deserialize_with = "bounded_writes")]
+    #[schemars(with = "Vec<BatchWrite>", length(min = 1))]
+    writes: Vec<BatchWrite>,
+}
+
+#[derive(Deserialize, JsonSchema, Clone, Copy, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Operation {
+    Put,
+    /// A JSON merge patch (RFC 7396).
+    Patch,
+    Increment,
+    Delete,
+    /// Writes nothing; only checks the condition.
+    Check,
+}
+
+/// One write. A put or a patch has one of `json`, `value` and `value_base64`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct BatchWrite {
+    op: Operation,
+    /// `NAMESPACE/NAME`.
+    collection: String,
+    /// Either this or `key_base64`.
+    key: Option<String>,
+    key_base64: Option<String>,
+    /// The value is this JSON document.
+    #[serde(default, deserialize_with = "even_null")]
+    #[schemars(with = "Option<Value>")]
+    json: Option<Box<serde_json::value::RawValue>>,
+    /// The value is this text.
+    value: Option<String>,
+    value_base64: Option<String>,
+    /// For a put.
+    content_type: Option<String>,
+    /// For a put: the record expires after this time, like `30s`.
+    ttl: Option<String>,
+    /// For an increment; by default 1.
+    by: Option<i64>,
+    /// The record must have this version.
+    if_version: Option<u64>,
+    /// True: the record must exist. False: it must not.
+    if_exists: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct BatchResult {
+    /// The log index of the batch, which is the version of all records that it has written.
+    version: u64,
+    /// For each write: whether its key existed before.
+    existed: Vec<bool>,
+    /// For each increment: the new value.
+    sums: Vec<i64>,
+}
+
+/// A short write takes several times its size in memory, so the count is checked while it is parsed.
+fn bounded_writes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchWrite>, D::Error> {
+    struct Bounded;
+
+    impl<'de> Visitor<'de> for Bounded {
+        type Value = Vec<BatchWrite>;
+
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("a list of writes")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+            let mut writes = Vec::new();
+            while let Some(write) = items.next_element()? {
+                if writes.len() == BATCH_WRITES_MAX {
+                    return Err(A::Error::custom(format!(
+                        "a batch has at most {BATCH_WRITES_MAX} writes"
+                    )));
+                }
+                writes.push(write);
+            }
+            Ok(writes)
+        }
+    }
+
+    deserializer.deserialize_seq(Bounded)
+}
+
+/// `null` is a document, too; serde would read it as an absent field.
+fn even_null<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Box<serde_json::value::RawValue>>, D::Error> {
+    Deserialize::deserialize(deserializer).map(Some)
+}
+
+/// The bytes of whichever form is present.
+fn one_of(
+    what: &str,
+    texts: [Option<String>; 2],
+    base64: Option<String>,
+) -> Result<Option<Bytes>, String> {
+    let decode = |text: String| {
+        BASE64.decode(text.as_bytes()).map_err(|_| format!("{what}_base64 is not base64"))
+    };
+    let mut forms =
+        texts.into_iter().flatten().map(String::into_bytes).chain(base64.map(decode).transpose()?);
+    match (forms.next(), forms.next()) {
+        (bytes, None) => Ok(bytes.map(Bytes::from)),
+        _ => Err(format!("it has its {what} twice")),
+    }
+}
+
+impl BatchWrite {
+    fn into_write(self, position: usize) -> Handled<v1::Write> {
+        let invalid = |problem: &str| {
+            Problem::invalid(
+                format!("write {position}: {problem}"),
+                "/openapi.json describes a write",
+            )
+        };
+        let collection: CollectionName = self.collection.parse()?;
+        let key = one_of("key", [self.key, None], self.key_base64)
+            .map_err(|problem| invalid(&problem))?;
+        let json_type = self.json.as_ref().map(|_| "application/json".to_owned());
+        let json = self.json.map(|json| json.get().to_owned());
+        let value = one_of("value", [self.value, json], self.value_base64)
+            .map_err(|problem| invalid(&problem))?;
+        let has_put_fields = self.content_type.is_some() || self.ttl.is_some();
+        let action = match (self.op, value, self.by) {
+            (Operation::Put, Some(value), None)
+                if self.content_type.as_deref() != Some(FILE_TYPE) =>
+            {
+                let content_type = self.content_type.or(json_type).unwrap_or_default();
+                Action::Put(v1::PutAction {
+                    value,
+                    content_type,
+                    expiry: parse_expiry(self.ttl.as_deref())?,
+                })
+            }
+            (Operation::Patch, Some(patch), None) if !has_put_fields => {
+                Action::Patch(v1::PatchAction { patch })
+            }
+            (Operation::Increment, None, by) if !has_put_fields => {
+                Action::Increment(v1::IncrementAction { by: by.unwrap_or(1) })
+            }
+            (Operation::Delete, None, None) if !has_put_fields => {
+                Action::Delete(v1::DeleteAction {})
+            }
+            (Operation::Check, None, None) if !has_put_fields => Action::Check(v1::CheckAction {}),
+            _ => {
+                return Err(invalid(
+                    "it lacks its value, or has a field that its op does not take",
+                ));
+            }
+        };
+        let kind = match (self.if_version, self.if_exists) {
+            (None, None) => None,
+            (Some(version), None) => Some(condition::Kind::Version(version)),
+            (None, Some(true)) => Some(condition::Kind::Present(true)),
+            (None, Some(false)) => Some(condition::Kind::Absent(true)),
+            (Some(_), Some(_)) => return Err(invalid("it has two conditions")),
+        };
+        Ok(v1::Write {
+            collection: Some((&collection).into()),
+            key: key.ok_or_else(|| invalid("it has no key"))?,
+            condition: kind.map(|kind| v1::Condition { kind: Some(kind) }),
+            action: Some(action),
+        })
+    }
+}
+
+pub(super) async fn batch(
+    call: Call,
+    _: NoQuery,
+    Json(batch): Json<Batch>,
+) -> Handled<Json<BatchResult>> {
+    let writes =
+        batch.writes.into_iter().enumerate().map(|(position, write)| write.into_write(position));
+    let v1::BatchResponse { version, existed, sums } =
+        execute(&call, writes.collect::<Handled<_>>()?).await?;
+    Ok(Json(BatchResult { version, existed, sums }))
+}
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct ScanQuery {
+    /// Only keys that begin with this.
+    prefix: String,
+    /// The first key.
+    start: String,
+    /// The key after the last.
+    end: String,
+    /// The largest number of records in this page; 0: as many as fit.
+    limit: u32,
+    /// From the last key to the first.
+    reverse: bool,
+    /// Omit the values.
+    keys_only: bool,
+    /// From the previous page. Repeat the other parameters with it.
+    cursor: Option<String>,
+    /// An earlier moment: a log index, a time, `-10m`, or a tag.
+    at: Option<String>,
+    /// Read the state of this node, which may be old.
+    stale: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Record {
+    #[serde(flatten)]
+    key: Key,
+    #[serde(flatten)]
+    stored: Stored,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RecordPage {
+    records: Vec<Record>,
+    /// For the next page; null at the end. Even a page without records may have one.
+    cursor: Option<String>,
+    /// The log index at which all pages are read. A watch `from` it misses no change.
+    index: u64,
+}
+
+pub(super) async fn scan(call: Call, query: ScanQuery, (): ()) -> Handled<Json<RecordPage>> {
+    let request = v1::ScanRequest {
+        collection: call.collection()?,
+        prefix: query.prefix.into(),
+        start: query.start.into(),
+        end: query.end.into(),
+        limit: query.limit,
+        cursor: parse_cursor(query.cursor.as_deref())?,
+        keys_only: query.keys_only,
+        consistency: consistency(query.stale),
+        reverse: query.reverse,
+        count_only: false,
+        moment: call.moment(query.at.as_deref()).await?,
+    };
+    let page = call.services().records.scan(call.request(request)).await?.into_inner();
+    let stored = Stored::converter(query.keys_only);
+    let records = page
+        .records
+        .into_iter()
+        .map(|record| Record { key: Key::of(&record.key), stored: stored(record) });
+    Ok(Json(RecordPage {
+        records: records.collect(),
+        cursor: cursor_text(&page.cursor),
+        index: page.index,
+    }))
+}
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct HistoryQuery {
+    /// The largest number of versions in this page; 0: as many as fit.
+    limit: u32,
+    /// From the previous page.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Version {
+    /// The log index of the write or deletion.
+    version: u64,
+    /// Its time in milliseconds since 1970; null if that is no longer known.
+    unix_ms: Option<u64>,
+    /// Null for a deletion.
+    record: Option<Stored>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct VersionPage {
+    /// The newest first.
+    versions: Vec<Version>,
+    /// For the next page; null at the end.
+    cursor: Option<String>,
+}
+
+pub(super) async fn history(call: Call, query: HistoryQuery, (): ()) -> Handled<Json<VersionPage>> {
+    let request = v1::HistoryRequest {
+        collection: call.collection()?,
+        key: call.parameter("key"),
+        limit: query.limit,
+        cursor: parse_cursor(query.cursor.as_deref())?,
+        ..v1::HistoryRequest::default()
+    };
+    let page = call.services().records.history(call.request(request)).await?.into_inner();
+    let convert = |v1::Version { version, unix_ms, record }| Version {
+        version,
+        unix_ms,
+        record: record.map(Stored::of),
+    };
+    Ok(Json(VersionPage {
+        versions: page.versions.into_iter().map(convert).collect(),
+        cursor: cursor_text(&page.cursor),
+    }))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn action(fields: &str) -> Option<Action> {
+        let write: BatchWrite =
+            serde_json::from_str(&format!(r#"{{"collection":"c","key":"k",{fields}}}"#)).ok()?;
+        write.into_write(0).ok()?.action
+    }
+
+    #[test]
+    fn a_json_value_keeps_its_bytes() {
+        let Some(Action::Put(put)) =
+            action(r#""op":"put","json":{"b":19.90,"a":12345678901234567890123}"#)
+        else {
+            panic!("it is a valid put");
+        };
+        assert_eq!(put.value, r#"{"b":19.90,"a":12345678901234567890123}"#);
+        assert_eq!(put.content_type, "application/json");
+        assert!(
+            matches!(action(r#""op":"put","json":null"#), Some(Action::Put(put)) if put.value == "null")
+        );
+    }
+
+    #[test]
+    fn a_field_that_would_be_ignored_is_refused() {
+        for fields in [
+            r#""op":"put""#,
+            r#""op":"put","value":"1","json":1"#,
+            r#""op":"put","value":"1","by":1"#,
+            r#""op":"patch","json":{},"ttl":"1s""#,
+            r#""op":"delete","value":"1""#,
+            r#""op":"delete","if_absent":true"#,
+            r#""op":"check","if_version":1,"if_exists":true"#,
+            r#""op":"check","key_base64":"aw==""#,
+        ] {
+            assert_eq!(action(fields), None, "{fields}");
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! The rules for every method of the API: who may call it, what it changes, and how long it may take.
+//!
+//! A method that is not in the table is refused.
+
+use std::collections::BTreeMap;
+
+use ratoon_core::limits;
+
+use ratoon_node::meters::trace::Pace;
+
+/// Who may call a method.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Access {
+    /// Also callers without a certificate.
+    Anyone,
+    /// Every client, even if its certificate is outdated.
+    RegisteredKey,
+    /// Every client. The service checks its rights in the namespaces that the request concerns.
+    Client,
+    /// Clients with the grant `operate` or `admin`.
+    Operator,
+    Administrator,
+}
+
+/// What a method changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Effect {
+    Nothing,
+    /// Records, leases or sessions.
+    Data,
+    /// Anything else. Such requests are logged with their caller.
+    Administration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Method {
+    /// For metrics.
+    pub name: &'static str,
+    pub pace: Pace,
+    pub access: Access,
+    pub effect: Effect,
+    /// Time limit until the answer begins, milliseconds.
+    pub limit_ms: u64,
+    /// A method of a standard gRPC service. Its clients expect standard errors, without details.
+    pub is_standard: bool,
+    /// The service may stop reading requests while the client goes on sending them.
+    pub streams_requests: bool,
+}
+
+type Row = (&'static str, Access, Effect);
+
+use Access::{Administrator, Anyone, Client, Operator, RegisteredKey};
+use Effect::{Administration, Data, Nothing};
+
+const BACKUPS: &[Row] =
+    &[("SetBackup", Administrator, Administration), ("ListBackups", Operator, Nothing)];
+
+const CHANGES: &[Row] = &[
+    ("Watch", Client, Nothing),
+    ("SetSlot", Client, Data),
+    ("DropSlot", Client, Administration),
+    ("ListSlots", Client, Nothing),
+    ("Diff", Client, Nothing),
+    ("Log", Client, Nothing),
+    ("LogImport", Client, Data),
+    ("BeginLoad", Client, Administration),
+    ("Load", Client, Data),
+    ("EndLoad", Client, Administration),
+    ("Merge", Client, Administration),
+    ("Reset", Client, Administration),
+    ("ResetRange", Client, Administration),
+    ("DescribeMerge", Client, Nothing),
+    ("Rehearse", Client, Nothing),
+];
+
+const CLIENTS: &[Row] = &[
+    ("CreateClient", Administrator, Administration),
+    ("UpdateClient", Administrator, Administration),
+    ("DropClient", Administrator, Administration),
+    ("ListClients", Client, Nothing),
+    ("RenewCertificate", RegisteredKey, Nothing),
+    ("CreateAccessToken", Client, Administration),
+    ("RevokeAccessToken", Client, Administration),
+    ("ListAccessTokens", Client, Nothing),
+];
+
+const CLUSTER: &[Row] = &[
+    ("Status", Operator, Nothing),
+    ("ListNodes", Client, Nothing),
+    ("CreateToken", Administrator, Administration),
+    ("ListTokens", Administrator, Nothing),
+    ("RevokeToken", Administrator, Administration),
+    ("ListAudit", Administrator, Nothing),
+    ("PromoteNode", Administrator, Administration),
+    ("RemoveNode", Administrator, Administration),
+    ("TransferLeader", Operator, Administration),
+    ("Digest", Operator, Nothing),
+    ("StartScrub", Operator, Administration),
+    ("TrustNode", Administrator, Administration),
+    ("RotateAuthority", Administrator, Administration),
+    ("ConfirmClock", Administrator, Administration),
+    ("FinalizeUpgrade", Administrator, Administration),
+];
+
+const COLLECTIONS: &[Row] = &[
+    ("CreateNamespace", Client, Administration),
+    ("DropNamespace", Client, Administration),
+    ("ListNamespaces", Client, Nothing),
+    ("SetQuota", Administrator, Administration),
+    ("CreateCollection", Client, Administration),
+    ("DropCollection", Client, Administration),
+    ("ListCollections", Client, Nothing),
+    ("DescribeCollection", Client, Nothing),
+    ("ConfigureCollection", Client, Administration),
+    ("RenameCollection", Client, Administration),
+    ("TruncateCollection", Client, Administration),
+    ("ListDropped", Client, Nothing),
+    ("UndropCollection", Client, Administration),
+    ("CloneCollection", Client, Administration),
+    ("CloneNamespace", Client, Administration),
+    ("SetTtl", Client, Administration),
+    ("MaterializeCollection", Client, Administration),
+    ("MeasureSpace", Client, Nothing),
+    ("MeasureUsage", Client, Nothing),
+    ("CreateTag", Client, Administration),
+    ("DropTag", Client, Administration),
+    ("ListTags", Client, Nothing),
+    ("OpenLease", Client, Data),
+    ("RenewLease", Client, Data),
+    ("CloseLease", Client, Data),
+    ("ListLeases", Client, Nothing),
+];
+
+const ENROLLMENT: &[Row] = &[
+    ("Join", Anyone, Administration),
+    ("RequestToken", Anyone, Administration),
+    ("AnnounceTakeOver", Anyone, Administration),
+];
+
+const FILES: &[Row] = &[
+    ("PutFile", Client, Data),
+    ("ReadFile", Client, Nothing),
+    ("ShareFile", Client, Nothing),
+    ("FindChunks", Client, Nothing),
+    ("PutChunks", Client, Data),
+    ("ReadChunks", Client, Nothing),
+    ("SetFileStore", Administrator, Administration),
+    ("DescribeFileStorage", Operator, Nothing),
+    ("CreateS3Key", Administrator, Administration),
+];
+
+const LINKS: &[Row] = &[
+    ("SetRemote", Administrator, Administration),
+    ("ListRemotes", Administrator, Nothing),
+    ("StartLink", Client, Administration),
+    ("ChangeLink", Client, Administration),
+    ("ListLinks", Client, Nothing),
+    ("Push", Administrator, Administration),
+    ("PullCollection", Client, Nothing),
+    ("PushCollection", Client, Administration),
+    ("ReadPages", Client, Data),
+    ("PollPush", Client, Data),
+    ("WritePages", Client, Data),
+];
+
+const RECORDS: &[Row] = &[
+    ("OpenSession", Client, Data),
+    ("Put", Client, Data),
+    ("Get", Client, Nothing),
+    ("MultiGet", Client, Nothing),
+    ("Patch", Client, Data),
+    ("Delete", Client, Data),
+    ("DeleteRange", Client, Administration),
+    ("History", Client, Nothing),
+    ("Batch", Client, Data),
+    ("Scan", Client, Nothing),
+];
+
+const SNAPSHOTS: &[Row] = &[
+    ("ListSnapshots", Operator, Nothing),
+    ("CreateSnapshot", Operator, Administration),
+    ("VerifySnapshot", Operator, Nothing),
+    ("CompactLog", Operator, Administration),
+    ("ListTransfers", Operator, Nothing),
+    ("CancelTransfer", Operator, Administration),
+    ("LimitTransfers", Operator, Administration),
+];
+
+const SERVICES: [(&str, &[Row]); 14] = [
+    ("ratoon.v1.Backups", BACKUPS),
+    ("ratoon.v1.Changes", CHANGES),
+    ("ratoon.v1.Clients", CLIENTS),
+    ("ratoon.v1.Cluster", CLUSTER),
+    ("ratoon.v1.Collections", COLLECTIONS),
+    ("ratoon.v1.Enrollment", ENROLLMENT),
+    ("ratoon.v1.Files", FILES),
+    ("ratoon.v1.Links", LINKS),
+    // Each request on the stream follows the rules of its own method.
+    ("ratoon.v1.Multiplexer", &[("Multiplex", Client, Nothing)]),
+    ("ratoon.v1.Records", RECORDS),
+    ("ratoon.v1.Snapshots", SNAPSHOTS),
+    ("grpc.health.v1.Health", &[("Check", Anyone, Nothing), ("Watch", Client, Nothing)]),
+    ("grpc.reflection.v1.ServerReflection", REFLECTION),
+    ("grpc.reflection.v1alpha.ServerReflection", REFLECTION),
+];
+
+/// A client without generated code needs reflection to renew its certificate.
+const REFLECTION: &[Row] = &[("ServerReflectionInfo", RegisteredKey, Nothing)];
+
+/// Methods that read or write as much as the whole state.
+const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactLog"];
+
+const UPLOADS: [&str; 4] = ["PushCollection", "PutFile", "PutChunks", "WritePages"];
+
+/// Methods that wait for changes or for other nodes, or that read much.
+const WAITING: [&str; 6] =
+    ["Status", "ListTransfers", "ReadPages", "PollPush", "Push", "MeasureUsage"];
+
+/// All methods by path, `/package.Service/Method`.
+pub(super) fn methods() -> BTreeMap<String, Method> {
+    let mut methods = BTreeMap::new();
+    for (service, rows) in SERVICES {
+        for (name, access, effect) in rows {
+            let limit_ms = match LONG.contains(name) || UPLOADS.contains(name) {
+                // The service limits the time between two messages.
+                true if *name == "PutFile" => limits::LEASE_TTL_MS_MAX,
+                true => limits::API_LONG_REQUEST_MS_MAX,
+                false => limits::API_REQUEST_MS_MAX,
+            };
+            let method = Method {
+                name: if service.starts_with("grpc.") { service } else { name },
+                pace: if LONG.iter().chain(&UPLOADS).chain(&WAITING).any(|open| open == name) {
+                    Pace::Open
+                } else {
+                    Pace::Prompt
+                },
+                access: *access,
+                effect: *effect,
+                limit_ms,
+                streams_requests: rows == REFLECTION || UPLOADS.contains(name),
+                is_standard: service.starts_with("grpc."),
+            };
+            methods.insert(format!("/{service}/{name}"), method);
+        }
+    }
+    methods
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use prost::Message;
+
+    use super::*;
+    use crate::grpc;
+
+    /// A new method must be added to the table, with its rules.
+    #[test]
+    fn the_table_contains_exactly_the_methods_of_the_services() {
+        let own = prost_types::FileDescriptorSet::decode(grpc::FILE_DESCRIPTOR_SET).unwrap();
+        let mut paths = BTreeSet::new();
+        for file in &own.file {
+            for service in &file.service {
+                for method in &service.method {
+                    paths.insert(format!(
+                        "/{}.{}/{}",
+                        file.package(),
+                        service.name(),
+                        method.name()
+                    ));
+                }
+            }
+        }
+        let known = methods().into_iter().filter(|(_, method)| !method.is_standard);
+        assert_eq!(known.map(|(path, _)| path).collect::<BTreeSet<_>>(), paths);
+    }
+
+    #[test]
+    fn only_enrollment_and_probes_are_open_to_everybody() {
+        let open = methods().into_iter().filter(|(_, method)| method.access == Anyone);
+        let open: Vec<String> = open.map(|(path, _)| path).collect();
+        assert_eq!(
+            open,
+            [
+                "/grpc.health.v1.Health/Check",
+                "/ratoon.v1.Enrollment/AnnounceTakeOver",
+                "/ratoon.v1.Enrollment/Join",
+                "/ratoon.v1.Enrollment/RequestToken"
+            ]
+        );
+    }
+}

@@ -1,0 +1,317 @@
+//! `Bucket`, on which all S3 operations run, and the operations on a bucket as a whole.
+//!
+//! A bucket is a namespace, and an object is a record in one of its collections. The first
+//! directory of an object's key names the collection. Two *reserved* collections hold the objects
+//! without such a directory, and the unfinished multipart uploads.
+//!
+//! "The library" is the crate `s3s`, which parses requests and writes responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use hyper::HeaderMap;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use s3s::S3Request;
+use s3s::dto::*;
+use s3s::header::X_AMZ_DELETE_MARKER;
+
+use super::error::{Outcome, Refusal, refusal};
+use super::keys::{Location, PastKey, Reserved, VersionId};
+use super::{listing, versions};
+use ratoon_core::files::{FILE_TYPE, File, User};
+use ratoon_core::kv::View;
+use ratoon_core::proto::internal::v1::DropBucket;
+use ratoon_core::state::{RequestError, read};
+use ratoon_core::types::{
+    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Moment, Name, Record,
+    RegisteredClient, Request, Right, SettingsChange, Write,
+};
+use ratoon_node::{Chunks, Handle};
+
+/// How many collections of a large bucket one entry drops.
+const DROPPED_AT_ONCE: usize = ratoon_core::limits::CLONES_PER_COMMAND_MAX / 4;
+
+/// A namespace, opened for one request. `new` has checked that the client has the right for it.
+pub(super) struct Bucket {
+    pub handle: Handle,
+    pub client: Arc<RegisteredClient>,
+    pub name: Name,
+}
+
+/// A version of a record, seen as an object.
+pub(super) struct Stored {
+    pub file: File,
+    pub version: Index,
+    /// The size of the record's value. A large file's value only lists its chunks, and is much
+    /// smaller.
+    pub record_bytes: usize,
+    /// Whether this is an ordinary record, whose value is the content itself, instead of a file.
+    pub is_plain: bool,
+}
+
+impl Stored {
+    /// S3 needs a modification time. A record that stores none gets the time of its commit. Once
+    /// that is forgotten, it gets the time at which its collection was created.
+    pub fn new(view: &dyn View, collection: &CollectionName, record: &Record) -> Outcome<Stored> {
+        let mut file = File::of(record)?;
+        if file.modified_unix_ms == 0 {
+            file.modified_unix_ms = match read::known_time_of(view, record.version)? {
+                Some(time) => time.unix_ms,
+                None => read::describe(view, collection)?.created_unix_ms,
+            };
+        }
+        Ok(Stored {
+            file,
+            version: record.version,
+            record_bytes: record.value.len(),
+            is_plain: record.content_type != FILE_TYPE,
+        })
+    }
+
+    pub fn current(view: &dyn View, location: &Location) -> Outcome<Option<Stored>> {
+        let Location { collection, key } = location;
+        let record = or_empty(read::get(view, collection, key, &Moment::Now))?;
+        record.map(|record| Stored::new(view, collection, &record)).transpose()
+    }
+}
+
+impl Bucket {
+    /// Checks the right without a look at the state, so that a refusal does not reveal which
+    /// namespaces exist.
+    pub fn new(
+        handle: &Handle,
+        client: Arc<RegisteredClient>,
+        name: &str,
+        right: Right,
+    ) -> Outcome<Bucket> {
+        let name = Name::parse("bucket", name)?;
+        client.require(&name, right)?;
+        Ok(Bucket { handle: handle.clone(), client, name })
+    }
+
+    pub fn require_existing(&self) -> Outcome<()> {
+        read::require_namespace(&*self.handle.state()?, &self.name)?;
+        Ok(())
+    }
+
+    /// Access to the content of files, with the rights of the client.
+    pub fn chunks(&self) -> Chunks {
+        self.handle.chunks(User { namespace: self.name.clone(), client: Some(self.client.clone()) })
+    }
+
+    /// The record that a write of this key changes. Fails for a key in the past.
+    pub fn locate(&self, key: &str) -> Outcome<Location> {
+        match PastKey::parse(&self.name, key) {
+            None => Ok(Location::of_object(&self.name, key)),
+            Some(PastKey { collection, directory, .. }) => Err(refusal!(
+                AccessDenied,
+                "{directory} is an earlier moment of {collection}, and cannot be changed; write to \
+                 a clone of it"
+            )),
+        }
+    }
+
+    pub fn find(&self, location: &Location) -> Outcome<Option<Stored>> {
+        Stored::current(&*self.handle.state()?, location)
+    }
+
+    /// The current or an earlier version of an object. Fails if there is none.
+    pub fn object(&self, key: &str, version_id: Option<&str>) -> Outcome<Stored> {
+        if let Some(past) = PastKey::parse(&self.name, key) {
+            return match VersionId::parse(version_id) {
+                Some(VersionId::Current) => self.past_object(&past),
+                _ => Err(refusal!(InvalidArgument, "name either a moment or a version")),
+            };
+        }
+        let location = Location::of_object(&self.name, key);
+        let stored = match VersionId::parse(version_id) {
+            Some(VersionId::Current) => return self.find(&location)?.ok_or_else(no_such_key),
+            Some(VersionId::At(index)) => versions::at(&*self.handle.state()?, &location, index)?,
+            None => None,
+        };
+        stored.ok_or_else(|| refusal!(NoSuchVersion, "the history does not have this version"))
+    }
+
+    fn past_object(&self, past: &PastKey<'_>) -> Outcome<Stored> {
+        if past.rest.is_empty() {
+            return Err(no_such_key());
+        }
+        let view = self.handle.state()?;
+        let key = past.rest.as_bytes();
+        require_past(&*view, past)?;
+        let record = or_empty(read::get(&*view, &past.collection, key, &past.moment))?;
+        Stored::new(&*view, &past.collection, &record.ok_or_else(no_such_key)?)
+    }
+
+    /// Applies all writes or none. S3 has no command for directories, so a put first creates its
+    /// collection.
+    pub async fn write(&self, writes: Vec<Write>) -> Outcome<()> {
+        let puts = writes.iter().filter(|write| matches!(write.action, Action::Put { .. }));
+        let collections: BTreeSet<_> = puts.map(|put| put.collection.clone()).collect();
+        for collection in &collections {
+            self.ensure_collection(collection).await?;
+        }
+        Ok(self.execute(Command::write(writes.into())).await?)
+    }
+
+    pub async fn ensure_collection(&self, name: &CollectionName) -> Outcome<()> {
+        let exists = or_empty(read::describe(&*self.handle.state()?, name).map(|_| true))?;
+        if exists {
+            return Ok(());
+        }
+        let reserved = Reserved::of(name);
+        // A history would keep the content of aborted uploads.
+        let history_ms = (reserved == Some(Reserved::Uploads)).then_some(0);
+        let settings = SettingsChange { history_ms, ..Default::default() };
+        let create = Command::create_collection_with(name.clone(), settings);
+        let created = match reserved {
+            // The node creates these in its own name, so that the right to write is enough.
+            Some(_) => self.handle.execute_here(create.into()).await.map(drop),
+            None => self.execute(create).await.map_err(|failure| Failure {
+                message: format!("creating the collection {name}: {}", failure.message),
+                ..failure
+            }),
+        };
+        accept_existing(created)
+    }
+
+    /// Succeeds if the bucket exists, like the region us-east-1: tools call it before every upload.
+    pub async fn create(self) -> Outcome<CreateBucketOutput> {
+        if self.require_existing().is_err() {
+            if !is_s3_bucket_name(self.name.as_str()) {
+                return Err(refusal!(InvalidBucketName, "the name breaks the rules of S3"));
+            }
+            accept_existing(self.execute(Command::create_namespace(self.name.clone())).await)?;
+        }
+        Ok(CreateBucketOutput { location: Some(format!("/{}", self.name)) })
+    }
+
+    pub async fn head_bucket(self, _: S3Request<HeadBucketInput>) -> Outcome<HeadBucketOutput> {
+        Ok(HeadBucketOutput::default())
+    }
+
+    pub async fn get_bucket_location(
+        self,
+        _: S3Request<GetBucketLocationInput>,
+    ) -> Outcome<GetBucketLocationOutput> {
+        Ok(GetBucketLocationOutput::default())
+    }
+
+    pub async fn get_bucket_versioning(
+        self,
+        _: S3Request<GetBucketVersioningInput>,
+    ) -> Outcome<GetBucketVersioningOutput> {
+        Ok(GetBucketVersioningOutput::default())
+    }
+
+    /// One entry checks that nothing was written since the bucket was found empty, and drops it. If it has
+    /// too many collections for that, earlier entries drop some of them in the same way.
+    pub async fn delete_bucket(
+        self,
+        _: S3Request<DeleteBucketInput>,
+    ) -> Outcome<DeleteBucketOutput> {
+        let mut all = self.require_empty_bucket()?;
+        if all.names.len() > DROPPED_AT_ONCE {
+            for some in all.names.chunks(DROPPED_AT_ONCE) {
+                let empty = require_empty(&*self.handle.state()?, some.to_vec())?;
+                let collections = some.iter().map(|name| name.name.to_string()).collect();
+                self.execute(FileCommand::DropBucket(DropBucket {
+                    collections,
+                    ..self.drop_at(&empty)
+                }))
+                .await?;
+            }
+            all = self.require_empty_bucket()?;
+        }
+        self.execute(FileCommand::DropBucket(self.drop_at(&all))).await?;
+        Ok(DeleteBucketOutput {})
+    }
+
+    fn require_empty_bucket(&self) -> Outcome<EmptyCollections> {
+        let view = &*self.handle.state()?;
+        let names = tokio::task::block_in_place(|| read::collection_names(view, &self.name))?;
+        require_empty(view, names)
+    }
+
+    /// The command that drops the whole bucket, unless something was written since it was found empty.
+    fn drop_at(&self, empty: &EmptyCollections) -> DropBucket {
+        DropBucket {
+            namespace: self.name.to_string(),
+            empty_at: empty.index,
+            collections: Vec::new(),
+        }
+    }
+
+    /// Executes a command with the rights of the client.
+    async fn execute(&self, command: impl Into<Command>) -> Result<(), Failure> {
+        let client = Some(self.client.principal());
+        let request = Request { session: None, client, command: command.into() };
+        self.handle.execute_here(request).await.map(drop)
+    }
+}
+
+/// Collections that were empty at a log index.
+struct EmptyCollections {
+    index: Index,
+    names: Vec<CollectionName>,
+}
+
+/// Unfinished uploads do not count, but tags do: they keep records that a listing does not show.
+fn require_empty(view: &dyn View, mut names: Vec<CollectionName>) -> Outcome<EmptyCollections> {
+    names.retain(|name| Reserved::of(name) != Some(Reserved::Uploads));
+    tokio::task::block_in_place(|| {
+        for name in &names {
+            if listing::first_record(view, name, &Moment::Now, b"", b"")?.is_some()
+                || !read::list_tags(view, name)?.is_empty()
+            {
+                return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
+            }
+        }
+        Ok(EmptyCollections { index: read::applied(view)?, names })
+    })
+}
+
+/// To an S3 client, a collection that does not exist is an empty directory.
+pub(super) fn or_empty<T: Default>(result: Result<T, RequestError>) -> Outcome<T> {
+    match result {
+        Err(RequestError::Refused(Failure { code: Code::CollectionNotFound, .. })) => {
+            Ok(T::default())
+        }
+        // The request has waited for all committed entries, so a repetition would not help.
+        Err(RequestError::NotReached { .. }) => {
+            Err(refusal!(NoSuchVersion, "this moment is in the future"))
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Otherwise a misspelt name would be an empty directory, and a `sync --delete` from it would delete all.
+pub(super) fn require_past(view: &dyn View, past: &PastKey<'_>) -> Outcome<()> {
+    match or_empty(read::describe(view, &past.collection).map(|_| true))? {
+        true => Ok(()),
+        false => Err(refusal!(NoSuchVersion, "there is no collection {}", past.collection)),
+    }
+}
+
+pub(super) fn no_such_key() -> Refusal {
+    let mut response = refusal!(NoSuchKey, "there is no such object");
+    // These replace the headers that the library would write, so they include the content type.
+    response.0.set_headers(HeaderMap::from_iter([
+        (X_AMZ_DELETE_MARKER, HeaderValue::from_static("false")),
+        (CONTENT_TYPE, HeaderValue::from_static("application/xml")),
+    ]));
+    response
+}
+
+/// Two requests may create the same thing at the same time.
+fn accept_existing(created: Result<(), Failure>) -> Outcome<()> {
+    match created {
+        Err(failure) if failure.code != Code::AlreadyExists => Err(failure.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The library lacks the rule that no label of the name begins or ends with a hyphen.
+fn is_s3_bucket_name(name: &str) -> bool {
+    s3s::path::check_bucket_name(name) && !name.contains("-.") && !name.contains(".-")
+}

@@ -1,0 +1,228 @@
+//! Receives the body and the attributes of an S3 upload.
+//!
+//! The body is stored as the chunks of a file while it arrives, and is then compared with the
+//! length and the checksums that the request has announced. The caller writes the object's record
+//! only after that, so readers never see an unverified body.
+//!
+//! "The library" is the crate `s3s`, which parses requests and verifies their signatures.
+
+use std::sync::Arc;
+
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER};
+use futures::{StreamExt, TryStreamExt, stream};
+use hyper::body::{Body, Incoming};
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Request};
+use parking_lot::Mutex;
+use s3s::S3Request;
+use s3s::dto::{Metadata, StreamingBlob};
+
+use super::admission::CONTENT_SHA256;
+use super::bucket::Bucket;
+use super::checksums::{self, Algorithm, Hasher};
+use super::error::{Outcome, Refusal, refusal};
+use super::header_text;
+use super::listener::IDLE_TIMEOUT;
+use ratoon_core::files::File;
+
+/// A download returns these as the upload has sent them.
+const STORED_HEADERS: [&str; 5] =
+    ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
+const MD5_BYTES: usize = 16;
+
+/// The body of an upload, as the library has parsed it.
+pub(super) struct Payload {
+    pub body: Option<StreamingBlob>,
+    pub length: Option<i64>,
+}
+
+/// The body of an upload that announces no length. The library has not seen it.
+#[derive(Clone)]
+struct UnsizedBody(Arc<Mutex<Option<StreamingBlob>>>);
+
+/// Works around the library's refusal of uploads without a length. The library gets an empty body,
+/// and the real one reaches `Bucket::receive` in the extensions of the request.
+pub(super) fn divert_unsized_body(mut head: Parts, body: Incoming) -> Request<s3s::Body> {
+    // A body in the encoding `aws-chunked` announces its length in a header of its own.
+    let is_framed = header_text(&head.headers, CONTENT_SHA256)
+        .is_some_and(|hash| hash.starts_with("STREAMING"));
+    if head.method != Method::PUT || body.size_hint().exact().is_some() || is_framed {
+        return Request::from_parts(head, body.into());
+    }
+    let body = StreamingBlob::from(s3s::Body::from(body));
+    head.extensions.insert(UnsizedBody(Arc::new(Mutex::new(Some(body)))));
+    Request::from_parts(head, s3s::Body::empty())
+}
+
+/// A `File` with the content type, metadata and headers of a request, but no content yet.
+pub(super) fn attributes(headers: &HeaderMap, metadata: Option<Metadata>) -> Outcome<File> {
+    let stored = STORED_HEADERS.into_iter().filter_map(|name| {
+        let value = without_framing(header_text(headers, name)?)?;
+        Some((name.to_owned(), value))
+    });
+    let file = File {
+        content_type: header_text(headers, "content-type").unwrap_or_default().to_owned(),
+        metadata: metadata.into_iter().flatten().collect(),
+        headers: stored.collect(),
+        ..File::default()
+    };
+    file.validate().map_err(|failure| refusal!(MetadataTooLarge, "{}", failure.message))?;
+    Ok(file)
+}
+
+impl Bucket {
+    /// Stores the chunks of a body. Fails unless it has the announced length and checksums. A
+    /// checksum in `attributes` chooses the algorithm, unless the request does.
+    pub async fn receive(&self, request: S3Request<Payload>, attributes: File) -> Outcome<File> {
+        let S3Request { input, headers, trailing_headers, extensions, .. } = request;
+        let mut verifier = Verifier::new(&headers, &attributes)?;
+        let body = match extensions.get().and_then(|UnsizedBody(body)| body.lock().take()) {
+            Some(body) => {
+                verifier.sha256 = SignedHash::of(&headers);
+                Some(body)
+            }
+            None => {
+                verifier.length = input.length.map(i64::unsigned_abs);
+                input.body
+            }
+        };
+        let bytes_max = verifier.length.unwrap_or(u64::MAX);
+        let pieces = stream::iter(body)
+            .flat_map(|body| stream::try_unfold(body, next_piece))
+            .inspect_ok(|piece| verifier.update(piece));
+        let file = self.chunks().write::<Refusal>(attributes, bytes_max, pieces.boxed()).await?;
+        let file = verifier.finish(file)?;
+        checksums::verify(&file, &headers)?;
+        match trailing_headers.and_then(|trailers| trailers.take()) {
+            Some(trailers) => checksums::verify(&file, &trailers)?,
+            None if headers.contains_key("x-amz-trailer") => {
+                return Err(refusal!(IncompleteBody, "the trailer is missing"));
+            }
+            None => {}
+        }
+        Ok(file)
+    }
+}
+
+/// Compares a body with what its request has announced.
+struct Verifier {
+    length: Option<u64>,
+    md5: Option<Vec<u8>>,
+    /// Only for an `UnsizedBody`: the library verifies the others.
+    sha256: Option<SignedHash>,
+    checksum: Option<Hasher>,
+}
+
+impl Verifier {
+    fn new(headers: &HeaderMap, attributes: &File) -> Outcome<Verifier> {
+        let inherited = attributes.checksum.as_ref().and_then(Algorithm::of);
+        Ok(Verifier {
+            length: None,
+            md5: headers.get("content-md5").map(parse_md5).transpose()?,
+            sha256: None,
+            checksum: Algorithm::of_body(headers).or(inherited).map(Hasher::new),
+        })
+    }
+
+    fn update(&mut self, piece: &[u8]) {
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(piece);
+        }
+        if let Some(sha256) = &mut self.sha256 {
+            sha256.computed.update(piece);
+        }
+    }
+
+    /// Returns the file with the checksum of its content.
+    fn finish(self, file: File) -> Outcome<File> {
+        if self.length.is_some_and(|length| length != file.size) {
+            return Err(refusal!(IncompleteBody, "the body does not have the announced length"));
+        }
+        if self.sha256.is_some_and(SignedHash::differs)
+            || self.md5.is_some_and(|md5| md5 != file.md5)
+        {
+            return Err(refusal!(BadDigest, "the body does not have the announced MD5 or SHA-256"));
+        }
+        Ok(File { checksum: self.checksum.map(Hasher::finish), ..file })
+    }
+}
+
+/// The SHA-256 by which a signature covers the body.
+struct SignedHash {
+    announced_hex: String,
+    computed: digest::Context,
+}
+
+impl SignedHash {
+    fn of(headers: &HeaderMap) -> Option<SignedHash> {
+        let announced = header_text(headers, CONTENT_SHA256)?;
+        (announced != "UNSIGNED-PAYLOAD").then(|| SignedHash {
+            announced_hex: announced.to_owned(),
+            computed: digest::Context::new(&digest::SHA256),
+        })
+    }
+
+    fn differs(self) -> bool {
+        HEXLOWER.encode(self.computed.finish().as_ref()) != self.announced_hex
+    }
+}
+
+fn parse_md5(header: &HeaderValue) -> Outcome<Vec<u8>> {
+    let md5 = BASE64.decode(header.as_bytes()).ok().filter(|md5| md5.len() == MD5_BYTES);
+    md5.ok_or_else(|| refusal!(InvalidDigest, "Content-MD5 is malformed"))
+}
+
+/// Removes `aws-chunked` from a header's list of values, because it describes only the request, and
+/// not the object. None: nothing else is in the list.
+fn without_framing(list: &str) -> Option<String> {
+    let items: Vec<_> = list.split(',').filter(|item| item.trim() != "aws-chunked").collect();
+    (!items.is_empty()).then(|| items.join(",").trim().to_owned())
+}
+
+async fn next_piece(mut body: StreamingBlob) -> Outcome<Option<(Bytes, StreamingBlob)>> {
+    match tokio::time::timeout(IDLE_TIMEOUT, body.try_next()).await {
+        Ok(Ok(piece)) => Ok(piece.map(|piece| (piece, body))),
+        Ok(Err(error)) => Err(refusal!(IncompleteBody, "{error}")),
+        Err(_elapsed) => Err(refusal!(RequestTimeout, "the body does not arrive")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::s3::testing::{code, headers};
+    use ratoon_core::limits::FILE_METADATA_BYTES_MAX;
+
+    #[test]
+    fn the_framing_of_a_request_is_not_stored_as_the_encoding_of_the_object() {
+        let stored = |encoding: &str| {
+            let file = attributes(&headers(&[("content-encoding", encoding)]), None).unwrap();
+            file.headers.get("content-encoding").cloned()
+        };
+        assert_eq!(stored("aws-chunked, gzip").as_deref(), Some("gzip"));
+        assert_eq!(stored("deflate, gzip").as_deref(), Some("deflate, gzip"));
+        assert_eq!(stored("aws-chunked"), None);
+    }
+
+    #[test]
+    fn metadata_is_limited() {
+        let with_bytes = |bytes: usize| {
+            let metadata = [("a".to_owned(), "x".repeat(bytes - 1))].into_iter().collect();
+            code(attributes(&HeaderMap::new(), Some(metadata)))
+        };
+        assert_eq!(with_bytes(FILE_METADATA_BYTES_MAX), "OK");
+        assert_eq!(with_bytes(FILE_METADATA_BYTES_MAX + 1), "MetadataTooLarge");
+    }
+
+    #[test]
+    fn a_body_must_have_the_announced_length() {
+        let with_size = |size| {
+            let verifier = Verifier { length: Some(5), md5: None, sha256: None, checksum: None };
+            code(verifier.finish(File { size, ..File::default() }))
+        };
+        assert_eq!([4, 5, 6].map(with_size), ["IncompleteBody", "OK", "IncompleteBody"]);
+    }
+}

@@ -1,0 +1,144 @@
+//! Fuzzes the parts of an S3 request that the endpoint parses itself: keys, tokens, ranges,
+//! conditions and checksums.
+//!
+//! An input is a request line followed by headers, one on each line. The fuzzer mutates `EXAMPLES`,
+//! and inserts `WORDS`. A request may be refused, but it must never cause a panic or break an
+//! assertion.
+#![allow(clippy::unwrap_used)]
+
+use hyper::HeaderMap;
+use hyper::http::request::Parts;
+use s3s::dto::Range;
+
+use super::conditions::{Preconditions, select};
+use super::error::Outcome;
+use super::keys::{Location, Reserved, VersionId};
+use super::listing::{KeyEncoding, decode_token, encode_token};
+use super::multipart::parse_copy_range;
+use super::testing::parse_head;
+use super::{admission, checksums, content, header_text};
+use ratoon_core::files::File;
+use ratoon_core::types::Name;
+use ratoon_fuzz::{Target, Verdict, bounded};
+
+const NOW_UNIX_SECONDS: u64 = 1_000_000;
+const WORDS: &[&str] = &[
+    "\n",
+    "/",
+    "&",
+    ",",
+    ";",
+    "-",
+    "\"",
+    "*",
+    "%FF",
+    "s3.root/",
+    "s3.uploads/",
+    "18446744073709551615",
+    "\nx-amz-",
+    "\nif-range: ",
+    "&partNumber=",
+    "SignedHeaders=",
+    "aws-chunked",
+];
+const EXAMPLES: [(&str, &str); 6] = [
+    (
+        "put",
+        "PUT /media/c/k\n\
+         authorization: AWS4-HMAC-SHA256 Credential=c, SignedHeaders=host;x-amz-date, Signature=0\n\
+         x-amz-date: 19700112T134640Z\n\
+         x-amz-content-sha256: UNSIGNED-PAYLOAD\n\
+         content-encoding: gzip, aws-chunked",
+    ),
+    (
+        "range",
+        "GET /media/c/k?X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature=0\n\
+         range: bytes=2-40\n\
+         if-match: \"other\", \"abc\"\n\
+         if-modified-since: Thu, 01 Jan 1970 00:00:09 GMT",
+    ),
+    ("part", "GET /media/readme?partNumber=2&versionId=17&Expires=1000060&Signature=0"),
+    ("listing", "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r"),
+    (
+        "upload",
+        "POST /media/c/k?uploads\n\
+         x-amz-checksum-algorithm: CRC32\n\
+         x-amz-checksum-type: FULL_OBJECT\n\
+         x-amz-checksum-crc32: AAAAAA==",
+    ),
+    (
+        "copy",
+        "PUT /media/c/k?partNumber=1\n\
+         x-amz-copy-source: media/c/source\n\
+         x-amz-copy-source-range: bytes=0-4\n\
+         x-amz-copy-source-if-none-match: other",
+    ),
+];
+
+#[test]
+fn heads_of_requests() {
+    let examples = EXAMPLES.map(|(name, head)| (name, head.as_bytes().to_vec()));
+    let target = Target { words: WORDS, ..Target::new("s3-request", examples.into()) };
+    target.run(|input| match parse_head(input) {
+        Some(head) => Verdict::of(&bounded(input, || check_request(&head))),
+        None => Verdict::Refused,
+    });
+}
+
+fn check_request(head: &Parts) -> Outcome<()> {
+    admission::screen(head, NOW_UNIX_SECONDS)?;
+    admission::check_signed(&head.uri, &head.headers)?;
+    let path = head.uri.path();
+    check_key(path.strip_prefix("/media/").unwrap_or(path));
+    let query = head.uri.query().unwrap_or_default();
+    let mut part_number = None;
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        match &*name {
+            "partNumber" => part_number = value.parse().ok(),
+            "continuation-token" => assert_eq!(encode_token(&decode_token(&value)?), value),
+            "versionId" => {
+                assert!(VersionId::parse(Some(&*value)).is_none_or(|id| id.to_string() == value));
+            }
+            _ => check_key(&value),
+        }
+    }
+    check_headers(&head.headers, part_number)
+}
+
+/// The record of an object and its entry in a listing both lead back to its key.
+fn check_key(key: &str) {
+    let location = Location::of_object(&Name::parse("bucket", "media").unwrap(), key);
+    let record_key = std::str::from_utf8(&location.key).unwrap();
+    match Reserved::of(&location.collection) {
+        None => assert_eq!(format!("{}/{record_key}", location.collection.name), key),
+        Some(Reserved::Root) => assert_eq!(record_key, key),
+        Some(Reserved::Uploads) => panic!("the key names the record of an upload"),
+    }
+    let listed = format!("key={}", KeyEncoding::Url.encode(key));
+    assert_eq!(url::form_urlencoded::parse(listed.as_bytes()).next().unwrap().1, key);
+}
+
+fn check_headers(headers: &HeaderMap, part_number: Option<i32>) -> Outcome<()> {
+    let mut file = File {
+        size: 10,
+        part_sizes: vec![6, 4],
+        etag: "abc".into(),
+        modified_unix_ms: 10_000,
+        ..content::attributes(headers, None)?
+    };
+    if let Some(blank) = checksums::of_upload(headers)? {
+        let empty = checksums::Hasher::new(checksums::Algorithm::of(&blank).unwrap()).finish();
+        let part = File { checksum: Some(empty), ..File::default() };
+        file.checksum = Some(checksums::combine(blank, &[part]).unwrap());
+    }
+    checksums::verify(&file, headers)?;
+    Preconditions::of_copy_source(headers).require(&file)?;
+    if let Some(text) = header_text(headers, "x-amz-copy-source-range") {
+        assert!(!parse_copy_range(text)?.is_empty());
+    }
+    let range = header_text(headers, "range").and_then(|text| Range::parse(text).ok());
+    if let Some(span) = select(&file, headers, range, part_number)? {
+        assert!(span.start < span.end && span.end <= file.size, "{span:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,444 @@
+//! Multipart uploads of S3: a client creates an upload, sends numbered parts, and then completes
+//! it.
+//!
+//! Until then, the upload and its parts are *pending*: they are files that expire after a week, in
+//! a collection that listings do not show. So any node can continue an upload.
+//!
+//! | record | key | has |
+//! |---|---|---|
+//! | upload | `uploads/KEY\0ID` | the attributes of the future object |
+//! | part | `parts/ID/NUMBER` | the content of the part |
+//!
+//! Both keys sort in the order in which S3 lists them. A file only refers to its *chunks* of
+//! content, so completing an upload joins these references, and moves no content.
+
+use std::ops::Range as Span;
+
+use hyper::HeaderMap;
+use s3s::S3Request;
+use s3s::dto::*;
+
+use super::bucket::Bucket;
+use super::checksums::{self, Algorithm, with_checksum};
+use super::content::{Payload, attributes};
+use super::error::{Outcome, refusal};
+use super::keys::{Location, Reserved};
+use super::listing::{KeyEncoding, first_record, page_size, successor};
+use super::{etag, timestamp};
+use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
+use ratoon_core::limits::MIB;
+use ratoon_core::types::{Action, Consistency, Expiry, Index, Moment, Write};
+
+const PARTS_MAX: i32 = 10_000;
+/// The smallest size of every part but the last.
+const PART_BYTES_MIN: u64 = 5 * MIB as u64;
+const PART_DELETIONS_PER_ENTRY: usize = 500;
+const LIFETIME: Expiry = Expiry::AfterMs(7 * 24 * 3_600_000);
+const UPLOADS_PREFIX: &str = "uploads/";
+/// Sorts after every id, which has only hexadecimal digits.
+const AFTER_ALL_IDS: &str = "~";
+
+/// An upload that was neither completed nor aborted when it was read.
+struct OpenUpload {
+    location: Location,
+    version: Index,
+    /// The content type, metadata and kind of checksum of the future object.
+    attributes: File,
+}
+
+impl OpenUpload {
+    /// A write that fails its batch if the upload has ended in the meantime.
+    fn write_if_open(&self, action: Action) -> Write {
+        self.location.clone().write(action).if_version(self.version)
+    }
+}
+
+/// One page of the pending uploads, or of the parts of one.
+#[derive(Default)]
+struct PendingPage {
+    /// The keys of their records, and their files without content.
+    files: Vec<(String, File)>,
+    is_truncated: bool,
+}
+
+impl Bucket {
+    pub async fn create_multipart_upload(
+        self,
+        request: S3Request<CreateMultipartUploadInput>,
+    ) -> Outcome<CreateMultipartUploadOutput> {
+        let S3Request { input, headers, .. } = request;
+        let mut file = File {
+            modified_unix_ms: self.handle.now().unix_ms,
+            checksum: checksums::of_upload(&headers)?,
+            ..attributes(&headers, input.metadata)?
+        };
+        // The time comes first, because the uploads of a key are listed by age.
+        let id = format!("{:012x}{:016x}", file.modified_unix_ms, rand::random::<u64>());
+        file.headers.insert(UPLOAD_ID_HEADER.to_owned(), id.clone());
+        // A client that may not create the collection learns this before it sends any part.
+        self.ensure_collection(&self.locate(&input.key)?.collection).await?;
+        let location = self.pending(upload_key(&input.key, &id));
+        self.write(vec![location.write(file.put()).expires(LIFETIME)]).await?;
+        Ok(CreateMultipartUploadOutput {
+            bucket: Some(input.bucket),
+            key: Some(input.key),
+            upload_id: Some(id),
+            checksum_algorithm: input.checksum_algorithm,
+            checksum_type: input.checksum_type,
+            ..Default::default()
+        })
+    }
+
+    pub async fn upload_part(
+        self,
+        request: S3Request<UploadPartInput>,
+    ) -> Outcome<UploadPartOutput> {
+        let key = request.input.key.clone();
+        let id = request.input.upload_id.clone();
+        let number = request.input.part_number;
+        let checksum = self.open_upload(&key, &id)?.attributes.checksum;
+        let request =
+            request.map_input(|input| Payload { body: input.body, length: input.content_length });
+        let file = self.receive(request, File { checksum, ..File::default() }).await?;
+        self.put_part(&key, &id, number, &file).await?;
+        Ok(UploadPartOutput {
+            e_tag: Some(etag(&file)),
+            ..with_checksum!(UploadPartOutput, checksums::of_file(&file))
+        })
+    }
+
+    /// Reads the content even if the part is a whole file, because the ETag of a part is its MD5.
+    pub async fn upload_part_copy(
+        self,
+        request: S3Request<UploadPartCopyInput>,
+    ) -> Outcome<UploadPartCopyOutput> {
+        let S3Request { input, headers, .. } = request;
+        let span = input.copy_source_range.as_deref().map(parse_copy_range).transpose()?;
+        let source = self.source(&input.copy_source, &headers)?;
+        let file = self.copy_content(source, span).await?;
+        self.put_part(&input.key, &input.upload_id, input.part_number, &file).await?;
+        let result = CopyPartResult {
+            e_tag: Some(etag(&file)),
+            last_modified: Some(timestamp(file.modified_unix_ms)),
+            ..Default::default()
+        };
+        Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
+    }
+
+    pub async fn complete_multipart_upload(
+        self,
+        request: S3Request<CompleteMultipartUploadInput>,
+    ) -> Outcome<CompleteMultipartUploadOutput> {
+        let S3Request { input, headers, uri, .. } = request;
+        let file = match self.complete(&input, &headers).await {
+            Ok(file) => file,
+            // The client may repeat a request whose response was lost.
+            Err(refusal) => {
+                self.completed_by(&input.key, &input.upload_id).await?.ok_or(refusal)?
+            }
+        };
+        // The object exists, so the request has succeeded. Parts that remain will expire.
+        let _deleted = self.delete_parts(&input.upload_id).await;
+        let checksum = checksums::of_file(&file);
+        Ok(CompleteMultipartUploadOutput {
+            bucket: Some(input.bucket),
+            key: Some(input.key),
+            e_tag: Some(etag(&file)),
+            location: Some(uri.path().to_owned()),
+            ..with_checksum!(CompleteMultipartUploadOutput, checksum, checksum_type)
+        })
+    }
+
+    pub async fn abort_multipart_upload(
+        self,
+        request: S3Request<AbortMultipartUploadInput>,
+    ) -> Outcome<AbortMultipartUploadOutput> {
+        let AbortMultipartUploadInput { key, upload_id, .. } = request.input;
+        let upload = self.open_upload(&key, &upload_id)?;
+        self.write(vec![upload.write_if_open(Action::Delete)]).await?;
+        self.delete_parts(&upload_id).await?;
+        Ok(AbortMultipartUploadOutput::default())
+    }
+
+    pub async fn list_parts(self, request: S3Request<ListPartsInput>) -> Outcome<ListPartsOutput> {
+        let ListPartsInput { bucket, key, upload_id, max_parts, part_number_marker, .. } =
+            request.input;
+        self.open_upload(&key, &upload_id)?;
+        let prefix = parts_prefix(&upload_id);
+        // A number with more digits would not sort after all parts.
+        let after = part_number_marker.map(|number| part_key(&upload_id, number.min(PARTS_MAX)));
+        let page = self.pending_page(&prefix, after.as_deref(), page_size(max_parts)?)?;
+        let parts = page.files.iter().map(|(record_key, file)| Part {
+            part_number: record_key[prefix.len()..].parse().ok(),
+            e_tag: Some(etag(file)),
+            size: Some(file.size.cast_signed()),
+            last_modified: Some(timestamp(file.modified_unix_ms)),
+            ..with_checksum!(Part, checksums::of_file(file))
+        });
+        let parts: Vec<_> = parts.collect();
+        Ok(ListPartsOutput {
+            bucket: Some(bucket),
+            key: Some(key),
+            upload_id: Some(upload_id),
+            is_truncated: Some(page.is_truncated),
+            next_part_number_marker: parts.last().and_then(|part| part.part_number),
+            parts: Some(parts),
+            max_parts,
+            part_number_marker,
+            ..Default::default()
+        })
+    }
+
+    pub async fn list_multipart_uploads(
+        self,
+        request: S3Request<ListMultipartUploadsInput>,
+    ) -> Outcome<ListMultipartUploadsOutput> {
+        let input = request.input;
+        if input.delimiter.is_some_and(|delimiter| !delimiter.is_empty()) {
+            return Err(refusal!(NotImplemented, "uploads are listed without a delimiter"));
+        }
+        let encoding = KeyEncoding::of(input.encoding_type.as_ref());
+        let prefix = format!("{UPLOADS_PREFIX}{}", input.prefix.unwrap_or_default());
+        let after_id = input.upload_id_marker.as_deref().unwrap_or(AFTER_ALL_IDS);
+        let after = input.key_marker.map(|key| upload_key(&key, after_id));
+        let page = self.pending_page(&prefix, after.as_deref(), page_size(input.max_uploads)?)?;
+        let uploads = page.files.iter().filter_map(|(record_key, file)| {
+            let (key, id) = record_key.strip_prefix(UPLOADS_PREFIX)?.rsplit_once('\0')?;
+            Some(MultipartUpload {
+                key: Some(encoding.encode(key)),
+                upload_id: Some(id.to_owned()),
+                initiated: Some(timestamp(file.modified_unix_ms)),
+                ..Default::default()
+            })
+        });
+        let uploads: Vec<_> = uploads.collect();
+        Ok(ListMultipartUploadsOutput {
+            bucket: Some(input.bucket),
+            is_truncated: Some(page.is_truncated),
+            next_key_marker: uploads.last().and_then(|last| last.key.clone()),
+            next_upload_id_marker: uploads.last().and_then(|last| last.upload_id.clone()),
+            uploads: Some(uploads),
+            max_uploads: input.max_uploads,
+            encoding_type: input.encoding_type,
+            ..Default::default()
+        })
+    }
+
+    async fn put_part(&self, key: &str, id: &str, number: i32, file: &File) -> Outcome<()> {
+        if !(1..=PARTS_MAX).contains(&number) {
+            return Err(refusal!(InvalidArgument, "parts have the numbers 1 to 10,000"));
+        }
+        let check = self.open_upload(key, id)?.write_if_open(Action::Check);
+        let put = self.pending(part_key(id, number)).write(file.put()).expires(LIFETIME);
+        self.write(vec![check, put]).await
+    }
+
+    /// Ends the upload and writes the object, in one batch.
+    async fn complete(
+        &self,
+        input: &CompleteMultipartUploadInput,
+        headers: &HeaderMap,
+    ) -> Outcome<File> {
+        let listed = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref());
+        let Some(listed @ [_, ..]) = listed else {
+            return Err(refusal!(MalformedXML, "the request names no part"));
+        };
+        let upload = self.open_upload(&input.key, &input.upload_id)?;
+        let end_upload = upload.write_if_open(Action::Delete);
+        let parts = choose_parts(listed, |number| {
+            let stored = self.find(&self.pending(part_key(&input.upload_id, number)))?;
+            Ok(stored.map(|stored| stored.file))
+        })?;
+        let chunks = parts.iter().flat_map(|part| part.chunks.clone()).collect();
+        // The parts may have been uploaded by another client, so this one must be allowed to use
+        // their chunks.
+        self.chunks().share(chunks).await?;
+
+        // A blank checksum names the algorithm, and gets its value from the checksums of the parts.
+        let announced = Algorithm::of_body(headers).map(Algorithm::blank);
+        let blank = upload.attributes.checksum.clone().or(announced);
+        let attributes = File {
+            modified_unix_ms: self.handle.now().unix_ms,
+            checksum: blank.and_then(|blank| checksums::combine(blank, &parts)),
+            ..upload.attributes
+        };
+        let mut new_chunks = self.chunks().upload();
+        let file = concatenate(&mut new_chunks, parts, attributes).await?;
+        if input.mpu_object_size.is_some_and(|size| size != file.size.cast_signed()) {
+            return Err(refusal!(InvalidRequest, "the parts do not have the announced size"));
+        }
+        checksums::verify(&file, headers)?;
+        new_chunks.flush().await?;
+        self.write(vec![end_upload, self.conditional_put(&input.key, headers, &file)?]).await?;
+        Ok(file)
+    }
+
+    /// The current object, if it is the result of this upload.
+    async fn completed_by(&self, key: &str, id: &str) -> Outcome<Option<File>> {
+        // Another node may have completed the upload since this request began.
+        self.handle.wait_for(Consistency::Linearizable).await?;
+        // If this read fails, the caller reports why the completion has failed.
+        let file = self.object(key, None).ok().map(|stored| stored.file);
+        Ok(file.filter(|file| file.headers.get(UPLOAD_ID_HEADER).is_some_and(|own| own == id)))
+    }
+
+    async fn delete_parts(&self, id: &str) -> Outcome<()> {
+        loop {
+            let page = self.pending_page(&parts_prefix(id), None, PART_DELETIONS_PER_ENTRY)?;
+            let parts = page.files.into_iter().map(|(record_key, _)| self.pending(record_key));
+            let deletions = parts.map(|part| part.write(Action::Delete)).collect();
+            self.write(deletions).await?;
+            if !page.is_truncated {
+                return Ok(());
+            }
+        }
+    }
+
+    fn open_upload(&self, key: &str, id: &str) -> Outcome<OpenUpload> {
+        let location = self.pending(upload_key(key, id));
+        let stored = self.find(&location)?.ok_or_else(|| {
+            refusal!(NoSuchUpload, "the upload was completed or aborted, or has expired")
+        })?;
+        Ok(OpenUpload { location, version: stored.version, attributes: stored.file })
+    }
+
+    /// The location of a pending upload or part.
+    fn pending(&self, record_key: String) -> Location {
+        Location { collection: Reserved::Uploads.collection(&self.name), key: record_key.into() }
+    }
+
+    /// Up to `count` pending records whose keys have the prefix, and sort after `after`.
+    fn pending_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        count: usize,
+    ) -> Outcome<PendingPage> {
+        let view = self.handle.state()?;
+        let collection = Reserved::Uploads.collection(&self.name);
+        let mut page = PendingPage::default();
+        let mut start = after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
+        while let Some(record) =
+            first_record(&*view, &collection, &Moment::Now, prefix.as_bytes(), &start)?
+        {
+            if page.files.len() == count {
+                page.is_truncated = true;
+                break;
+            }
+            let record_key = String::from_utf8_lossy(&record.key).into_owned();
+            page.files.push((record_key, File::of(&record)?.without_content()));
+            start = successor(&record.key);
+        }
+        Ok(page)
+    }
+}
+
+/// Unlike the range of a download, that of a copy must name both ends.
+pub(super) fn parse_copy_range(text: &str) -> Outcome<Span<u64>> {
+    match Range::parse(text) {
+        Ok(Range::Int { first, last: Some(last) }) => Ok(first..last.saturating_add(1)),
+        _ => Err(refusal!(InvalidArgument, "the range must be bytes=FIRST-LAST")),
+    }
+}
+
+/// The parts that a request for completion lists, if they obey the rules of S3. `find` returns the
+/// stored part with a number.
+fn choose_parts(
+    listed: &[CompletedPart],
+    find: impl Fn(i32) -> Outcome<Option<File>>,
+) -> Outcome<Vec<File>> {
+    // A client that has sent a part twice may list both. The later one has replaced the other.
+    let repetitions = listed.chunk_by(|part, next| part.part_number == next.part_number);
+    let listed: Vec<_> = repetitions.filter_map(<[_]>::last).collect();
+    if !listed.is_sorted_by_key(|part| part.part_number) {
+        return Err(refusal!(InvalidPartOrder, "the numbers of the parts must ascend"));
+    }
+    let mut files: Vec<File> = Vec::new();
+    for part in listed {
+        if files.last().is_some_and(|previous| previous.size < PART_BYTES_MIN) {
+            return Err(refusal!(EntityTooSmall, "only the last part may have less than 5 MiB"));
+        }
+        let stored = part.part_number.map(&find).transpose()?.flatten();
+        match (stored, &part.e_tag) {
+            (Some(file), Some(etag)) if etag.value() == file.entity_tag() => files.push(file),
+            _ => return Err(refusal!(InvalidPart, "a part is missing, or has another ETag")),
+        }
+    }
+    Ok(files)
+}
+
+fn upload_key(key: &str, id: &str) -> String {
+    format!("{UPLOADS_PREFIX}{key}\0{id}")
+}
+
+fn parts_prefix(id: &str) -> String {
+    format!("parts/{id}/")
+}
+
+fn part_key(id: &str, number: i32) -> String {
+    format!("{}{number:05}", parts_prefix(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::s3::testing::code;
+
+    /// The stored parts 1 to 3 have the ETags a to c. Only part 2 is too small to have a successor.
+    fn chosen(listed: &[(i32, &str)]) -> Outcome<Vec<String>> {
+        let listed = listed.iter().map(|&(number, etag)| CompletedPart {
+            part_number: Some(number),
+            e_tag: Some(ETag::Strong(etag.to_owned())),
+            ..Default::default()
+        });
+        let stored = |etag: &str, size| Some(File { etag: etag.into(), size, ..File::default() });
+        let files = choose_parts(&listed.collect::<Vec<_>>(), |number| {
+            Ok(match number {
+                1 => stored("a", PART_BYTES_MIN),
+                2 => stored("b", PART_BYTES_MIN - 1),
+                3 => stored("c", PART_BYTES_MIN),
+                _ => None,
+            })
+        })?;
+        Ok(files.into_iter().map(|file| file.etag).collect())
+    }
+
+    #[test]
+    fn the_numbers_of_parts_may_have_gaps_but_must_ascend() {
+        assert_eq!(chosen(&[(1, "a"), (3, "c")]).unwrap(), ["a", "c"]);
+        assert_eq!(code(chosen(&[(3, "c"), (1, "a")])), "InvalidPartOrder");
+    }
+
+    #[test]
+    fn of_a_part_that_is_listed_twice_the_later_counts() {
+        assert_eq!(chosen(&[(1, "replaced"), (1, "a")]).unwrap(), ["a"]);
+        assert_eq!(code(chosen(&[(1, "a"), (1, "replaced")])), "InvalidPart");
+    }
+
+    #[test]
+    fn a_listed_part_must_be_stored_with_its_etag() {
+        assert_eq!(code(chosen(&[(1, "b")])), "InvalidPart");
+        assert_eq!(code(chosen(&[(4, "d")])), "InvalidPart");
+    }
+
+    #[test]
+    fn only_the_last_part_may_be_small() {
+        assert_eq!(chosen(&[(1, "a"), (2, "b")]).unwrap(), ["a", "b"]);
+        assert_eq!(code(chosen(&[(2, "b"), (3, "c")])), "EntityTooSmall");
+    }
+
+    #[test]
+    fn the_range_of_a_copy_names_both_ends() {
+        assert_eq!(parse_copy_range("bytes=2-4").unwrap(), 2..5);
+        for text in ["bytes=2-", "bytes=-2", "bytes=4-2", "2-4"] {
+            assert_eq!(code(parse_copy_range(text)), "InvalidArgument", "{text}");
+        }
+    }
+
+    #[test]
+    fn records_sort_in_the_order_of_their_listings() {
+        assert!([2, 10, PARTS_MAX].map(|number| part_key("id", number)).is_sorted());
+        let uploads = [("a", "0f"), ("a", "f0"), ("a", AFTER_ALL_IDS), ("a b", "00")];
+        assert!(uploads.map(|(key, id)| upload_key(key, id)).is_sorted());
+    }
+}

@@ -1,0 +1,254 @@
+//! Change feeds, slots, diffs and merges.
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use ratoon_core::proto::internal::v1 as internal;
+use ratoon_core::proto::v1::*;
+use ratoon_core::proto::{
+    WriteRequest, bounds_from, collection_from, cursor_from, failure_to_proto, invalid,
+    moment_from, namespace_from, rules_from,
+};
+use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
+use ratoon_core::state::{admit, rehearse};
+use ratoon_core::types::{self, Command, Failure, Index, RegisteredClient, Reply, Right, Scope};
+use tonic::{Request, Response, Status};
+
+use super::collections::may_read;
+use super::reads::Reads;
+use super::watch::{SharedFeeds, Watcher};
+use super::{client_of, commands, execute, propose, refuse};
+use crate::grpc::changes_server::Changes;
+use crate::middleware::Caller;
+use ratoon_node::{Handle, StateView};
+
+pub(crate) struct ChangesService {
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
+    pub(super) feeds: SharedFeeds,
+}
+
+type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
+
+impl ChangesService {
+    /// Returns the cursor before the first response, and all responses.
+    pub async fn open_watch(
+        &self,
+        client: Caller,
+        request: WatchRequest,
+    ) -> Result<(Bytes, Responses), Failure> {
+        let mut watcher =
+            Watcher::start(self.reads.clone(), self.feeds.clone(), client, request).await?;
+        let start = watcher.cursor();
+        // A client tries another node if the first response fails.
+        let first = watcher.next().await?;
+        let rest = stream::try_unfold(watcher, async |mut watcher| {
+            Ok(Some((watcher.next().await.map_err(refuse)?, watcher)))
+        });
+        Ok((start, self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest))))
+    }
+}
+
+impl ChangesService {
+    /// Executes a merge or a reset. Its target is the scope that it names, or the source of that.
+    async fn begin_merge<Message: WriteRequest + Into<Command>>(
+        &self,
+        request: Request<Message>,
+        named: Scope,
+        direction: Direction,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let client = client_of(&request)?;
+        let mut response = execute(&self.handle, request, |began_index, reply| match reply {
+            Reply::Started => Ok(MergeResponse { began_index, ..MergeResponse::default() }),
+            Reply::Collections { count: changed, index: from_index } => Ok(MergeResponse {
+                began_index,
+                index: began_index,
+                changed,
+                from_index,
+                ..Default::default()
+            }),
+            other => Err(other),
+        })
+        .await?;
+        let target = match direction {
+            Direction::Update => Ok(named),
+            Direction::Merge => {
+                let applied =
+                    types::Consistency::Stale { min_index: response.get_ref().began_index };
+                let reading =
+                    move |state: &StateView, _: &_| Ok(read::source_of(&*state.view, &named)?);
+                self.reads.read(client, applied, reading).await.map(|(source, _)| source)
+            }
+        };
+        // The merge has happened, even if another client has dropped the clone since.
+        response.get_mut().target = target.map(|target| target.to_string()).unwrap_or_default();
+        Ok(response)
+    }
+}
+
+/// What a diff compares, if the client may read it.
+fn diff_options(
+    request: DiffRequest,
+    state: &StateView,
+    client: &RegisteredClient,
+) -> Result<DiffOptions, Failure> {
+    let to: Scope = request.to.parse()?;
+    let moment = moment_from(request.to_moment)?;
+    client.require(&to.namespace, Right::Read)?;
+    let (other, against) = if request.from.is_empty() && request.from_moment.is_none() {
+        let direction = Direction::of(request.update, &moment)?;
+        (
+            read::source_of(&*state.view, &to)?,
+            Against::Source(direction, rules_from(request.rules)?),
+        )
+    } else if request.rules.is_none() && !request.update {
+        let from: Scope = request.from.parse()?;
+        (from.clone(), Against::Other(from, state.resolve(moment_from(request.from_moment)?)))
+    } else {
+        return Err(invalid("only the diff of a merge has rules and a direction"));
+    };
+    client.require(&other.namespace, Right::Read)?;
+    Ok(DiffOptions {
+        against,
+        to: (to, state.resolve(moment)),
+        bounds: bounds_from(request.start, request.end)?,
+        cursor: cursor_from(request.cursor)?,
+        keys_only: request.keys_only,
+    })
+}
+
+#[tonic::async_trait]
+impl Changes for ChangesService {
+    type WatchStream = Responses;
+
+    commands! {
+        drop_slot: DropSlotRequest => DropSlotResponse;
+        log_import: LogImportRequest => LogImportResponse;
+        begin_load: BeginLoadRequest => BeginLoadResponse;
+        load: LoadRequest => LoadResponse;
+        end_load: EndLoadRequest => EndLoadResponse;
+    }
+
+    async fn watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        Ok(Response::new(self.open_watch(client, request).await.map_err(refuse)?.1))
+    }
+
+    async fn set_slot(
+        &self,
+        request: Request<SetSlotRequest>,
+    ) -> Result<Response<SetSlotResponse>, Status> {
+        let client = client_of(&request)?;
+        let slot = internal::SetSlot { slot: Some(request.into_inner()), ..Default::default() };
+        let command = admit(Command::SetSlot(slot), &client).map_err(refuse)?;
+        let request = types::Request { session: None, client: Some(client.principal()), command };
+        propose(&self.handle, request, |index, reply| match reply {
+            Reply::Collections { index: slot_index, .. } => {
+                Ok(SetSlotResponse { slot_index, index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_slots(
+        &self,
+        request: Request<ListSlotsRequest>,
+    ) -> Result<Response<ListSlotsResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, client| {
+                let slots = read::list_slots(&*state.view, state.now, |namespace| {
+                    client.may_monitor(namespace)
+                })?;
+                Ok(ListSlotsResponse { slots, index: state.index })
+            })
+            .await
+    }
+
+    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |request, state, client| {
+                Ok(read::diff(&*state.view, &diff_options(request, state, client)?)?)
+            })
+            .await
+    }
+
+    async fn log(&self, request: Request<LogRequest>) -> Result<Response<LogResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |request, state, client| {
+                let scope: Scope = request.scope.parse()?;
+                client.require(&scope.namespace, Right::Read)?;
+                let before = if request.before == 0 { Index::MAX } else { request.before };
+                let mut page = read::log(&*state.view, &scope, before)?;
+                for entry in &mut page.entries {
+                    entry.from.take_if(|from| !may_read(client, &from.namespace));
+                }
+                Ok(LogResponse { index: state.index, ..page })
+            })
+            .await
+    }
+
+    async fn merge(
+        &self,
+        request: Request<MergeRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let MergeRequest { clone, update, .. } = request.get_ref();
+        let clone = clone.parse::<Scope>().map_err(refuse)?;
+        let direction = if *update { Direction::Update } else { Direction::Merge };
+        self.begin_merge(request, clone, direction).await
+    }
+
+    async fn reset(
+        &self,
+        request: Request<ResetRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
+        self.begin_merge(request, (&collection).into(), Direction::Update).await
+    }
+
+    async fn reset_range(
+        &self,
+        request: Request<ResetRangeRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
+        self.begin_merge(request, (&collection).into(), Direction::Update).await
+    }
+
+    async fn rehearse(
+        &self,
+        request: Request<RehearseRequest>,
+    ) -> Result<Response<RehearseResponse>, Status> {
+        self.reads
+            .answer(request, None, |request, state, client| {
+                let command =
+                    request.command.ok_or_else(|| invalid("the request has no command"))?;
+                let refusal = rehearse(&*state.view, state.now, client, command)?;
+                let refusal = refusal.as_ref().map(failure_to_proto);
+                Ok(RehearseResponse { refusal, index: state.index })
+            })
+            .await
+    }
+
+    async fn describe_merge(
+        &self,
+        request: Request<DescribeMergeRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |request, state, client| {
+                let namespace = namespace_from(&request.namespace)?;
+                client.require(&namespace, Right::Read)?;
+                let status = read::describe_merge(&*state.view, &namespace, request.began_index)?;
+                client.require(&status.target.parse::<Scope>()?.namespace, Right::Read)?;
+                Ok(status)
+            })
+            .await
+    }
+}

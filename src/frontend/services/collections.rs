@@ -1,0 +1,355 @@
+//! Namespaces and collections, tags and leases.
+
+use ratoon_core::proto::v1::*;
+use ratoon_core::proto::{
+    collection_from, consistency_from, cursor_from, namespace_from, scope_from,
+};
+use ratoon_core::state::{RequestError, read};
+use ratoon_core::types::{Failure, Index, Name, RegisteredClient, Reply, Right};
+use tonic::{Request, Response, Status};
+
+use super::reads::Reads;
+use super::{client_of, commands, execute, refuse};
+use crate::grpc::collections_server::Collections;
+use crate::middleware::Caller;
+use ratoon_node::{Handle, StateView};
+
+pub(crate) struct CollectionsService {
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
+}
+
+impl CollectionsService {
+    async fn read<T: Send + 'static>(
+        &self,
+        client: Caller,
+        consistency: Option<Consistency>,
+        reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<(T, Index), Status> {
+        let consistency = consistency_from(consistency).map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            reading(state, client).map_err(Failure::from)
+        };
+        self.reads.read(client, consistency, reading).await.map_err(refuse)
+    }
+}
+
+/// The namespace to list; None for all that the client may read.
+pub(super) fn within(client: &RegisteredClient, name: &str) -> Result<Option<Name>, Failure> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let namespace = namespace_from(name)?;
+    client.require(&namespace, Right::Read)?;
+    Ok(Some(namespace))
+}
+
+/// The collection that a request names, if the client may read it.
+fn readable(
+    client: &RegisteredClient,
+    name: Option<CollectionName>,
+) -> Result<ratoon_core::types::CollectionName, Failure> {
+    let name = collection_from(name)?;
+    client.require(&name.namespace, Right::Read)?;
+    Ok(name)
+}
+
+pub(super) fn may_read(client: &RegisteredClient, namespace: &str) -> bool {
+    client.grants.admin
+        || namespace_from(namespace).is_ok_and(|namespace| client.has(&namespace, Right::Read))
+}
+
+/// Whether a list may show the client this collection. One that no longer exists has no name.
+fn may_see(client: &RegisteredClient, name: Option<&CollectionName>) -> bool {
+    match name {
+        Some(name) => may_read(client, &name.namespace),
+        None => client.grants.admin,
+    }
+}
+
+/// Removes the names of collections that the client may not read.
+fn conceal(client: &RegisteredClient, collection: &mut Collection) {
+    collection.origin.iter_mut().for_each(|origin| conceal_origin(client, origin));
+}
+
+fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
+    origin.name.take_if(|name| !may_read(client, &name.namespace));
+}
+
+#[tonic::async_trait]
+impl Collections for CollectionsService {
+    commands! {
+        set_quota: SetQuotaRequest => SetQuotaResponse;
+        set_ttl: SetTtlRequest => SetTtlResponse;
+        create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
+        drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
+        configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
+        rename_collection: RenameCollectionRequest => RenameCollectionResponse;
+        truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
+        undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
+        drop_tag: DropTagRequest => DropTagResponse;
+        renew_lease: RenewLeaseRequest => RenewLeaseResponse;
+        close_lease: CloseLeaseRequest => CloseLeaseResponse;
+    }
+
+    async fn clone_namespace(
+        &self,
+        request: Request<CloneNamespaceRequest>,
+    ) -> Result<Response<CloneNamespaceResponse>, Status> {
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::Collections { count: collections, index: source_index } => {
+                Ok(CloneNamespaceResponse { collections, source_index, index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_namespaces(
+        &self,
+        request: Request<ListNamespacesRequest>,
+    ) -> Result<Response<ListNamespacesResponse>, Status> {
+        let client = client_of(&request)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            let mut namespaces = read::list_namespaces(state.view.as_ref())?;
+            namespaces.retain(|namespace| may_read(client, &namespace.name));
+            for namespace in &mut namespaces {
+                namespace.source.take_if(|source| !may_read(client, source));
+                namespace.quota =
+                    read::quota_of(&*state.view, &Name::parse("namespace", &namespace.name)?)?;
+            }
+            Ok(namespaces)
+        };
+        let (namespaces, index) =
+            self.read(client, request.into_inner().consistency, reading).await?;
+        Ok(Response::new(ListNamespacesResponse { namespaces, index }))
+    }
+
+    async fn create_collection(
+        &self,
+        request: Request<CreateCollectionRequest>,
+    ) -> Result<Response<CreateCollectionResponse>, Status> {
+        let name = request.get_ref().collection.clone();
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::CollectionCreated { collection_id, created_unix_ms } => {
+                let collection = Collection {
+                    name,
+                    collection_id,
+                    created_index: index,
+                    created_unix_ms,
+                    ..Collection::default()
+                };
+                Ok(CreateCollectionResponse { collection: Some(collection), index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn drop_collection(
+        &self,
+        request: Request<DropCollectionRequest>,
+    ) -> Result<Response<DropCollectionResponse>, Status> {
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::Collections { count, .. } => {
+                Ok(DropCollectionResponse { index, dropped: count })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_dropped(
+        &self,
+        request: Request<ListDroppedRequest>,
+    ) -> Result<Response<ListDroppedResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let within = within(&client, &request.namespace).map_err(refuse)?;
+        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, |namespace| {
+                client.has(namespace, Right::Read)
+            })
+        };
+        let (page, index) = self.read(client, request.consistency, reading).await?;
+        Ok(Response::new(ListDroppedResponse { index, ..page }))
+    }
+
+    async fn clone_collection(
+        &self,
+        request: Request<CloneCollectionRequest>,
+    ) -> Result<Response<CloneCollectionResponse>, Status> {
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::CollectionCreated { collection_id, created_unix_ms } => {
+                Ok(CloneCollectionResponse { collection_id, created_unix_ms, index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn materialize_collection(
+        &self,
+        request: Request<MaterializeCollectionRequest>,
+    ) -> Result<Response<MaterializeCollectionResponse>, Status> {
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::Collections { count, .. } => {
+                Ok(MaterializeCollectionResponse { under_way: count > 0, index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_collections(
+        &self,
+        request: Request<ListCollectionsRequest>,
+    ) -> Result<Response<ListCollectionsResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let within = within(&client, &request.namespace).map_err(refuse)?;
+        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            let mut page = read::list_collections(
+                state.view.as_ref(),
+                within.as_ref(),
+                &cursor,
+                |namespace| client.has(namespace, Right::Read),
+            )?;
+            read::recount(state.view.as_ref(), &mut page.collections)?;
+            page.collections.iter_mut().for_each(|collection| conceal(client, collection));
+            Ok(page)
+        };
+        let (page, index) = self.read(client, request.consistency, reading).await?;
+        Ok(Response::new(ListCollectionsResponse { index, ..page }))
+    }
+
+    async fn describe_collection(
+        &self,
+        request: Request<DescribeCollectionRequest>,
+    ) -> Result<Response<DescribeCollectionResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let name = readable(&client, request.collection).map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            let mut found = read::details(state.view.as_ref(), &name)?;
+            read::recount(state.view.as_ref(), &mut found.collection)?;
+            found.collection.iter_mut().for_each(|collection| conceal(client, collection));
+            found.lineage.iter_mut().for_each(|origin| conceal_origin(client, origin));
+            found.clones.retain(|clone| may_see(client, Some(clone)));
+            let now_unix_ms = state.now.unix_ms;
+            Ok::<_, RequestError>(DescribeCollectionResponse { now_unix_ms, ..found })
+        };
+        let (found, index) = self.read(client, request.consistency, reading).await?;
+        Ok(Response::new(DescribeCollectionResponse { index, ..found }))
+    }
+
+    async fn measure_space(
+        &self,
+        request: Request<MeasureSpaceRequest>,
+    ) -> Result<Response<MeasureSpaceResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let name = readable(&client, request.collection).map_err(refuse)?;
+        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        let cursor = request.read_keys.then_some(cursor);
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            let mut space = read::space(state.view.as_ref(), &name, cursor.as_ref())?;
+            space.below.retain(|layer| {
+                layer.collection.as_ref().is_none_or(|name| may_read(client, &name.namespace))
+            });
+            Ok(space)
+        };
+        let (space, _) = self.read(client, request.consistency, reading).await?;
+        Ok(Response::new(space))
+    }
+
+    async fn measure_usage(
+        &self,
+        request: Request<MeasureUsageRequest>,
+    ) -> Result<Response<Usage>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let handle = self.handle.clone();
+        let namespace = match client.require_operate() {
+            Ok(()) if !request.namespace.is_empty() => {
+                Name::parse("namespace", &request.namespace).map(Some)
+            }
+            _ => within(&client, &request.namespace),
+        };
+        let namespace = namespace.map_err(refuse)?;
+        let reading = move |state: &StateView, client: &RegisteredClient| {
+            namespace
+                .iter()
+                .try_for_each(|name| read::require_namespace(&*state.view, name).map(drop))?;
+            handle.flush_for_usage()?;
+            let mut usage = read::usage(
+                &*state.view,
+                &read::UsageOptions { client, namespace: namespace.as_ref() },
+            )?;
+            handle.complete_usage(&mut usage);
+            Ok(usage)
+        };
+        Ok(Response::new(self.read(client, request.consistency, reading).await?.0))
+    }
+
+    async fn create_tag(
+        &self,
+        request: Request<CreateTagRequest>,
+    ) -> Result<Response<CreateTagResponse>, Status> {
+        let CreateTagRequest { tag: name, note, .. } = request.get_ref().clone();
+        let Note { author, message } = note.unwrap_or_default();
+        let client = client_of(&request)?.name.to_string();
+        execute(&self.handle, request, |at, reply| match reply {
+            Reply::Moment { index, time_unix_ms: unix_ms, .. } => {
+                let tag = Tag { name, index, unix_ms, client, author, message };
+                Ok(CreateTagResponse { tag: Some(tag), index: at })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_tags(
+        &self,
+        request: Request<ListTagsRequest>,
+    ) -> Result<Response<ListTagsResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let scope = scope_from(request.collection, &request.namespace).map_err(refuse)?;
+        client.require(&scope.namespace, Right::Read).map_err(refuse)?;
+        let reading = move |state: &StateView, _: &RegisteredClient| {
+            read::list_tags(state.view.as_ref(), scope)
+        };
+        let (tags, index) = self.read(client, request.consistency, reading).await?;
+        Ok(Response::new(ListTagsResponse { tags, index }))
+    }
+
+    async fn open_lease(
+        &self,
+        request: Request<OpenLeaseRequest>,
+    ) -> Result<Response<OpenLeaseResponse>, Status> {
+        execute(&self.handle, request, |index, reply| match reply {
+            Reply::Moment { lease, index: moment_index, time_unix_ms: moment_unix_ms } => {
+                Ok(OpenLeaseResponse { lease, moment_index, moment_unix_ms, index })
+            }
+            other => Err(other),
+        })
+        .await
+    }
+
+    async fn list_leases(
+        &self,
+        request: Request<ListLeasesRequest>,
+    ) -> Result<Response<ListLeasesResponse>, Status> {
+        let client = client_of(&request)?;
+        let reading = |state: &StateView, client: &RegisteredClient| {
+            let mut leases = read::list_leases(state.view.as_ref())?;
+            leases.retain(|lease| may_see(client, lease.collection.as_ref()));
+            Ok(leases)
+        };
+        let (leases, index) = self.read(client, request.into_inner().consistency, reading).await?;
+        Ok(Response::new(ListLeasesResponse { leases, index }))
+    }
+}

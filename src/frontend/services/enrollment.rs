@@ -1,0 +1,124 @@
+//! Enrollment of new machines, and its end by a take-over. This is the only service open to anonymous
+//! clients. They authenticate with a secret in the request, which must not be logged.
+
+use tonic::{Request, Response, Status};
+
+use super::refuse;
+use crate::grpc::enrollment_server::Enrollment;
+use crate::listener::connection_of;
+use ratoon_core::proto::addresses_from;
+use ratoon_core::proto::v1::*;
+use ratoon_core::types::{ClusterId, Code, Failure};
+use ratoon_core::{limits, recovery};
+use ratoon_node::{Handle, Joining};
+
+pub(super) struct EnrollmentService {
+    pub(super) handle: Handle,
+}
+
+pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joining, Failure> {
+    let invalid = |message: &str| {
+        Failure::new(Code::InvalidArgument, message)
+            .hint("join with the command that `ratoon token create` printed")
+    };
+    let theirs: ClusterId = request
+        .cluster_id
+        .parse()
+        .map_err(|_| invalid("cluster_id is not 32 hexadecimal digits"))?;
+    if theirs != cluster {
+        return Err(Failure::new(
+            Code::WrongCluster,
+            format!("the token is for cluster {theirs}, but this is cluster {cluster}"),
+        )
+        .hint("create a token on the cluster to join"));
+    }
+    let secret =
+        request.secret.as_ref().try_into().map_err(|_| invalid("secret is not 32 bytes"))?;
+    let bytes = request.certificate_request.len();
+    if bytes == 0 || bytes > limits::CERTIFICATE_REQUEST_BYTES_MAX {
+        return Err(invalid(&format!("certificate_request has {bytes} bytes")));
+    }
+    Ok(Joining {
+        secret,
+        addresses: addresses_from(request.addresses)?,
+        certificate_request: request.certificate_request,
+        encryption_key: request.encryption_key,
+        levels: request.supported_levels.unwrap_or_default(),
+    })
+}
+
+#[tonic::async_trait]
+impl Enrollment for EnrollmentService {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let caller = connection_of(request.extensions()).address.ip();
+        let request = joining(request.into_inner(), self.handle.cluster()).map_err(refuse)?;
+        let enrolled = self.handle.enroll(caller, request).await.map_err(refuse)?;
+        Ok(Response::new(enrolled))
+    }
+
+    async fn request_token(
+        &self,
+        request: Request<RequestTokenRequest>,
+    ) -> Result<Response<RequestTokenResponse>, Status> {
+        self.handle.grant_token(request.get_ref()).await.map(Response::new).map_err(refuse)
+    }
+
+    async fn announce_take_over(
+        &self,
+        request: Request<AnnounceTakeOverRequest>,
+    ) -> Result<Response<AnnounceTakeOverResponse>, Status> {
+        let notices = &request.get_ref().notices;
+        let notices = &notices[..notices.len().min(limits::NOTICES_MAX)];
+        let endpoints = recovery::accept_notice(&self.handle.host(), notices).map_err(refuse)?;
+        Ok(Response::new(AnnounceTakeOverResponse { endpoints }))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId([7; 16]);
+
+    fn request() -> JoinRequest {
+        let address = |port: u16| format!("10.0.0.2:{port}");
+        JoinRequest {
+            secret: vec![1; 32].into(),
+            cluster_id: CLUSTER.to_string(),
+            addresses: Some(Addresses {
+                raft: address(7400),
+                bulk: address(7401),
+                api: address(7402),
+                version: 0,
+            }),
+            certificate_request: vec![0x30; 200].into(),
+            encryption_key: vec![9; 32].into(),
+            supported_levels: None,
+        }
+    }
+
+    #[test]
+    fn a_valid_request_passes_and_each_invalid_field_is_refused() {
+        let whole = joining(request(), CLUSTER).unwrap();
+        assert_eq!((whole.secret, whole.addresses.bulk.as_str()), ([1; 32], "10.0.0.2:7401"));
+        assert_eq!(whole.certificate_request.len(), 200);
+
+        let other = ClusterId([8; 16]).to_string();
+        let huge = vec![0; limits::CERTIFICATE_REQUEST_BYTES_MAX + 1];
+        let cases = [
+            (JoinRequest { cluster_id: other, ..request() }, Code::WrongCluster),
+            (JoinRequest { cluster_id: "x".into(), ..request() }, Code::InvalidArgument),
+            (JoinRequest { secret: vec![1; 31].into(), ..request() }, Code::InvalidArgument),
+            (JoinRequest { addresses: None, ..request() }, Code::InvalidArgument),
+            (
+                JoinRequest { certificate_request: vec![].into(), ..request() },
+                Code::InvalidArgument,
+            ),
+            (JoinRequest { certificate_request: huge.into(), ..request() }, Code::InvalidArgument),
+        ];
+        for (request, code) in cases {
+            assert_eq!(joining(request, CLUSTER).err().map(|failure| failure.code), Some(code));
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! Files, their chunks and storage, and the destinations of backups.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use prost::Message;
+use ratoon_core::files::{
+    Chunk, ChunkSink, FILE_TYPE, FileReader, chunk_pieces, chunks_of, first_chunks,
+};
+use ratoon_core::limits::{
+    CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
+};
+use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::proto::internal::v1::S3Key;
+use ratoon_core::proto::v1::*;
+use ratoon_core::proto::{collection_from, consistency_from, moment_from};
+use ratoon_core::state::{Plan, backups, files, read};
+use ratoon_core::types::{
+    self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, RegisteredClient, Right,
+};
+use ratoon_core::types::{validate_key, validate_store_url};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::pieces::{Incoming, NodePartials, Purpose, next, too_many};
+use super::reads::Reads;
+use super::{client_of, refuse};
+use crate::grpc::backups_server::Backups;
+use crate::grpc::files_server::Files;
+use crate::middleware::Caller;
+use ratoon_node::{Chunks, Handle, StateView, spawn};
+use ratoon_storage::objects::Store;
+
+#[derive(Clone)]
+pub(crate) struct FilesService {
+    pub(super) handle: Handle,
+    pub(super) reads: Reads,
+    pub(super) partials: NodePartials,
+}
+
+fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(refuse)
+}
+
+impl FilesService {
+    fn chunks(&self, client: &Caller, namespace: &str, right: Right) -> Result<Chunks, Failure> {
+        let namespace = Name::parse("namespace", namespace)?;
+        client.require(&namespace, right)?;
+        Ok(self.handle.chunks(client.user(namespace)))
+    }
+
+    fn requested(
+        &self,
+        client: &Caller,
+        request: &ChunksRequest,
+        right: Right,
+    ) -> Result<Chunks, Failure> {
+        let chunks = self.chunks(client, &request.namespace, right)?;
+        let is_small = request.chunks.len() <= CHUNKS_PER_CALL_MAX
+            && request.chunks.iter().all(|it| it.digest.len() <= 32);
+        is_small.then_some(chunks).ok_or_else(too_many)
+    }
+
+    async fn execute(&self, client: &Caller, command: Command) -> Result<Index, Failure> {
+        Ok(self
+            .handle
+            .execute(types::Request { session: None, client: Some(client.principal()), command })
+            .await?
+            .0)
+    }
+
+    async fn record(
+        &self,
+        client: &Caller,
+        request: GetRequest,
+    ) -> Result<(Chunks, Record, Index), Failure> {
+        let name = collection_from(request.collection)?;
+        let consistency = consistency_from(request.consistency)?;
+        let chunks = self.chunks(client, name.namespace.as_str(), Right::Read)?;
+        let reading = move |state: &StateView, _: &RegisteredClient| {
+            let found = read::get(
+                &*state.view,
+                &name,
+                &request.key,
+                &state.resolve(moment_from(request.moment)?),
+            )?;
+            found.ok_or_else(|| {
+                Failure::new(Code::RecordNotFound, format!("{name} has no such key"))
+            })
+        };
+        let (record, index) = self.reads.read(client.clone(), consistency, reading).await?;
+        Ok((chunks, record, index))
+    }
+
+    async fn receive_file(
+        self,
+        client: Caller,
+        mut messages: Streaming<PutFileRequest>,
+    ) -> Result<PutFileResponse, Failure> {
+        let incomplete = || {
+            Failure::new(
+                Code::InvalidArgument,
+                "the stream has no message with `last`, so nothing was written",
+            )
+        };
+        let PutFileRequest {
+            collection,
+            key,
+            content_type,
+            metadata,
+            condition,
+            expiry,
+            data,
+            last,
+        } = next(&mut messages).await?.ok_or_else(incomplete)?;
+        let bytes_max = if last { data.len() as u64 } else { u64::MAX };
+        let budget = &client.budget;
+        let rest = stream::try_unfold((messages, last), |(mut messages, has_ended)| async move {
+            if has_ended {
+                return Ok::<_, Failure>(None);
+            }
+            budget.release_request();
+            budget.reserve_window()?;
+            let PutFileRequest { data, last, .. } =
+                next(&mut messages).await?.ok_or_else(incomplete)?;
+            Ok(Some((data, (messages, last))))
+        });
+        let attributes = File { content_type, metadata, ..File::default() };
+        let put = PutRequest { collection, key, condition, expiry, ..PutRequest::default() };
+        let content = stream::iter([Ok(data)]).chain(rest);
+        self.store_file(&client, put, attributes, bytes_max, content).await
+    }
+
+    /// Stores content of at most `bytes_max`, and executes `put` with the file as its value. Call it through
+    /// `spawn`.
+    pub async fn store_file(
+        &self,
+        client: &Caller,
+        put: PutRequest,
+        attributes: File,
+        bytes_max: u64,
+        content: impl futures::Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<PutFileResponse, Failure> {
+        let name = collection_from(put.collection.clone())?;
+        let chunks = self.chunks(client, name.namespace.as_str(), Right::Write)?;
+        validate_key(&put.key)?;
+        self.handle.host().catch_up().await?;
+        read::describe(&*self.handle.state()?, &name)?;
+        let file = chunks.write(attributes, bytes_max, content).await?;
+        let value = file.encode_to_vec().into();
+        let content_type = FILE_TYPE.to_owned();
+        let put = PutRequest { value, content_type, ..put };
+        let command = Command::Write(put.into());
+        // An invalid condition or expiry must not reach the log.
+        Plan::of(command.clone())?;
+        let version = self.execute(client, command).await?;
+        Ok(PutFileResponse { version, file: Some(file.without_content()) })
+    }
+
+    /// Chunks wait in memory for at most a second, so a client that returns need not send them again.
+    async fn receive_chunks(
+        sink: Chunks,
+        mut incoming: Incoming,
+        first: PutChunksRequest,
+        mut messages: Streaming<PutChunksRequest>,
+    ) -> Result<(), Failure> {
+        sink.handle.host().catch_up().await?;
+        let mut waiting = Vec::new();
+        let mut due = Instant::now();
+        let receiving = async {
+            let mut message = Some(first);
+            while let Some(PutChunksRequest { piece, is_list, .. }) = message {
+                if let Some((digest, bytes)) = incoming.add(piece)? {
+                    if waiting.is_empty() {
+                        due = Instant::now() + Duration::from_millis(PACK_OPEN_MS_MAX);
+                    }
+                    waiting.push(Chunk::received(digest, bytes, is_list)?);
+                }
+                if is_list && waiting.len() >= LISTS_PER_ENTRY_MAX {
+                    sink.local().store(std::mem::take(&mut waiting)).await?;
+                }
+                let mut reading = std::pin::pin!(next(&mut messages));
+                if !waiting.is_empty() {
+                    if let Ok(soon) = timeout_at(due, &mut reading).await {
+                        message = soon?;
+                        continue;
+                    }
+                    sink.local().store(std::mem::take(&mut waiting)).await?;
+                }
+                message = reading.await?;
+            }
+            incoming.end()
+        };
+        let ended = receiving.await;
+        sink.local().store(waiting).await.and(ended)
+    }
+
+    /// A range of a file that the client has read from this namespace.
+    pub fn read_content(
+        &self,
+        client: &Caller,
+        namespace: &Name,
+        file: &File,
+        range: Range<u64>,
+    ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+        let chunks = self.chunks(client, namespace.as_str(), Right::Read).map_err(refuse)?;
+        let content = chunks.stream(FileReader::new(file, range));
+        self.download(client, file.size, content).map(Response::into_inner)
+    }
+
+    /// A stream of content holds the chunks of one read for as long as it is open.
+    fn download<T: Send + 'static>(
+        &self,
+        client: &Caller,
+        bytes: u64,
+        messages: impl futures::Stream<Item = Result<T, Failure>> + Send + 'static,
+    ) -> Result<Response<BoxStream<'static, Result<T, Status>>>, Status> {
+        client.budget.release_read();
+        let memory =
+            client.budget.hold(bytes.min(CHUNKS_READ_BYTES_MAX) as usize).map_err(refuse)?;
+        let messages = messages.map_err(move |failure| {
+            let _held = &memory;
+            refuse(failure)
+        });
+        Ok(Response::new(self.reads.until_shutdown(messages)))
+    }
+}
+
+#[tonic::async_trait]
+impl Files for FilesService {
+    type ReadFileStream = BoxStream<'static, Result<ReadFileResponse, Status>>;
+    type ReadChunksStream = BoxStream<'static, Result<Piece, Status>>;
+    type PutChunksStream = BoxStream<'static, Result<Receipt, Status>>;
+
+    async fn put_file(
+        &self,
+        request: Request<Streaming<PutFileRequest>>,
+    ) -> Result<Response<PutFileResponse>, Status> {
+        respond(spawn(self.clone().receive_file(client_of(&request)?, request.into_inner())).await)
+    }
+
+    async fn read_file(
+        &self,
+        request: Request<ReadFileRequest>,
+    ) -> Result<Response<Self::ReadFileStream>, Status> {
+        let client = client_of(&request)?;
+        let ReadFileRequest { record, offset, length } = request.into_inner();
+        let (chunks, record, index) =
+            self.record(&client, record.unwrap_or_default()).await.map_err(refuse)?;
+        let version = record.version;
+        let file = spawn(async move { File::of(&record) }).await.map_err(refuse)?;
+        let size = file.size;
+        let reader =
+            FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX)));
+        let first = ReadFileResponse {
+            file: Some(file.without_content()),
+            version,
+            index,
+            ..Default::default()
+        };
+        let content =
+            chunks.stream(reader).map_ok(|data| ReadFileResponse { data, ..Default::default() });
+        self.download(&client, size, stream::iter([Ok(first)]).chain(content))
+    }
+
+    async fn share_file(
+        &self,
+        request: Request<GetRequest>,
+    ) -> Result<Response<GetResponse>, Status> {
+        let (chunks, record, index) =
+            self.record(&client_of(&request)?, request.into_inner()).await.map_err(refuse)?;
+        let shared =
+            chunks.share(chunks_of(&record.content_type, &record.value).map_err(refuse)?).await;
+        respond(shared.map(|()| GetResponse { record: Some(record), index }))
+    }
+
+    async fn find_chunks(
+        &self,
+        request: Request<ChunksRequest>,
+    ) -> Result<Response<FindChunksResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let chunks = self.requested(&client, &request, Right::Write).map_err(refuse)?;
+        self.handle.host().catch_up().await.map_err(refuse)?;
+        let missing = chunks.local().missing(&request.chunks).await.map_err(refuse)?;
+        let partials = self.partials.of(&client.name, Purpose::PutChunks(&chunks.user.namespace));
+        let offsets = request.chunks.iter().map(|chunk| partials.offset(&chunk.digest)).collect();
+        Ok(Response::new(FindChunksResponse { missing, offsets, accepts_zstd: true }))
+    }
+
+    async fn put_chunks(
+        &self,
+        request: Request<Streaming<PutChunksRequest>>,
+    ) -> Result<Response<Self::PutChunksStream>, Status> {
+        let client = client_of(&request)?;
+        let mut messages = request.into_inner();
+        let first = next(&mut messages).await.map_err(refuse)?.unwrap_or_default();
+        let sink = self.chunks(&client, &first.namespace, Right::Write).map_err(refuse)?;
+        let partials = self.partials.of(&client.name, Purpose::PutChunks(&sink.user.namespace));
+        Ok(Response::new(Incoming::new(client, partials).run(|incoming| async move {
+            Self::receive_chunks(sink, incoming, first, messages).await.map(|()| None)
+        })))
+    }
+
+    async fn read_chunks(
+        &self,
+        request: Request<ChunksRequest>,
+    ) -> Result<Response<Self::ReadChunksStream>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        let source = self.requested(&client, &request, Right::Read).map_err(refuse)?;
+        let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
+        // The next chunks are read while these are sent.
+        let mut wanted = &request.chunks[..];
+        let groups = std::iter::from_fn(|| {
+            let count = first_chunks(wanted, CHUNKS_READ_BYTES_MAX / 2).len();
+            wanted.split_off(..count).filter(|it| !it.is_empty()).map(<[_]>::to_vec)
+        });
+        let reads = stream::iter(groups.collect::<Vec<_>>()).map(move |wanted| {
+            let Chunks { handle, user } = source.clone();
+            spawn(async move {
+                user.client.iter().try_for_each(|client| handle.confirm_client(client))?;
+                let chunks = handle.packs().read_for(&user, &wanted).await?;
+                Ok(stream::iter(chunks).map(Ok::<_, Failure>))
+            })
+        });
+        let mut offset = request.offset as usize;
+        let accepts_zstd = request.accepts_zstd;
+        let cut = move |chunk| {
+            stream::iter(chunk_pieces(chunk, std::mem::take(&mut offset), accepts_zstd).map(Ok))
+        };
+        self.download(&client, bytes, reads.buffered(2).try_flatten().map_ok(cut).try_flatten())
+    }
+
+    async fn set_file_store(
+        &self,
+        request: Request<SetFileStoreRequest>,
+    ) -> Result<Response<SetFileStoreResponse>, Status> {
+        let client = client_of(&request)?;
+        let request = request.into_inner();
+        if !request.url.is_empty() {
+            validate_store_url(&request.url).map_err(refuse)?;
+            let url = files::packs_url(&request.url, self.handle.cluster());
+            let probing = spawn(async move {
+                let store = Store::open(&url)?;
+                store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
+                store.delete("probe").await
+            });
+            let hint = Code::StoreFailed.usual_hint();
+            probing
+                .await
+                .map_err(|it| refuse(Failure::new(Code::InvalidArgument, it.message).hint(hint)))?;
+        }
+        let index = self.execute(&client, Command::from(FileCommand::SetStore(request))).await;
+        respond(index.map(|index| SetFileStoreResponse { index }))
+    }
+
+    async fn describe_file_storage(
+        &self,
+        request: Request<DescribeFileStorageRequest>,
+    ) -> Result<Response<FileStorage>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, _| Ok(files::describe_storage(&*state.view)?))
+            .await
+    }
+
+    async fn create_s3_key(
+        &self,
+        request: Request<CreateS3KeyRequest>,
+    ) -> Result<Response<CreateS3KeyResponse>, Status> {
+        let caller = client_of(&request)?;
+        let client = request.into_inner().client;
+        let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 24]>());
+        let response = CreateS3KeyResponse {
+            access_key_id: client.clone(),
+            secret_access_key: secret.clone(),
+        };
+        let command = FileCommand::SetS3Key(S3Key { client, secret, ..S3Key::default() });
+        respond(self.execute(&caller, Command::from(command)).await.map(|_| response))
+    }
+}
+
+#[tonic::async_trait]
+impl Backups for FilesService {
+    async fn set_backup(
+        &self,
+        request: Request<SetBackupRequest>,
+    ) -> Result<Response<SetBackupResponse>, Status> {
+        // A URL with a password must not reach the log.
+        validate_store_url(&request.get_ref().url).map_err(refuse)?;
+        // Apply would execute the rest of the request, and that cannot change at its feature level.
+        if BackupAction::try_from(request.get_ref().action).is_err() {
+            return Err(refuse(Failure::new(Code::InvalidArgument, "the action is unknown")));
+        }
+        let client = client_of(&request)?;
+        let command = BackupCommand::Set(request.into_inner());
+        respond(
+            self.execute(&client, Command::from(command))
+                .await
+                .map(|index| SetBackupResponse { index }),
+        )
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        let consistency = request.get_ref().consistency;
+        self.reads
+            .answer(request, consistency, |_, state, _| {
+                Ok(ListBackupsResponse { backups: backups::list(&*state.view, state.now)? })
+            })
+            .await
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads of the state, limited by the memory for their results. Those that may wait for the disk run on the
+//! blocking pool.
+
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use prost::Message;
+use slog::{Logger, error};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use super::{client_of, refuse};
+use crate::middleware::Caller;
+use ratoon_core::backoff::Backoff;
+use ratoon_core::proto::{consistency_from, v1};
+use ratoon_core::types::{Code, Consistency, Failure, Index, Record, RegisteredClient};
+use ratoon_node::{Handle, StateView};
+
+const POLL_PAUSES: Backoff = Backoff::new(2, 100);
+
+/// Waits for new entries until a heartbeat is due. The pauses grow, so that an idle watch costs little
+/// while other collections are written.
+pub(super) struct Poll {
+    due: Instant,
+    pauses: Backoff,
+}
+
+impl Poll {
+    pub(super) fn new(heartbeat: Duration) -> Poll {
+        Poll { due: Instant::now() + heartbeat, pauses: POLL_PAUSES }
+    }
+
+    /// Waits for an entry after `index`. False: the heartbeat is due.
+    pub(super) async fn wait(&mut self, reads: &Reads, index: Index) -> bool {
+        sleep(Duration::from_millis(self.pauses.next_ms())).await;
+        let applied = reads.handle.wait_for(Consistency::Stale { min_index: index + 1 });
+        matches!(timeout_at(self.due, applied).await, Ok(Ok(()))) && Instant::now() < self.due
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Reads {
+    handle: Handle,
+    logger: Logger,
+    shutdown: CancellationToken,
+}
+
+impl Reads {
+    pub(super) fn new(handle: Handle, logger: Logger, shutdown: CancellationToken) -> Self {
+        Reads { handle, logger, shutdown }
+    }
+
+    /// Ends a stream with an error when the node shuts down, so that its client continues elsewhere.
+    pub(super) fn until_shutdown<T: Send + 'static>(
+        &self,
+        stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        let state = (stream.boxed(), self.shutdown.clone());
+        Box::pin(stream::try_unfold(state, |(mut stream, shutdown)| async move {
+            let next = shutdown.run_until_cancelled(stream.next()).await;
+            let next = next.ok_or_else(|| {
+                refuse(Failure::new(Code::ShuttingDown, "the node is shutting down"))
+            })?;
+            Ok(next.transpose()?.map(|item| (item, (stream, shutdown))))
+        }))
+    }
+
+    /// Fails where a read with this consistency would, but reads nothing.
+    pub(super) async fn confirm(
+        &self,
+        client: &Caller,
+        consistency: Consistency,
+    ) -> Result<(), Failure> {
+        self.handle.wait_for(consistency).await?;
+        self.handle.confirm_client(client)
+    }
+
+    /// Answers a request by one read.
+    pub(super) async fn answer<M: Send + 'static, T: Send + 'static>(
+        &self,
+        request: Request<M>,
+        consistency: Option<v1::Consistency>,
+        reading: fn(M, &StateView, &RegisteredClient) -> Result<T, Failure>,
+    ) -> Result<Response<T>, Status> {
+        let client = client_of(&request)?;
+        let consistency = consistency_from(consistency).map_err(refuse)?;
+        let read = self.read(client, consistency, move |state, client| {
+            reading(request.into_inner(), state, client)
+        });
+        Ok(Response::new(read.await.map_err(refuse)?.0))
+    }
+
+    /// Runs `reading` for a client, on a view with this consistency; returns the result and the index
+    /// of the view.
+    ///
+    /// Cancellation safe: a read that has started runs to completion.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        client: Caller,
+        consistency: Consistency,
+        reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<(T, Index), Failure> {
+        self.wait_for(consistency).await?;
+        self.read_blocking(client, consistency, reading).await
+    }
+
+    /// Like `read`, for the record of one key. If it is in memory, this thread reads it, which costs less
+    /// than passing the work to another one.
+    pub(super) async fn read_record(
+        &self,
+        client: Caller,
+        consistency: Consistency,
+        reading: impl Fn(&StateView) -> Result<Option<Record>, Failure> + Send + 'static,
+    ) -> Result<(Option<Record>, Index), Failure> {
+        self.wait_for(consistency).await?;
+        // After any failure, the read on the blocking pool finds the record or the real reason.
+        let cached =
+            self.handle.cached_view(consistency).and_then(|view| Ok((reading(&view)?, view.index)));
+        if let Ok((record, index)) = cached
+            && client.budget.try_reserve_read(record.as_ref().map_or(0, Record::encoded_len))
+        {
+            self.handle.confirm_client(&client)?;
+            return Ok((record, index));
+        }
+        self.read_blocking(client, consistency, move |view, _| reading(view)).await
+    }
+
+    /// A view keeps old files of the database, so a read waits without one.
+    async fn wait_for(&self, consistency: Consistency) -> Result<(), Failure> {
+        if consistency != Consistency::Linearizable {
+            self.handle.admit_stale_read()?;
+        }
+        self.handle.wait_for(consistency).await
+    }
+
+    async fn read_blocking<T: Send + 'static>(
+        &self,
+        client: Caller,
+        consistency: Consistency,
+        reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<(T, Index), Failure> {
+        client.budget.reserve_read().await;
+        let view = self.handle.current_view(consistency)?;
+        self.handle.confirm_client(&client)?;
+        let logger = self.logger.clone();
+        tokio::task::spawn_blocking(move || {
+            // `client` keeps the reservation until the read ends, even if the caller has disconnected.
+            reading(&view, &client).map(|found| (found, view.index))
+        })
+        .await
+        .unwrap_or_else(|problem| {
+            error!(logger, "a read of the state failed"; "problem" => problem.to_string());
+            Err(Failure::new(Code::Internal, "the read failed; see the log of the node"))
+        })
+    }
+}

@@ -1,0 +1,425 @@
+//! The API server around the services: authorization, invalid input, start and shutdown.
+//!
+//! The services are small in-memory fakes, so that these tests need no node.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tonic::service::Routes;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
+use tonic::{Request, Response, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_reflection::pb::v1 as reflection;
+
+use super::authorization::FindClient;
+use super::*;
+use crate::grpc::enrollment_server::{Enrollment, EnrollmentServer};
+use crate::grpc::records_server::{Records, RecordsServer};
+use ratoon_client::grpc::enrollment_client::EnrollmentClient;
+use ratoon_client::grpc::records_client::RecordsClient;
+use ratoon_client::status::{failure_in_status, failure_to_status};
+use ratoon_core::limits;
+use ratoon_core::proto::v1;
+use ratoon_core::types::validate_writes;
+use ratoon_core::types::{
+    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
+    WriteBatch,
+};
+use ratoon_fuzz::unimplemented_methods;
+use ratoon_net::testing::{authority, client, founder, now_unix_ms};
+use ratoon_net::{CertificateAuthority, Validity};
+use ratoon_node::Health;
+
+const CLUSTER: ClusterId = ClusterId([7; 16]);
+
+/// Knows every client; only `admin` has rights.
+fn find_client(keyring: Keyring) -> FindClient {
+    Box::new(move |certificate| {
+        let name = certificate.name.clone();
+        let key = certificate.key_hash;
+        let validity: Validity = certificate.validity(&keyring, now_unix_ms());
+        let grants = if name.as_str() == "admin" { Grants::admin() } else { Grants::default() };
+        Box::pin(async move {
+            Ok((Arc::new(RegisteredClient { name, key, grants, disabled: false }), validity))
+        })
+    })
+}
+
+/// An in-memory collection.
+#[derive(Default)]
+struct MemoryRecords {
+    records: Mutex<BTreeMap<Bytes, v1::Record>>,
+}
+
+fn refuse(failure: impl Into<Failure>) -> Status {
+    failure_to_status(&failure.into())
+}
+
+#[tonic::async_trait]
+impl Records for MemoryRecords {
+    unimplemented_methods! {
+        delete_range: DeleteRangeRequest => DeleteRangeResponse;
+        history: HistoryRequest => HistoryResponse;
+        multi_get: MultiGetRequest => MultiGetResponse;
+        patch: PatchRequest => PatchResponse;
+    }
+
+    async fn open_session(
+        &self,
+        _: Request<v1::OpenSessionRequest>,
+    ) -> Result<Response<v1::OpenSessionResponse>, Status> {
+        Ok(Response::new(v1::OpenSessionResponse { session: 1 }))
+    }
+
+    async fn put(
+        &self,
+        request: Request<v1::PutRequest>,
+    ) -> Result<Response<v1::PutResponse>, Status> {
+        let batch = v1::BatchRequest::from(request.into_inner());
+        let mut batch = WriteBatch::try_from(batch).map_err(refuse)?;
+        validate_writes(&batch).map_err(refuse)?;
+        let Write { key, action, .. } = batch.writes.remove(0);
+        let Action::Put { value, content_type, .. } = action else {
+            return Err(Status::internal("no put"));
+        };
+        let mut records = self.records.lock().unwrap();
+        let version = records.len() as u64 + 1;
+        let record = v1::Record { key, value, version, content_type, expires_unix_ms: None };
+        records.insert(record.key.clone(), record);
+        Ok(Response::new(v1::PutResponse { version }))
+    }
+
+    async fn get(
+        &self,
+        request: Request<v1::GetRequest>,
+    ) -> Result<Response<v1::GetResponse>, Status> {
+        let record = self.records.lock().unwrap().get(&request.get_ref().key).cloned();
+        let record = record
+            .ok_or_else(|| Failure::new(Code::RecordNotFound, "no such key").hint("look elsewhere"))
+            .map_err(refuse)?;
+        Ok(Response::new(v1::GetResponse { record: Some(record), index: 9 }))
+    }
+
+    async fn delete(
+        &self,
+        _: Request<v1::DeleteRequest>,
+    ) -> Result<Response<v1::DeleteResponse>, Status> {
+        // A command that never ends.
+        std::future::pending().await
+    }
+
+    async fn batch(
+        &self,
+        _: Request<v1::BatchRequest>,
+    ) -> Result<Response<v1::BatchResponse>, Status> {
+        panic!("a defect in a service")
+    }
+
+    async fn scan(
+        &self,
+        request: Request<v1::ScanRequest>,
+    ) -> Result<Response<v1::ScanResponse>, Status> {
+        ScanOptions::try_from(request.into_inner()).map_err(refuse)?;
+        let records = self.records.lock().unwrap().values().cloned().collect();
+        Ok(Response::new(v1::ScanResponse { records, index: 9, ..v1::ScanResponse::default() }))
+    }
+}
+
+struct OpenEnrollment;
+
+#[tonic::async_trait]
+impl Enrollment for OpenEnrollment {
+    async fn request_token(
+        &self,
+        _: Request<v1::RequestTokenRequest>,
+    ) -> Result<Response<v1::RequestTokenResponse>, Status> {
+        Err(Status::unimplemented("no test calls it"))
+    }
+
+    async fn announce_take_over(
+        &self,
+        _: tonic::Request<v1::AnnounceTakeOverRequest>,
+    ) -> Result<tonic::Response<v1::AnnounceTakeOverResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("no test calls it"))
+    }
+
+    async fn join(
+        &self,
+        _: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::JoinResponse>, Status> {
+        Ok(Response::new(v1::JoinResponse { node_id: 4, ..Default::default() }))
+    }
+}
+
+/// A running API, its certificate authority, and the switch for its health.
+struct Bench {
+    authority: CertificateAuthority,
+    ca_pem: String,
+    server: Server,
+    ready: Arc<AtomicBool>,
+    shutdown: CancellationToken,
+}
+
+impl Bench {
+    async fn start() -> Bench {
+        let authority = authority(7);
+        let certificate = authority.issue_api(now_unix_ms()).unwrap();
+        let tls = ratoon_net::api_tls(move || Some(certificate.clone())).unwrap();
+        let options = ApiOptions {
+            requests: Arc::new(ratoon_node::meters::Requests::new(
+                0,
+                Logger::root(slog::Discard, slog::o!()),
+            )),
+            memory: ratoon_node::MemoryPlan::new(ratoon_core::limits::GIB as u64),
+            listen: "127.0.0.1:0".parse().unwrap(),
+            tls,
+        };
+        let ca_pem = ratoon_net::certificate_pem(&authority.keyring().ca_certificate);
+        let routes = Routes::new(
+            RecordsServer::new(MemoryRecords::default())
+                .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            EnrollmentServer::new(OpenEnrollment)
+                .max_decoding_message_size(limits::ENROLLMENT_MESSAGE_BYTES_MAX),
+        );
+        let ready = Arc::new(AtomicBool::new(true));
+        let probe = {
+            let ready = Arc::clone(&ready);
+            move || Health {
+                not_ready: (!ready.load(Ordering::Relaxed)).then(|| "not yet".to_owned()),
+            }
+        };
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let shutdown = CancellationToken::new();
+        let (server, _) = server::serve_routes(
+            options,
+            routes,
+            authorization::Authorization {
+                cluster: CLUSTER,
+                find_client: find_client(authority.keyring().clone()),
+                confirm_denial: Box::new(|_| Box::pin(async { Ok(()) })),
+            },
+            middleware::NodeHeaders {
+                data_age_ms: Box::new(|| None),
+                endpoints: endpoints::EndpointsHeader::new(watch::channel(Vec::new()).1),
+            },
+            probe,
+            logger,
+            shutdown.clone(),
+        )
+        .await
+        .unwrap();
+        Bench { authority, ca_pem, server, ready, shutdown }
+    }
+
+    fn channel(&self, identity: Option<(String, String)>) -> Channel {
+        let mut tls = ClientTlsConfig::new()
+            .domain_name(CLUSTER.server_name())
+            .ca_certificate(Certificate::from_pem(&self.ca_pem));
+        if let Some((certificate, key)) = identity {
+            tls = tls.identity(tonic::transport::Identity::from_pem(certificate, key));
+        }
+        Endpoint::from_shared(format!("https://{}", self.server.address))
+            .unwrap()
+            .tls_config(tls)
+            .unwrap()
+            .connect_lazy()
+    }
+
+    fn records(&self) -> RecordsClient<Channel> {
+        RecordsClient::new(self.channel(Some(client(&self.authority, "admin"))))
+            .max_encoding_message_size(usize::MAX)
+    }
+}
+
+fn put(key: &'static [u8], value: Vec<u8>) -> v1::PutRequest {
+    v1::PutRequest {
+        collection: Some(v1::CollectionName { namespace: "prod".into(), name: "users".into() }),
+        key: Bytes::from_static(key),
+        value: value.into(),
+        ..Default::default()
+    }
+}
+
+fn code(status: &Status) -> Code {
+    failure_in_status(status).unwrap_or_else(|| panic!("no failure in {status:?}")).code
+}
+
+#[tokio::test]
+async fn a_client_can_write_and_read_and_receives_complete_failures() {
+    let bench = Bench::start().await;
+    let mut records = bench.records();
+    let version = records.put(put(b"k", vec![1, 2])).await.unwrap().into_inner().version;
+    assert_eq!(version, 1);
+    let get = |key: &'static [u8]| v1::GetRequest { key: key.into(), ..Default::default() };
+    let record = records.get(get(b"k")).await.unwrap().into_inner().record.unwrap();
+    assert_eq!(record.value.as_ref(), [1, 2]);
+
+    let status = records.get(get(b"other")).await.unwrap_err();
+    assert_eq!(status.code(), tonic::Code::NotFound);
+    let failure = failure_in_status(&status).unwrap();
+    assert_eq!(failure, Failure::new(Code::RecordNotFound, "no such key").hint("look elsewhere"));
+}
+
+#[tokio::test]
+async fn anonymous_clients_can_only_enroll_and_query_health() {
+    let bench = Bench::start().await;
+    let anonymous = bench.channel(None);
+    let status = RecordsClient::new(anonymous.clone()).put(put(b"k", vec![])).await.unwrap_err();
+    assert_eq!(
+        (status.code(), code(&status)),
+        (tonic::Code::Unauthenticated, Code::Unauthenticated)
+    );
+
+    let joined = EnrollmentClient::new(anonymous.clone()).join(v1::JoinRequest::default()).await;
+    assert_eq!(joined.unwrap().into_inner().node_id, 4);
+    let health = HealthClient::new(anonymous.clone()).check(HealthCheckRequest::default()).await;
+    assert_eq!(health.unwrap().into_inner().status, 1);
+
+    let mut reflection =
+        reflection::server_reflection_client::ServerReflectionClient::new(anonymous);
+    let request = futures::stream::iter([reflection::ServerReflectionRequest::default()]);
+    assert!(reflection.server_reflection_info(request).await.is_err());
+}
+
+#[tokio::test]
+async fn certificates_of_another_cluster_or_authority_are_refused() {
+    let bench = Bench::start().await;
+    let foreign = client(&authority(8), "admin");
+    let status =
+        RecordsClient::new(bench.channel(Some(foreign))).put(put(b"k", vec![])).await.unwrap_err();
+    let failure = failure_in_status(&status).unwrap();
+    assert_eq!(failure.code, Code::Unauthenticated);
+    assert!(failure.message.contains("belongs to cluster 0808"), "{}", failure.message);
+
+    let forged = client(&authority(7), "admin");
+    let refused = RecordsClient::new(bench.channel(Some(forged))).put(put(b"k", vec![])).await;
+    assert_eq!(code(&refused.unwrap_err()), Code::CertificateOutdated);
+
+    let node = founder(7);
+    let node = bench.channel(Some((node.certificate_chain_pem(), node.key().pem())));
+    let status = RecordsClient::new(node.clone()).put(put(b"k", vec![])).await.unwrap_err();
+    let failure = failure_in_status(&status).unwrap();
+    assert_eq!(failure.code, Code::Unauthenticated, "a node is not a client");
+    assert!(failure.message.contains("belongs to node 1"), "{}", failure.message);
+    let joined = EnrollmentClient::new(node).join(v1::JoinRequest::default()).await;
+    assert!(joined.is_ok(), "what is open to anonymous clients is open to nodes");
+}
+
+/// Sends a message whose first field is a number. In a `PutRequest`, the first field is a message.
+async fn call_raw(
+    channel: Channel,
+    path: &'static str,
+) -> Result<Response<v1::PutResponse>, Status> {
+    let mut grpc = tonic::client::Grpc::new(channel);
+    grpc.ready().await.unwrap();
+    let codec = tonic_prost::ProstCodec::<v1::PromoteNodeRequest, v1::PutResponse>::default();
+    let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
+    grpc.unary(Request::new(v1::PromoteNodeRequest { id: 5 }), path, codec).await
+}
+
+#[tokio::test]
+async fn invalid_input_returns_a_typed_failure_and_keeps_the_connection() {
+    let bench = Bench::start().await;
+    let channel = bench.channel(Some(client(&bench.authority, "admin")));
+
+    let status = call_raw(channel.clone(), "/ratoon.v1.Records/Put").await.unwrap_err();
+    assert_eq!(code(&status), Code::InvalidArgument, "a malformed message: {status:?}");
+    let status = call_raw(channel.clone(), "/ratoon.v1.Records/Nothing").await.unwrap_err();
+    assert_eq!(code(&status), Code::InvalidArgument, "an unknown method: {status:?}");
+    let status = call_raw(channel.clone(), "/no.such.Service/Nothing").await.unwrap_err();
+    assert_eq!(code(&status), Code::InvalidArgument, "an unknown service: {status:?}");
+
+    let mut records = RecordsClient::new(channel).max_encoding_message_size(usize::MAX);
+    let huge = vec![0; limits::GRPC_MESSAGE_BYTES_MAX + 1];
+    let status = records.put(put(b"k", huge)).await.unwrap_err();
+    assert_eq!(code(&status), Code::BatchTooLarge, "{status:?}");
+    let large = vec![0; limits::VALUE_BYTES_MAX + 1];
+    assert_eq!(code(&records.put(put(b"k", large)).await.unwrap_err()), Code::ValueTooLarge);
+    assert_eq!(code(&records.put(put(b"", vec![])).await.unwrap_err()), Code::KeyEmpty);
+    let scan = v1::ScanRequest { limit: u32::MAX, ..Default::default() };
+    assert_eq!(code(&records.scan(scan).await.unwrap_err()), Code::InvalidArgument);
+
+    // A panic in a service ends only its own call.
+    assert!(records.batch(v1::BatchRequest::default()).await.is_err());
+    assert!(records.put(put(b"k", vec![])).await.is_ok());
+}
+
+#[tokio::test]
+async fn an_anonymous_client_cannot_send_much() {
+    let bench = Bench::start().await;
+    let message = v1::JoinRequest {
+        secret: vec![0; limits::ENROLLMENT_MESSAGE_BYTES_MAX + 1].into(),
+        ..Default::default()
+    };
+    let status = EnrollmentClient::new(bench.channel(None)).join(message).await.unwrap_err();
+    assert_eq!(code(&status), Code::BatchTooLarge);
+}
+
+#[tokio::test]
+async fn reflection_lists_every_public_service() {
+    let bench = Bench::start().await;
+    let channel = bench.channel(Some(client(&bench.authority, "admin")));
+    let mut client = reflection::server_reflection_client::ServerReflectionClient::new(channel);
+    use reflection::server_reflection_request::MessageRequest;
+    use reflection::server_reflection_response::MessageResponse;
+    let request = reflection::ServerReflectionRequest {
+        message_request: Some(MessageRequest::ListServices(String::new())),
+        ..Default::default()
+    };
+    let answers = client.server_reflection_info(futures::stream::iter([request])).await.unwrap();
+    let answer = answers.into_inner().message().await.unwrap().unwrap();
+    let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
+        panic!("{answer:?}");
+    };
+    let names: Vec<String> = list.service.into_iter().map(|service| service.name).collect();
+    for service in ["Collections", "Records", "Cluster", "Enrollment", "Snapshots"] {
+        assert!(names.contains(&format!("ratoon.v1.{service}")), "{names:?}");
+    }
+    assert!(names.contains(&"grpc.health.v1.Health".to_owned()));
+}
+
+#[tokio::test]
+async fn health_follows_the_node_for_every_service() {
+    let bench = Bench::start().await;
+    let mut health = HealthClient::new(bench.channel(None));
+    let mut status = async |service: &str| {
+        let request = HealthCheckRequest { service: service.to_owned() };
+        health.check(request).await.map(|answer| answer.into_inner().status)
+    };
+    let serving = 1;
+    let not_serving = 2;
+    assert_eq!(status("").await.unwrap(), serving);
+    assert_eq!(status("ratoon.v1.Records").await.unwrap(), serving);
+    assert_eq!(status("no.such").await.unwrap_err().code(), tonic::Code::NotFound);
+
+    bench.ready.store(false, Ordering::Relaxed);
+    let waiting = async {
+        while status("").await.unwrap() != not_serving {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap();
+    assert_eq!(status("ratoon.v1.Cluster").await.unwrap(), not_serving);
+}
+
+#[tokio::test]
+async fn shutdown_ends_calls_in_progress_and_frees_the_port() {
+    let bench = Bench::start().await;
+    let mut records = bench.records();
+    records.put(put(b"k", vec![])).await.unwrap();
+    let hanging = tokio::spawn(async move { records.delete(v1::DeleteRequest::default()).await });
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    bench.shutdown.cancel();
+    let ended = tokio::time::timeout(Duration::from_secs(10), bench.server.task).await;
+    assert!(ended.unwrap().unwrap().is_ok());
+    assert!(tokio::net::TcpListener::bind(bench.server.address).await.is_ok());
+    hanging.abort();
+}

@@ -1,0 +1,50 @@
+//! Why a request on the bulk channel has failed.
+
+use thiserror::Error;
+
+use ratoon_core::codec::bulk::BulkError;
+use ratoon_core::limits::BULK_NO_PROGRESS_MS;
+use ratoon_core::types::{Code, Failure, NodeId};
+use ratoon_net::NetError;
+
+#[derive(Debug, Error)]
+pub enum TransportError {
+    /// Ask another node: this one is unknown, or was removed.
+    #[error("it has no address")]
+    NoAddress,
+    /// Retry later. If it lasts, the operator must start the node, or open its port.
+    #[error("{0}")]
+    NoConnection(String),
+    /// Retry: the connection or the stream broke.
+    #[error(transparent)]
+    Broken(#[from] NetError),
+    /// Retry later: the other node may hang.
+    #[error("no progress for {} s", BULK_NO_PROGRESS_MS / 1000)]
+    Stalled,
+    /// Ask another node: this one breaks the protocol.
+    #[error(transparent)]
+    Malformed(#[from] BulkError),
+    /// The channel works, and the other node has answered with this failure.
+    #[error("{0}")]
+    Answered(Failure),
+}
+
+impl TransportError {
+    pub(super) fn unexpected_response() -> Self {
+        let problem = "it does not fit the request".to_owned();
+        TransportError::Malformed(BulkError::Malformed { what: "response", problem })
+    }
+
+    /// The failure for a client. `address`: that of the node, if it is known.
+    pub(super) fn explain(self, node: NodeId, address: Option<&String>) -> Failure {
+        if let TransportError::Answered(failure) = self {
+            return failure;
+        }
+        let at = address.map(|address| format!(" at UDP {address}")).unwrap_or_default();
+        let message = format!("the bulk channel to node {node}{at} does not work: {self}");
+        Failure::new(Code::Unavailable, message).hint(
+            "check that the node runs, and that UDP passes between the bulk ports in both directions; \
+             `ratoon status` shows all channels",
+        )
+    }
+}

@@ -1,0 +1,129 @@
+//! The bulk transport: snapshots, packs and the rows for repairs, between the nodes of a cluster.
+//!
+//! All of them share one pool of connections, one request enum (`ratoon_core::codec::bulk`) and one rate
+//! limit in each direction. Time limits count the time without progress, never the total time. The
+//! transport does not know where content is stored: the node passes it a [`Holder`].
+
+mod clock;
+mod content;
+mod error;
+mod limiter;
+mod pool;
+mod read;
+mod serve;
+pub mod snapshot;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+use ratoon_core::files::Partials;
+use ratoon_core::replica::{AddressBook, ChannelSample};
+use ratoon_core::types::NodeId;
+
+use clock::BulkClock;
+use content::Peer;
+pub use error::TransportError;
+use limiter::Limiter;
+use pool::Pool;
+use ratoon_net::Endpoint;
+pub use serve::Holder;
+
+/// One for each node.
+pub struct Transport {
+    /// This node.
+    node: NodeId,
+    endpoint: Endpoint,
+    addresses: Arc<AddressBook>,
+    pool: Pool,
+    clock: BulkClock,
+    sending: Limiter,
+    receiving: Limiter,
+    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Those of a write belong to the node that writes, and those of a read to this node.
+    partials: Mutex<Partials<NodeId>>,
+    /// Counts the streams with large content.
+    streams: AtomicU32,
+}
+
+impl Transport {
+    /// Must be called inside the runtime of the endpoint, which then keeps the connections.
+    /// `bytes_per_second`: see `set_rate`.
+    pub fn new(
+        node: NodeId,
+        endpoint: Endpoint,
+        addresses: Arc<AddressBook>,
+        bytes_per_second: u64,
+    ) -> Arc<Transport> {
+        let clock = BulkClock::new();
+        Arc::new(Transport {
+            node,
+            pool: Pool::new(endpoint.clone()),
+            endpoint,
+            addresses,
+            clock,
+            sending: Limiter::new(clock, bytes_per_second),
+            receiving: Limiter::new(clock, bytes_per_second),
+            peers: Mutex::default(),
+            partials: Mutex::default(),
+            streams: AtomicU32::new(0),
+        })
+    }
+
+    /// Connects to new nodes, and frees what is not needed any more. Call it a few times a second.
+    pub fn maintain(&self) {
+        let others = self.others();
+        self.pool.keep(&others);
+        self.peers
+            .lock()
+            .retain(|node, peer| others.contains_key(node) || Arc::strong_count(peer) > 1);
+        self.partials.lock().expire(self.clock.now().monotonic_ms);
+    }
+
+    /// The condition of the channel to a node at its bulk address.
+    pub fn sample(&self, node: NodeId, address: String) -> ChannelSample {
+        let dialled = self.pool.dialled(node, &address);
+        ChannelSample { address, dialled, connections: self.endpoint.sample(node) }
+    }
+
+    /// Limits what this node sends, and what it receives, in bytes per second; 0 removes the limits.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        self.sending.set_rate(bytes_per_second);
+        self.receiving.set_rate(bytes_per_second);
+    }
+
+    /// 0: no limit.
+    pub fn bytes_per_second(&self) -> u64 {
+        self.sending.rate_limit().bytes_per_second()
+    }
+
+    /// Waits until this node may send a message that cannot be cut into pieces, on another path.
+    pub async fn admit_message(&self, bytes: usize) {
+        self.sending.admit_whole(bytes).await;
+    }
+
+    pub async fn close(&self) {
+        self.pool.keep(&BTreeMap::new());
+        self.endpoint.close().await;
+    }
+
+    fn others(&self) -> BTreeMap<NodeId, String> {
+        let others = self.addresses.all().into_iter().filter(|(node, _)| *node != self.node);
+        others.map(|(node, addresses)| (node, addresses.bulk)).collect()
+    }
+
+    fn peer(&self, node: NodeId) -> Arc<Peer> {
+        self.peers.lock().entry(node).or_default().clone()
+    }
+
+    /// The oldest large content goes first. Otherwise all would end together, and then the link is idle.
+    fn next_priority(&self) -> i32 {
+        -(self.streams.fetch_add(1, Ordering::Relaxed) & (u32::MAX >> 1)).cast_signed()
+    }
+}

@@ -1,0 +1,171 @@
+//! One connection to each other node, which all requests share. It is kept open even while it is idle, so
+//! that a channel that does not work is known before it is needed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::TransportError;
+use ratoon_core::backoff::Backoff;
+use ratoon_core::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
+use ratoon_core::replica::Dialled;
+use ratoon_core::types::NodeId;
+use ratoon_net::{Connection, Endpoint};
+
+/// By then, a handshake has begun to back off, and a new one is faster.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(RECONNECT_MS_MAX);
+
+pub(super) struct Pool {
+    endpoint: Endpoint,
+    runtime: Handle,
+    /// The offer of a snapshot may have another address than the address book.
+    routes: Mutex<BTreeMap<(NodeId, String), Dialler>>,
+}
+
+struct Dialler {
+    route: Arc<Route>,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct Route {
+    link: watch::Sender<Link>,
+    /// The node has connected to this one.
+    is_back: Notify,
+}
+
+enum Link {
+    Up(Connection),
+    /// `reason`: why the last connection or attempt has failed.
+    Down {
+        since: Instant,
+        reason: Option<String>,
+    },
+}
+
+/// How long a caller waits for a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Patience {
+    /// Until the channel counts as failed. If it does already, the caller can turn to another node at once.
+    UntilFailed,
+    /// As long as a handshake may take.
+    Handshake,
+}
+
+impl Pool {
+    pub fn new(endpoint: Endpoint) -> Self {
+        Pool { endpoint, runtime: Handle::current(), routes: Mutex::default() }
+    }
+
+    /// Keeps connections to these addresses, and to those for which a caller waits.
+    pub fn keep(&self, addresses: &BTreeMap<NodeId, String>) {
+        self.routes.lock().retain(|(node, address), dialler| {
+            addresses.get(node) == Some(address) || dialler.route.link.receiver_count() > 0
+        });
+        for (node, address) in addresses {
+            self.subscribe(*node, address);
+        }
+    }
+
+    /// Cancellation safe. If the caller closes the connection, the pool opens another one.
+    pub async fn connect(
+        &self,
+        node: NodeId,
+        address: &str,
+        patience: Patience,
+    ) -> Result<Connection, TransportError> {
+        let began = Instant::now();
+        let mut link = self.subscribe(node, address);
+        loop {
+            let (since, reason) = match &*link.borrow_and_update() {
+                Link::Up(connection) if !connection.is_closed() => return Ok(connection.clone()),
+                Link::Up(_) => (began, None),
+                Link::Down { since, reason } => (*since, reason.clone()),
+            };
+            let deadline = match patience {
+                Patience::UntilFailed => since + Duration::from_millis(CHANNEL_DOWN_MS),
+                Patience::Handshake => began + Duration::from_millis(HANDSHAKE_MS_MAX),
+            };
+            if !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
+                let reason = reason.unwrap_or_else(|| "no answer".to_owned());
+                return Err(TransportError::NoConnection(reason));
+            }
+        }
+    }
+
+    pub fn dialled(&self, node: NodeId, address: &str) -> Dialled {
+        match &*self.subscribe(node, address).borrow() {
+            Link::Up(_) => Dialled::Up,
+            Link::Down { reason, .. } => Dialled::Down(reason.clone()),
+        }
+    }
+
+    /// A node that has connected to this one can probably be reached again, for example after its restart.
+    pub fn note_accepted(&self, node: NodeId) {
+        for (_, dialler) in self.routes.lock().iter().filter(|((to, _), _)| *to == node) {
+            dialler.route.is_back.notify_waiters();
+        }
+    }
+
+    fn subscribe(&self, node: NodeId, address: &str) -> watch::Receiver<Link> {
+        let mut routes = self.routes.lock();
+        let dialler = routes.entry((node, address.to_owned())).or_insert_with(|| {
+            let link = watch::Sender::new(Link::Down { since: Instant::now(), reason: None });
+            let route = Arc::new(Route { link, is_back: Notify::new() });
+            let dialling =
+                keep_link(self.endpoint.clone(), node, address.to_owned(), route.clone());
+            Dialler { route, _task: AbortOnDropHandle::new(self.runtime.spawn(dialling)) }
+        });
+        dialler.route.link.subscribe()
+    }
+}
+
+async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc<Route>) {
+    let mut backoff = Backoff::new(RECONNECT_MS_MIN, RECONNECT_MS_MAX);
+    let mut pause_ms = 0;
+    let mut since = Instant::now();
+    loop {
+        let attempt = async {
+            sleep(Duration::from_millis(pause_ms)).await;
+            endpoint.connect(node, &address).await
+        };
+        // A second attempt, beside the first: one of two slow handshakes must be allowed to finish.
+        let prompted = async {
+            let began = Instant::now();
+            route.is_back.notified().await;
+            if pause_ms == 0 && began.elapsed() < SLOW_HANDSHAKE {
+                // Both nodes have dialled at the same time.
+                std::future::pending::<()>().await;
+            }
+            since = Instant::now();
+            route.link.send_replace(Link::Down { since, reason: None });
+            endpoint.connect(node, &address).await
+        };
+        let result = tokio::select! {
+            result = attempt => result,
+            result = prompted => result,
+        };
+        pause_ms = backoff.next_ms();
+        let error = match result {
+            Ok(connection) => {
+                let connected = Instant::now();
+                route.link.send_replace(Link::Up(connection.clone()));
+                let error = connection.closed().await;
+                since = Instant::now();
+                // A node that closes every connection at once is not dialled in a busy loop.
+                if since - connected > Duration::from_millis(RECONNECT_MS_MIN) {
+                    backoff.reset();
+                    pause_ms = 0;
+                }
+                error
+            }
+            Err(error) => error,
+        };
+        route.link.send_replace(Link::Down { since, reason: Some(error.to_string()) });
+    }
+}

@@ -1,0 +1,148 @@
+//! Accepts the connections and streams of other nodes, and answers each request or passes it to the source
+//! of snapshots. QUIC limits the number of streams.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::snapshot::BulkSender;
+use super::{Transport, TransportError};
+use ratoon_core::codec::bulk::{
+    BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
+    encode_content_response,
+};
+use ratoon_core::files::PackId;
+use ratoon_core::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
+use ratoon_core::proto::internal::v1::RowsRequest;
+use ratoon_core::types::{Code, Failure};
+use ratoon_net::{Connection, NetError, RecvStream, SendStream};
+
+/// The content of this node. No method may block the calling thread.
+#[async_trait::async_trait]
+pub trait Holder: Send + Sync {
+    /// The range, or its part before the end of the pack. None: the node lacks the pack.
+    async fn read_pack(&self, id: PackId, range: Range<u64>) -> Result<Option<Bytes>, Failure>;
+
+    /// Verifies a pack, and stores it durably.
+    async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure>;
+
+    /// A range of a file of the live state. None unless it has this CRC.
+    async fn read_state(&self, name: String, range: Range<u64>, crc32c: u32) -> Option<Bytes>;
+
+    /// Returns an encoded `PeerResponse`.
+    async fn read_rows(&self, request: RowsRequest) -> Bytes;
+}
+
+#[derive(Clone)]
+struct Server {
+    transport: Arc<Transport>,
+    snapshots: BulkSender,
+    holder: Arc<dyn Holder>,
+}
+
+impl Transport {
+    /// Serves until the endpoint is closed. Dropping the future ends all requests for content.
+    pub async fn serve(self: Arc<Self>, snapshots: BulkSender, holder: Arc<dyn Holder>) {
+        let server = Server { transport: self.clone(), snapshots, holder };
+        let mut connections = JoinSet::new();
+        while let Some(connection) = self.endpoint.accept().await {
+            while connections.try_join_next().is_some() {}
+            self.pool.note_accepted(connection.peer());
+            connections.spawn(server.clone().serve_connection(connection));
+        }
+    }
+}
+
+impl Server {
+    async fn serve_connection(self, connection: Connection) {
+        let mut streams = JoinSet::new();
+        while let Ok((send, stream)) = connection.accept_bi().await {
+            while streams.try_join_next().is_some() {}
+            streams.spawn(self.clone().serve_stream(connection.clone(), send, stream));
+        }
+        // Writes keep the bytes that have arrived before the end.
+        while streams.join_next().await.is_some() {}
+    }
+
+    /// An error resets the stream, which the caller sees.
+    async fn serve_stream(
+        self,
+        connection: Connection,
+        mut send: SendStream,
+        mut stream: RecvStream,
+    ) -> Result<(), NetError> {
+        let Some(frame) = stream.read_frame(BULK_FRAME_BYTES_MAX).await? else { return Ok(()) };
+        let (response, content) = match decode_bulk_request(&frame) {
+            Ok(BulkRequest::Pull(request)) => {
+                self.snapshots.serve(connection, send, Ok(request)).await;
+                return Ok(());
+            }
+            Err(error) => {
+                self.snapshots.serve(connection, send, Err(error.to_string())).await;
+                return Ok(());
+            }
+            Ok(BulkRequest::Read(request)) => unless_disk_hangs(self.read(request)).await,
+            Ok(BulkRequest::Rows(request)) => {
+                unless_disk_hangs(async { follows(self.holder.read_rows(request).await, 0) }).await
+            }
+            Ok(BulkRequest::Write(request)) => {
+                let writer = connection.peer();
+                let streams = (&mut send, &mut stream);
+                match self.transport.receive_write(&*self.holder, writer, request, streams).await {
+                    Ok(response) => (response, Bytes::new()),
+                    Err(TransportError::Answered(failure)) => failed(failure),
+                    Err(_) => return Err(NetError::Closed),
+                }
+            }
+        };
+        // A client may wait for a small read, so that is not queued behind whole packs.
+        if content.len() as u64 > CHUNKS_READ_BYTES_MAX {
+            send.set_priority(self.transport.next_priority())?;
+        }
+        send.write_frame(&encode_content_response(&response)).await?;
+        self.transport.send_content(&mut send, content).await?;
+        send.finish()
+    }
+
+    async fn read(&self, request: ReadRequest) -> (ContentResponse, Bytes) {
+        let ReadRequest { file, range, kept_bytes, kept_crc32c } = request;
+        let content = match file {
+            BulkFile::Pack(id) => self.holder.read_pack(id, range).await,
+            BulkFile::State { name, crc32c } => {
+                Ok(self.holder.read_state(name, range, crc32c).await)
+            }
+        };
+        match content {
+            Ok(Some(content)) => {
+                // The caller's beginning may come from a damaged copy on another node.
+                let kept = content.get(..kept_bytes as usize);
+                let is_same = kept.is_some_and(|kept| crc32c::crc32c(kept) == kept_crc32c);
+                follows(content, if is_same { kept_bytes as usize } else { 0 })
+            }
+            Ok(None) => (ContentResponse::Missing, Bytes::new()),
+            Err(failure) => failed(failure),
+        }
+    }
+}
+
+/// The caller waits for as long as any content crosses, so it would never turn to another node.
+async fn unless_disk_hangs(
+    read: impl Future<Output = (ContentResponse, Bytes)>,
+) -> (ContentResponse, Bytes) {
+    let limit = Duration::from_millis(BULK_NO_PROGRESS_MS);
+    let hangs =
+        || Failure::new(Code::Unavailable, format!("its disk has not answered for {limit:?}"));
+    timeout(limit, read).await.unwrap_or_else(|_| failed(hangs()))
+}
+
+fn follows(content: Bytes, offset: usize) -> (ContentResponse, Bytes) {
+    (ContentResponse::Follows { size: content.len(), offset }, content.slice(offset..))
+}
+
+fn failed(failure: Failure) -> (ContentResponse, Bytes) {
+    (ContentResponse::Failed(failure), Bytes::new())
+}

@@ -1,0 +1,451 @@
+//! Runs the snapshot source: one task drives the state machine, one task writes each stream, and
+//! the blocking pool reads parts ahead of the network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use slog::{Logger, info, warn};
+use tokio::select;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
+use tokio::time::sleep_until;
+
+use crate::bulk::Transport;
+use crate::bulk::clock::BulkClock;
+use ratoon_core::codec::bulk::{encode_chunk_header, encode_pull_response};
+use ratoon_core::limits::{BULK_QUEUE_MAX, STAGED_FILES_OPEN_MAX};
+use ratoon_core::manifest::Manifest;
+use ratoon_core::snapshots::{PartReader, SnapshotStore, StoreError, StoredManifest};
+use ratoon_core::transfer::Sender;
+use ratoon_core::transfer::sender::{
+    Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame,
+};
+use ratoon_core::types::{ByteRange, ChunkHeader, Digest, PullRequest, PullResponse, SnapshotId};
+use ratoon_net::{Connection, NetError, SendStream};
+
+/// Queued messages from the node to the driver.
+const COMMANDS_MAX: usize = 64;
+/// Maximum number of quarantined snapshots in the report to the node. When it is reached, a new one
+/// replaces another, which the node has normally handled already.
+const QUARANTINED_MAX: usize = 64;
+/// Read size when a whole part is verified.
+const CHECK_BYTES: usize = 1 << 20;
+
+/// Handle to the snapshot source, which stops when the last clone is dropped.
+#[derive(Clone)]
+pub struct BulkSender {
+    commands: mpsc::Sender<Input>,
+    quarantined: watch::Receiver<BTreeSet<SnapshotId>>,
+    messages: mpsc::Sender<Message>,
+}
+
+impl BulkSender {
+    /// Starts the source in the current runtime. `Transport::serve` passes it the requests.
+    pub fn start(transport: &Transport, store: Arc<dyn SnapshotStore>, logger: Logger) -> Self {
+        let options = SenderOptions {
+            rate_limit: transport.sending.rate_limit(),
+            ..SenderOptions::default()
+        };
+        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
+        let (messages, message_queue) = mpsc::channel(BULK_QUEUE_MAX);
+        let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
+        let driver = Driver {
+            sender: Sender::new(options),
+            clock: transport.clock,
+            parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
+            snapshots: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            last_id: 0,
+            messages: messages.clone(),
+            quarantined: report_quarantined,
+            logger,
+        };
+        tokio::spawn(driver.run(command_queue, message_queue));
+        BulkSender { commands, quarantined, messages }
+    }
+
+    /// Answers a request on its stream. Err: the request breaks the protocol.
+    pub(in crate::bulk) async fn serve(
+        &self,
+        connection: Connection,
+        stream: SendStream,
+        request: Result<PullRequest, String>,
+    ) {
+        // This fails only if the driver has stopped, because the node is shutting down.
+        let _ = self.messages.send(Message::Request { connection, stream, request }).await;
+    }
+
+    /// Damaged snapshots, which must no longer be offered.
+    pub fn quarantined(&self) -> watch::Receiver<BTreeSet<SnapshotId>> {
+        self.quarantined.clone()
+    }
+
+    /// Applies a new rate of the transport at once, also to a piece that waits.
+    pub fn limit(&self, bytes_per_second: u64) -> bool {
+        self.commands.try_send(Input::Limit(bytes_per_second)).is_ok()
+    }
+}
+
+/// Messages from connection and stream tasks to the driver.
+enum Message {
+    Request { connection: Connection, stream: SendStream, request: Result<PullRequest, String> },
+    Input(Input),
+}
+
+/// Commands to a stream's writer, in order.
+enum Command {
+    Respond(PullResponse),
+    Manifest(Bytes),
+    /// A frame whose read has already started.
+    Frame(JoinHandle<Frame>),
+    Finish,
+}
+
+/// A chunk to send. The error contains whether the chunk is corrupt, and the reason.
+type Frame = Result<(ChunkHeader, Bytes), (bool, String)>;
+
+/// The task that writes a stream.
+struct Writer {
+    commands: mpsc::UnboundedSender<Command>,
+    /// Bytes of the current frame that may be sent.
+    pieces: mpsc::UnboundedSender<u64>,
+    task: AbortHandle,
+}
+
+struct Driver {
+    sender: Sender,
+    clock: BulkClock,
+    parts: Arc<StoredParts>,
+    snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
+    /// Those with a request for a snapshot. The state machine knows no others.
+    connections: BTreeMap<u64, Connection>,
+    writers: BTreeMap<u64, Writer>,
+    last_id: u64,
+    messages: mpsc::Sender<Message>,
+    quarantined: watch::Sender<BTreeSet<SnapshotId>>,
+    logger: Logger,
+}
+
+impl Driver {
+    async fn run(
+        mut self,
+        mut commands: mpsc::Receiver<Input>,
+        mut messages: mpsc::Receiver<Message>,
+    ) {
+        loop {
+            let now_ms = self.clock.now().monotonic_ms;
+            let due_ms = self.sender.next_timer_ms(now_ms).unwrap_or(u64::MAX);
+            let due_ms = due_ms.min(now_ms + 60_000);
+            select! {
+                biased;
+                command = commands.recv() => match command {
+                    Some(input) => self.handle(input),
+                    // The last handle was dropped: the node is shutting down.
+                    None => return self.handle(Input::Shutdown),
+                },
+                Some(message) = messages.recv() => match message {
+                    Message::Request { connection, stream, request } => {
+                        self.handle_request(connection, stream, request);
+                    }
+                    Message::Input(input) => self.handle(input),
+                },
+                () = sleep_until(self.clock.instant(due_ms)) => {
+                    self.sender.handle_timer(self.clock.now().monotonic_ms);
+                    self.execute_outputs();
+                }
+            }
+        }
+    }
+
+    fn handle(&mut self, input: Input) {
+        match &input {
+            Input::Opened { snapshot, result: Ok(open) } => {
+                self.snapshots.insert(*snapshot, Arc::clone(open));
+            }
+            Input::Closed { connection } => {
+                self.connections.remove(connection);
+            }
+            Input::StreamClosed { stream } => {
+                self.writers.remove(stream);
+            }
+            Input::FrameFailed { reason, .. } => {
+                warn!(self.logger, "a chunk of a stored snapshot cannot be sent";
+                    "reason" => reason);
+            }
+            _ => {}
+        }
+        self.sender.handle(self.clock.now().monotonic_ms, input);
+        self.execute_outputs();
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn handle_connected(&mut self, connection: Connection) {
+        let id = connection.id();
+        let receiver = connection.peer();
+        self.connections.insert(id, connection.clone());
+        let messages = self.messages.clone();
+        tokio::spawn(async move {
+            connection.closed().await;
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = messages.send(Message::Input(Input::Closed { connection: id })).await;
+        });
+        self.handle(Input::Connected { connection: id, receiver });
+    }
+
+    fn handle_request(
+        &mut self,
+        connection: Connection,
+        send: SendStream,
+        request: Result<PullRequest, String>,
+    ) {
+        // A late request must not bring back a connection that a newer one has replaced.
+        if connection.is_closed() {
+            return;
+        }
+        let id = connection.id();
+        let receiver = connection.peer();
+        if !self.connections.contains_key(&id) {
+            self.handle_connected(connection);
+        }
+        if let Err(problem) = &request {
+            warn!(self.logger, "refused a malformed request"; "receiver" => receiver.0,
+                "error" => problem);
+        }
+        let stream = self.next_id();
+        // The sender bounds both queues: a few responses, the frames read ahead, one piece.
+        let (commands, queue) = mpsc::unbounded_channel();
+        let (pieces, piece_queue) = mpsc::unbounded_channel();
+        let messages = self.messages.clone();
+        let writer = StreamWriter { send, stream, pieces: piece_queue, messages };
+        let task = tokio::spawn(writer.run(queue)).abort_handle();
+        self.writers.insert(stream, Writer { commands, pieces, task });
+        self.handle(Input::Request { connection: id, stream, request });
+    }
+
+    fn execute_outputs(&mut self) {
+        while let Some(output) = self.sender.poll_output() {
+            match output {
+                Output::Open { snapshot } => self.open(snapshot),
+                Output::Release { snapshot } => {
+                    self.snapshots.remove(&snapshot);
+                    self.parts.release(snapshot);
+                }
+                Output::Respond { stream, response } => {
+                    self.write(stream, Command::Respond(response));
+                }
+                Output::SendManifest { stream, snapshot } => {
+                    if let Some(open) = self.snapshots.get(&snapshot) {
+                        self.write(stream, Command::Manifest(open.encoded.clone()));
+                    }
+                }
+                Output::ReadFrame { stream, snapshot, range } => {
+                    let Some(open) = self.snapshots.get(&snapshot).cloned() else { continue };
+                    let parts = Arc::clone(&self.parts);
+                    let read = move || parts.read(snapshot, &open.manifest, range);
+                    self.write(stream, Command::Frame(spawn_blocking(read)));
+                }
+                Output::SendPiece { stream, bytes } => {
+                    if let Some(writer) = self.writers.get(&stream) {
+                        // A writer that has ended has already sent `StreamClosed`.
+                        let _ = writer.pieces.send(bytes);
+                    }
+                }
+                Output::Finish { stream } => self.write(stream, Command::Finish),
+                Output::Reset { stream } => {
+                    // The writer may be blocked by its receiver. Dropping the stream resets it.
+                    if let Some(writer) = self.writers.remove(&stream) {
+                        writer.task.abort();
+                    }
+                }
+                Output::CheckPart { snapshot, part } => self.check_part(snapshot, part),
+                Output::Close { connection } => {
+                    if let Some(connection) = self.connections.remove(&connection) {
+                        connection.close("closed by the source");
+                    }
+                }
+                Output::Quarantined { snapshot, reason } => self.quarantine(snapshot, reason),
+            }
+        }
+    }
+
+    fn write(&self, stream: u64, command: Command) {
+        if let Some(writer) = self.writers.get(&stream) {
+            // A writer that has ended has already sent `StreamClosed`.
+            let _ = writer.commands.send(command);
+        }
+    }
+
+    /// Runs a function on the blocking pool and handles its result.
+    fn run_blocking(&self, run: impl FnOnce(&StoredParts) -> Input + Send + 'static) {
+        let parts = Arc::clone(&self.parts);
+        let messages = self.messages.clone();
+        spawn_blocking(move || {
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = messages.blocking_send(Message::Input(run(&parts)));
+        });
+    }
+
+    fn open(&self, snapshot: SnapshotId) {
+        self.run_blocking(move |parts| {
+            let result = match parts.store.manifest(snapshot) {
+                Ok(StoredManifest { manifest, encoded }) => {
+                    Ok(Arc::new(OpenSnapshot { manifest: Manifest::clone(&manifest), encoded }))
+                }
+                Err(StoreError::Unknown(_)) => Err(OpenFailure::Unknown),
+                Err(error @ StoreError::Damaged { .. }) => {
+                    Err(OpenFailure::Damaged(error.to_string()))
+                }
+                Err(error) => Err(OpenFailure::Unreadable(error.to_string())),
+            };
+            Input::Opened { snapshot, result }
+        });
+    }
+
+    fn check_part(&self, snapshot: SnapshotId, part: u32) {
+        let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
+        self.run_blocking(move |parts| {
+            let result = parts.check(snapshot, &open.manifest, part);
+            Input::PartChecked { snapshot, part, result }
+        });
+    }
+
+    fn quarantine(&self, snapshot: SnapshotId, reason: String) {
+        warn!(self.logger, "a stored snapshot is damaged and no longer served";
+            "snapshot" => %snapshot, "reason" => &reason);
+        self.quarantined.send_modify(|quarantined| {
+            if quarantined.len() >= QUARANTINED_MAX {
+                quarantined.pop_first();
+            }
+            quarantined.insert(snapshot);
+        });
+        let parts = Arc::clone(&self.parts);
+        let logger = self.logger.clone();
+        spawn_blocking(move || {
+            if let Err(error) = parts.store.set_aside(snapshot, &reason) {
+                info!(logger, "the damaged snapshot could not be quarantined on disk";
+                    "error" => %error);
+            }
+        });
+    }
+}
+
+struct StreamWriter {
+    send: SendStream,
+    stream: u64,
+    pieces: mpsc::UnboundedReceiver<u64>,
+    messages: mpsc::Sender<Message>,
+}
+
+impl StreamWriter {
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Command>) {
+        while let Some(command) = queue.recv().await {
+            if self.execute(command).await.is_err() {
+                break;
+            }
+        }
+        // This fails only if the driver has stopped, because the node is shutting down.
+        let _ = self.report(Input::StreamClosed { stream: self.stream }).await;
+    }
+
+    /// Returns an error when the stream has ended.
+    async fn execute(&mut self, command: Command) -> Result<(), NetError> {
+        match command {
+            Command::Respond(response) => {
+                self.send.write_frame(&encode_pull_response(&response)).await
+            }
+            Command::Manifest(bytes) => self.send.write_bytes(bytes).await,
+            Command::Frame(reading) => self.write_frame(reading).await,
+            Command::Finish => {
+                self.send.finish()?;
+                Err(NetError::Closed)
+            }
+        }
+    }
+
+    async fn write_frame(&mut self, reading: JoinHandle<Frame>) -> Result<(), NetError> {
+        let stream = self.stream;
+        let frame = reading
+            .await
+            .unwrap_or_else(|error| Err((false, format!("the read task failed: {error}"))));
+        let (header, mut bytes) = match frame {
+            Ok(frame) => frame,
+            Err((is_corrupt, reason)) => {
+                return self.report(Input::FrameFailed { stream, is_corrupt, reason }).await;
+            }
+        };
+        let mut header = Some(encode_chunk_header(&header));
+        while !bytes.is_empty() {
+            self.report(Input::PieceReady { stream, bytes: bytes.len() as u64 }).await?;
+            let allowed = self.pieces.recv().await.ok_or(NetError::Closed)?;
+            if let Some(header) = header.take() {
+                self.send.write(&header).await?;
+            }
+            let piece = bytes.split_to(bytes.len().min(allowed as usize));
+            self.send.write_bytes(piece).await?;
+        }
+        self.report(Input::FrameSent { stream }).await
+    }
+
+    async fn report(&self, input: Input) -> Result<(), NetError> {
+        self.messages.send(Message::Input(input)).await.map_err(|_| NetError::Closed)
+    }
+}
+
+/// The store and its open parts.
+struct StoredParts {
+    store: Arc<dyn SnapshotStore>,
+    readers: Mutex<BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>>,
+}
+
+impl StoredParts {
+    fn read(&self, snapshot: SnapshotId, manifest: &Manifest, range: ByteRange) -> Frame {
+        let (start, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
+        let content = self
+            .reader(snapshot, range.part)
+            .map_err(|error| error.to_string())
+            .and_then(|reader| reader.read_at(start, length as usize).map_err(|e| e.to_string()))
+            .map_err(|reason| (false, reason))?;
+        cut_frame(manifest, range, &content).map_err(|reason| (true, reason))
+    }
+
+    /// Reads a whole part through a separate file handle.
+    fn check(&self, snapshot: SnapshotId, manifest: &Manifest, part: u32) -> Result<bool, String> {
+        let reader = self.store.open_part(snapshot, part).map_err(|error| error.to_string())?;
+        let known = &manifest.parts[part as usize];
+        let mut hasher = blake3::Hasher::new();
+        for offset in (0..known.bytes).step_by(CHECK_BYTES) {
+            let length = (known.bytes - offset).min(CHECK_BYTES as u64) as usize;
+            hasher.update(&reader.read_at(offset, length).map_err(|error| error.to_string())?);
+        }
+        Ok(Digest(*hasher.finalize().as_bytes()) == known.digest)
+    }
+
+    fn reader(&self, snapshot: SnapshotId, part: u32) -> Result<Arc<dyn PartReader>, StoreError> {
+        let key = (snapshot, part);
+        if let Some(reader) = self.lock().get(&key) {
+            return Ok(Arc::clone(reader));
+        }
+        let reader = self.store.open_part(snapshot, part)?;
+        let mut readers = self.lock();
+        if readers.len() >= STAGED_FILES_OPEN_MAX {
+            readers.pop_first();
+        }
+        readers.insert(key, Arc::clone(&reader));
+        Ok(reader)
+    }
+
+    fn release(&self, snapshot: SnapshotId) {
+        self.lock().retain(|(id, _), _| *id != snapshot);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>> {
+        self.readers.lock()
+    }
+}

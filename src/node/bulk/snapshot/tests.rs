@@ -1,0 +1,358 @@
+//! The snapshot receiver and source over real QUIC on loopback, with real files.
+
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::BulkReceiver;
+use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
+use ratoon_core::codec::bulk::BulkFile;
+use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
+use ratoon_core::proto::internal::v1::RowsRequest;
+use ratoon_core::transfer::receiver::{Event, ReceiverOptions};
+use ratoon_core::types::{
+    ClusterId, ConfState, NodeId, SnapshotId, SnapshotOffer, SnapshotReference, SnapshotSource,
+    TransferState,
+};
+use ratoon_net::Identity;
+use ratoon_net::testing::{founder, logger};
+use ratoon_storage::snapshot_store::{
+    BuildOptions, SnapshotStore, Staging, StagingOptions, build_manifest,
+};
+
+const CLUSTER: ClusterId = ClusterId([5; 16]);
+
+struct Source {
+    root: TempDir,
+    node: TestNode,
+    id: SnapshotId,
+    content: Vec<u8>,
+}
+
+impl Source {
+    fn start(founder: &Identity, node: u64, bytes: usize) -> Source {
+        let root = TempDir::new().unwrap();
+        let node = TestNode::start(founder, node, &root.path().join("s"));
+        let store = &node.store;
+        let directory = store.building_directory().unwrap();
+        fs::create_dir(&directory).unwrap();
+        let content = content(bytes);
+        fs::write(directory.join("000012.sst"), &content).unwrap();
+        fs::write(directory.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
+        fs::write(directory.join("OPTIONS-000007"), b"").unwrap();
+        let options = BuildOptions {
+            cluster: CLUSTER,
+            index: 40,
+            term: 2,
+            conf_state: ConfState { voters: vec![1], ..Default::default() },
+            chunk_bytes: CHUNK_BYTES_MIN,
+            generation: 1,
+            created_unix_ms: 1,
+        };
+        let manifest = build_manifest(&directory, options, store.digests()).unwrap();
+        let id = store.save(&directory, &manifest, 0).unwrap().id;
+        Source { root, node, id, content }
+    }
+
+    fn reference(&self, sources: &[(u64, &Source)]) -> SnapshotReference {
+        let meta = self.node.store.metadata(self.id).unwrap();
+        let source = |(node, source): &(u64, &Source)| SnapshotSource {
+            node: NodeId(*node),
+            bulk_address: source.node.address().to_string(),
+        };
+        SnapshotReference {
+            id: meta.id,
+            cluster: CLUSTER,
+            total_bytes: meta.bytes,
+            parts: meta.parts,
+            manifest_bytes: meta.manifest_bytes,
+            sources: sources.iter().map(source).collect(),
+        }
+    }
+
+    fn part_path(&self) -> PathBuf {
+        self.root.path().join("s").join(self.id.to_string()).join("parts/000012.sst")
+    }
+}
+
+struct Sink {
+    receiver: BulkReceiver,
+    events: mpsc::Receiver<Event>,
+    incoming: PathBuf,
+    node: TestNode,
+}
+
+fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
+    let free = Arc::clone(free);
+    let options = StagingOptions {
+        reserve_bytes: 0,
+        free_bytes: Arc::new(move |_| Ok(free.load(Ordering::Relaxed))),
+        cached_bytes_max: 0,
+    };
+    let incoming = root.join("incoming");
+    let staging = Staging::open(&incoming, options, logger()).unwrap();
+    let node = TestNode::start(founder, 9, &root.join("snapshots"));
+    let mut options = ReceiverOptions::new(NodeId(9), CLUSTER, 1);
+    options.disk_retry_ms = 50;
+    let transport = node.transport.clone();
+    let store = node.store.clone();
+    let (receiver, events) =
+        BulkReceiver::start(options, transport, staging, store, logger()).unwrap();
+    Sink { receiver, events, incoming, node }
+}
+
+fn plenty() -> Arc<AtomicU64> {
+    Arc::new(AtomicU64::new(u64::MAX))
+}
+
+impl Sink {
+    fn offer(&self, reference: SnapshotReference) -> bool {
+        let offer = SnapshotOffer { reference, index: 40, message_bytes: 300, embedded: None };
+        self.receiver.offer(offer)
+    }
+
+    /// Waits until the pull is durable; returns where its parts are.
+    async fn durable(&mut self) -> PathBuf {
+        let wait = async {
+            loop {
+                match self.events.recv().await.unwrap() {
+                    Event::Durable { id, .. } => {
+                        return self.incoming.join(id.to_string()).join("parts");
+                    }
+                    Event::Failed { reason, .. } => panic!("{reason}"),
+                    _ => {}
+                }
+            }
+        };
+        timeout(PATIENCE, wait).await.unwrap()
+    }
+
+    /// Waits until the status satisfies the predicate.
+    async fn until(&self, holds: impl Fn(&ratoon_core::types::TransferStatus) -> bool) {
+        let wait = async {
+            while !self.receiver.status().is_some_and(|status| holds(&status)) {
+                sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let result = timeout(PATIENCE, wait).await;
+        assert!(result.is_ok(), "{:?}", self.receiver.status());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 20 * MIB + 12_345);
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
+    assert_eq!(fs::read(parts.join("OPTIONS-000007")).unwrap(), b"");
+    sink.until(|status| status.state == TransferState::Durable).await;
+    assert_eq!(sink.receiver.status().unwrap().resent_bytes, 0);
+    assert!(sink.receiver.installed(source.id));
+    sink.until(|status| status.state == TransferState::Installed).await;
+    let gone = async {
+        while parts.exists() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(PATIENCE, gone).await.unwrap();
+}
+
+/// When a receiver sends a request on a second connection, the source closes the one that it has used.
+async fn disconnect(sink: &Sink, source: &Source, cuts: u64) {
+    let received = sink.receiver.status().map_or(0, |status| status.received_bytes);
+    sink.until(|status| status.received_bytes > received && status.done_bytes > 0).await;
+    let address = source.node.address().to_string();
+    let connection = sink.node.transport.endpoint.connect(NodeId(1), &address).await.unwrap();
+    let mut stream = connection.open_bi().await.unwrap();
+    stream.0.write_frame(b"request").await.unwrap();
+    sink.until(|status| status.resumes >= cuts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 24 * MIB);
+    let root = TempDir::new().unwrap();
+    let sink = start_sink(&founder, root.path(), &plenty());
+    // Slow enough that the disconnects happen during the pull.
+    assert!(source.node.sender.limit(4 * MIB as u64));
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    for cuts in 1..=2 {
+        sink.until(|status| status.done_bytes > cuts * 4 * MIB as u64).await;
+        disconnect(&sink, &source, cuts).await;
+    }
+    sink.until(|status| status.done_bytes > 12 * MIB as u64).await;
+    // Simulate a crash: close the endpoint and stop the tasks of the receiver. Unlike in a real
+    // crash, the source gets a close frame.
+    sink.node.transport.close().await;
+    drop(sink);
+    sleep(Duration::from_millis(50)).await;
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
+    let status = sink.receiver.status().unwrap();
+    // The crash loses counters updated since the last record, but no staged byte.
+    assert!(status.resumes >= 1 && status.resumed_from_bytes > 8 * MIB as u64, "{status:?}");
+    assert!(status.resent_bytes <= 3 * 4 * MIB as u64, "{status:?}");
+    assert!(status.received_bytes < 30 * MIB as u64, "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_snapshot_is_quarantined_and_pulled_from_another_source() {
+    let founder = founder(5);
+    let damaged = Source::start(&founder, 1, 5 * MIB);
+    let good = Source::start(&founder, 2, 5 * MIB);
+    assert_eq!(damaged.id, good.id);
+    let file = fs::OpenOptions::new().write(true).open(damaged.part_path()).unwrap();
+    file.write_all_at(&[0], 3 * MIB as u64 + 5).unwrap();
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let reference = good.reference(&[(1, &damaged), (2, &good)]);
+    assert!(sink.offer(reference));
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), good.content);
+    assert!(damaged.node.store.list().is_empty(), "it is no longer served");
+    assert!(!damaged.part_path().exists() && damaged.root.path().exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_pauses_on_a_full_disk_and_resumes_when_space_is_free() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 8 * MIB);
+    let root = TempDir::new().unwrap();
+    let free = Arc::new(AtomicU64::new(MIB as u64));
+    let mut sink = start_sink(&founder, root.path(), &free);
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    sink.until(|status| status.stall_reason.starts_with("disk full")).await;
+    assert_eq!(sink.receiver.status().unwrap().state, TransferState::Planning);
+    free.store(u64::MAX, Ordering::Relaxed);
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_staged_data_is_fetched_again_after_a_restart() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 12 * MIB);
+    let root = TempDir::new().unwrap();
+    let sink = start_sink(&founder, root.path(), &plenty());
+    assert!(sink.receiver.limit(6 * MIB as u64));
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    sink.until(|status| status.done_bytes > 4 * MIB as u64).await;
+    sleep(Duration::from_millis(1_200)).await;
+    drop(sink);
+    sleep(Duration::from_millis(100)).await;
+    // Corrupt a staged chunk that is recorded as verified, and the manifest.
+    let staged = root.path().join("incoming").join(source.id.to_string());
+    let file = fs::OpenOptions::new().write(true).open(staged.join("partial/000012.sst")).unwrap();
+    file.write_all_at(&[0; 16], MIB as u64 + 100).unwrap();
+    fs::write(staged.join("manifest"), b"garbage").unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
+    let status = sink.receiver.status().unwrap();
+    assert!(status.resumed_from_bytes > 2 * MIB as u64, "{status:?}");
+    assert!(status.resent_bytes >= MIB as u64, "the corrupt chunk is sent again: {status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_snapshot_is_refused_and_the_receiver_requests_a_new_offer() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, MIB);
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let reference = source.reference(&[(1, &source)]);
+    source.node.store.remove(source.id).unwrap();
+    assert!(sink.offer(reference));
+    let wait = async {
+        loop {
+            if let Event::WantsNewOffer(status) = sink.events.recv().await.unwrap() {
+                return status.stall_reason;
+            }
+        }
+    };
+    let reason = timeout(PATIENCE, wait).await.unwrap();
+    assert!(reason.contains("does not have the snapshot"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_is_served_again_after_repeated_disconnects() {
+    // The source has a writer task for each stream. When a connection closes, its writers must end,
+    // even while they wait for their turn to send. Until then, the source counts the connection
+    // towards the limit per receiver.
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, 4 * MIB);
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    assert!(source.node.sender.limit(BULK_RATE_MIN));
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    for cuts in 1..=CONNECTIONS_PER_IDENTITY_MAX as u64 + 2 {
+        disconnect(&sink, &source, cuts).await;
+    }
+    assert!(source.node.sender.limit(0));
+    let parts = sink.durable().await;
+    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
+}
+
+/// Moves 1 MiB of each kind from `source` to `sink`: rows, and then at the same time a snapshot, a pack
+/// that is read, and one that is written. The rows go first, because the end of the pull would cut them.
+async fn move_all_kinds(source: &Source, sink: &mut Sink) {
+    source.node.learn(sink.node.id(), sink.node.address());
+    sink.node.learn(source.node.id(), source.node.address());
+    let transport = sink.node.transport.clone();
+    let from = source.node.id();
+    let rows = RowsRequest { index: MIB as u64, ..RowsRequest::default() };
+    assert!(transport.read_rows(from, rows).await.unwrap() == content(MIB));
+    assert!(sink.offer(source.reference(&[(1, source)])));
+    let read = BulkFile::Pack(source.node.packs.add(content(MIB)));
+    let written = vec![content(MIB).into()];
+    let packs = futures::future::try_join(
+        transport.read(from, read, 0..MIB as u64, drop),
+        source.node.transport.write(sink.node.id(), Vec::new(), pack_id(b"written"), written),
+    );
+    tokio::join!(packs, sink.durable()).0.unwrap();
+}
+
+/// Each of the two users of a limit may be one piece ahead, and the limit saves up a burst.
+const AHEAD_SECONDS: f64 = 0.4;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_holds_for_the_sum_of_all_that_a_node_sends() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, MIB);
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let began = Instant::now();
+    source.node.transport.set_rate(2 * MIB as u64);
+    let to_other_clusters = async {
+        source.node.transport.admit_message(MIB).await;
+        source.node.transport.admit_message(1).await;
+    };
+    tokio::join!(move_all_kinds(&source, &mut sink), to_other_clusters);
+    assert!(began.elapsed().as_secs_f64() >= 2.5 - AHEAD_SECONDS, "{:?}", began.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_holds_for_the_sum_of_all_that_a_node_receives() {
+    let founder = founder(5);
+    let source = Source::start(&founder, 1, MIB);
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let began = Instant::now();
+    sink.node.transport.set_rate(2 * MIB as u64);
+    move_all_kinds(&source, &mut sink).await;
+    assert!(began.elapsed().as_secs_f64() >= 2.0 - AHEAD_SECONDS, "{:?}", began.elapsed());
+}

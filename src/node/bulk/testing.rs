@@ -1,0 +1,123 @@
+//! A bulk transport on loopback with its packs in memory.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::snapshot::BulkSender;
+use super::{Holder, Transport};
+use ratoon_core::files::PackId;
+use ratoon_core::proto::internal::v1::RowsRequest;
+use ratoon_core::replica::AddressBook;
+use ratoon_core::types::{Addresses, Digest, Failure, NodeId};
+use ratoon_net::testing::{endpoint, identity, logger};
+use ratoon_net::{Channel, Identity};
+use ratoon_storage::snapshot_store::{DiskOptions, DiskSnapshotStore};
+
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+pub struct TestNode {
+    pub transport: Arc<Transport>,
+    pub sender: BulkSender,
+    pub store: Arc<DiskSnapshotStore>,
+    pub packs: Arc<MemoryPacks>,
+    _serving: AbortOnDropHandle<()>,
+}
+
+/// It verifies nothing.
+#[derive(Default)]
+pub struct MemoryPacks(Mutex<BTreeMap<PackId, Bytes>>);
+
+impl TestNode {
+    /// `snapshots`: the directory of its snapshot store.
+    pub fn start(founder: &Identity, node: u64, snapshots: &Path) -> TestNode {
+        let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
+        let store = Arc::new(DiskSnapshotStore::open(snapshots, options, logger()).unwrap());
+        let endpoint = endpoint(Channel::Bulk, &identity(founder, node));
+        let addresses = AddressBook::new(NodeId(node), Addresses::default(), &[]);
+        let transport = Transport::new(NodeId(node), endpoint, addresses.into(), 0);
+        let sender = BulkSender::start(&transport, store.clone(), logger());
+        let packs = Arc::new(MemoryPacks::default());
+        let serving = tokio::spawn(transport.clone().serve(sender.clone(), packs.clone()));
+        TestNode { transport, sender, store, packs, _serving: AbortOnDropHandle::new(serving) }
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.transport.node
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.transport.endpoint.local_address()
+    }
+
+    pub fn learn(&self, node: NodeId, address: SocketAddr) {
+        let addresses = Addresses { bulk: address.to_string(), ..Addresses::default() };
+        self.transport.addresses.merge([(node, addresses)]);
+    }
+}
+
+impl MemoryPacks {
+    pub fn add(&self, content: impl Into<Bytes>) -> PackId {
+        let content = content.into();
+        let id = pack_id(&content);
+        self.0.lock().insert(id, content);
+        id
+    }
+
+    pub fn get(&self, id: PackId) -> Option<Bytes> {
+        self.0.lock().get(&id).cloned()
+    }
+}
+
+#[async_trait::async_trait]
+impl Holder for MemoryPacks {
+    async fn read_pack(&self, id: PackId, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        Ok(self.get(id).map(|pack| pack.slice(range.start as usize..range.end as usize)))
+    }
+
+    async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure> {
+        self.0.lock().insert(id, content);
+        Ok(())
+    }
+
+    async fn read_state(&self, _: String, _: Range<u64>, _: u32) -> Option<Bytes> {
+        None
+    }
+
+    async fn read_rows(&self, request: RowsRequest) -> Bytes {
+        content(request.index as usize).into()
+    }
+}
+
+pub fn pack_id(content: &[u8]) -> PackId {
+    PackId { deadline_ms: 0, digest: Digest::of(content) }
+}
+
+/// No byte is 0.
+pub fn content(bytes: usize) -> Vec<u8> {
+    let mut state = 7_u32;
+    let next = |_| {
+        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        (state >> 24) as u8 | 1
+    };
+    (0..bytes).map(next).collect()
+}
+
+pub async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
+}

@@ -1,0 +1,389 @@
+//! The operations of a node that its API and HTTP servers call.
+//!
+//! Cheap to clone. Every method is cancellation safe: a dropped future stops waiting, but a command
+//! already proposed may still be applied.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::calls::{self, ask_core};
+use super::pending::{Origin, Outcome};
+use super::shared::{Shared, not_ready};
+use super::{metrics, status};
+use crate::meters::Requests;
+use crate::meters::trace::Stage;
+use ratoon_core::admin;
+use ratoon_core::host::{Host, Priority};
+use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
+use ratoon_core::kv::View;
+use ratoon_core::proto::v1;
+use ratoon_core::raft::{Answer, ClientRequest, Input};
+use ratoon_core::replica::timing::APPLY_WAIT_MS;
+use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
+use ratoon_core::state::{backups, files, links, read, scrub};
+use ratoon_core::storage::LogStorage;
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{
+    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, MembershipChange, Name,
+    NodeId, RegisteredClient, Reply, Request,
+};
+use ratoon_net::ServedCertificate;
+use ratoon_storage::objects::blocking;
+
+#[derive(Clone)]
+pub struct Handle {
+    pub(super) shared: Arc<Shared>,
+}
+
+/// Health of the node for a probe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Health {
+    /// Why the node is not ready; None when it is.
+    pub not_ready: Option<String>,
+}
+
+impl Handle {
+    /// This node, for the functions of the core.
+    pub fn host(&self) -> Arc<dyn Host> {
+        Arc::new(self.clone())
+    }
+
+    /// An estimate of the commit time.
+    pub fn now(&self) -> CommitTime {
+        self.shared.commit_clock.now(self.shared.clock.now())
+    }
+
+    /// The state of this node, which may be stale.
+    pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
+        self.shared.live.admitted_view()
+    }
+
+    /// Reads a view on the blocking pool.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        reading: impl FnOnce(&StateView) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let state = self.view(consistency).await?;
+        blocking(move || reading(&state)).await
+    }
+
+    pub(super) async fn answer_scrub(self, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        let host = self.host();
+        if matches!(call.kind, Some(CallKind::Chain(_) | CallKind::Release(_))) {
+            return integrity::answer(&host, call).await;
+        }
+        self.host().spawn(Priority::Low, async move { integrity::answer(&host, call).await }).await
+    }
+
+    /// See `integrity::end_dispute`.
+    pub async fn trust(&self, client: &Name, trusted: NodeId) -> Result<Vec<u64>, Failure> {
+        // This node may not know that the caller has lost its rights.
+        self.shared.live.health.condition().admit_client()?;
+        integrity::end_dispute(&self.host(), &self.status(false).await?, client, trusted).await
+    }
+
+    /// Executes a command through the log, wherever the leader is, and returns once the leader has
+    /// applied it. This node may apply it later.
+    ///
+    /// Also returns the index at which the command was executed. If a session repeats a command,
+    /// this is the index of the first execution.
+    pub async fn execute(&self, request: Request) -> Result<(Index, Reply), Failure> {
+        self.host().propose(request).await
+    }
+
+    /// Like `execute`, but also waits until this node has applied the command.
+    pub async fn execute_here(&self, request: Request) -> Result<(Index, Reply), Failure> {
+        self.host().commit(request).await
+    }
+
+    /// Returns a view with the requested consistency.
+    pub async fn view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        self.wait_for(consistency).await?;
+        self.current_view(consistency)
+    }
+
+    /// Waits until the state of this node satisfies the consistency.
+    pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Failure> {
+        self.shared.live.health.condition().admit_client()?;
+        match consistency {
+            Consistency::Linearizable => self.await_read_index().await,
+            Consistency::Stale { min_index } => self.await_applied(min_index).await,
+        }
+    }
+
+    /// The view after `wait_for`.
+    pub fn current_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        StateView::new(self.state()?, self.now(), consistency)
+    }
+
+    /// Like `current_view`, but its reads fail if they would have to wait for the disk.
+    pub fn cached_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
+        self.shared.live.health.condition().admit_client()?;
+        let (_, state) = self.shared.live.current().ok_or_else(not_ready)?;
+        StateView::new(state.cached_view(), self.now(), consistency)
+    }
+
+    async fn await_read_index(&self) -> Result<(), Failure> {
+        let began = Instant::now();
+        let outcome =
+            self.shared.submit(Origin::Client, |request_id| Input::Read { request_id }).await?;
+        self.shared.timeline.note_wait(Stage::ReadIndex, began);
+        match outcome {
+            Outcome::ReadReady => Ok(()),
+            Outcome::Answer(Err(failure)) => Err(self.shared.channels.explain(failure)),
+            Outcome::Answer(Ok(_)) => unreachable!("a read is not answered like a request"),
+        }
+    }
+
+    pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
+        let mut published = self.shared.published.subscribe();
+        let reached = published.wait_for(|published| published.applied_index >= min_index);
+        match tokio::time::timeout(Duration::from_millis(APPLY_WAIT_MS), reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(shutting_down()),
+            Err(_) => {
+                let message = format!("index {min_index} is not applied here yet");
+                Err(Failure::new(Code::Unavailable, message).hint("try again, or ask another node"))
+            }
+        }
+    }
+
+    /// Changes the membership; returns the index at which the change was applied.
+    pub async fn change_membership(
+        &self,
+        client: &RegisteredClient,
+        change: MembershipChange,
+    ) -> Result<Index, Failure> {
+        admin::change_membership(&self.host(), client, change).await
+    }
+
+    /// See `admin::remove_node`, which reads all packs, and so must not run on the threads of the API.
+    pub async fn remove_node(
+        &self,
+        client: &RegisteredClient,
+        node: NodeId,
+        force: bool,
+    ) -> Result<Index, Failure> {
+        let host = self.host();
+        let client = client.clone();
+        self.host()
+            .spawn(Priority::Normal, async move {
+                admin::remove_node(&host, &client, node, force).await
+            })
+            .await
+    }
+
+    /// Transfers leadership to a voter; returns the new leader once it leads.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<NodeId, Failure> {
+        admin::transfer_leader(&self.host(), to).await
+    }
+
+    /// Status of this node, or of all reachable nodes.
+    pub async fn status(&self, local: bool) -> Result<v1::StatusResponse, Failure> {
+        let (files, backups) = self.files_and_backups();
+        Ok(v1::StatusResponse {
+            files: Some(files),
+            backups,
+            scrub: self.scrub_status(),
+            ..status::cluster(&self.shared, local).await
+        })
+    }
+
+    /// Every listener counts its requests here.
+    pub fn requests(&self) -> &Arc<Requests> {
+        &self.shared.requests
+    }
+
+    /// Adds a certificate to the status, so that its expiry becomes a condition.
+    pub fn watch_certificate(&self, certificate: Arc<ServedCertificate>) {
+        self.shared.certificates.lock().push(certificate);
+    }
+
+    /// None if this node cannot read it.
+    fn scrub_status(&self) -> Option<v1::ScrubStatus> {
+        scrub::status(&*self.shared.live.current()?.1.view()).ok()
+    }
+
+    /// A node without a state has none.
+    fn files_and_backups(&self) -> (v1::FileStorage, Vec<v1::Backup>) {
+        let read = |it: StateView| {
+            Ok((files::describe_storage(&*it.view)?, backups::list(&*it.view, it.now)?))
+        };
+        self.current_view(Consistency::Stale { min_index: 0 }).and_then(read).unwrap_or_default()
+    }
+
+    /// The enrolled nodes, as far as this node knows them. Calls no other node.
+    pub fn nodes(&self) -> Vec<v1::Node> {
+        status::nodes(&self.shared)
+    }
+
+    /// Content digests of all nodes at one index.
+    pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
+        let handle = self.clone();
+        let compare = move |turn| async move {
+            let _turn = turn;
+            handle.compare_nodes().await
+        };
+        self.shared.digests.comparisons.run((), compare).await
+    }
+
+    async fn compare_nodes(&self) -> Result<v1::DigestResponse, Failure> {
+        let request = Request::from(Command::COMPUTE_DIGEST);
+        let (index, _) = self.execute(request).await?;
+        let nodes = self.shared.nodes.borrow().clone();
+        let digests = nodes.iter().map(|node| async {
+            if node.id == self.shared.id() {
+                return status::local_digest(&self.shared, index).await;
+            }
+            calls::digest_of(&self.shared, node.id, index).await.unwrap_or_else(|failure| {
+                let error = failure.to_string();
+                v1::NodeDigest { id: node.id.0, error, ..v1::NodeDigest::default() }
+            })
+        });
+        Ok(v1::DigestResponse { index, digests: futures::future::join_all(digests).await })
+    }
+
+    /// Cluster id, for messages and for rejecting requests meant for other clusters.
+    pub fn cluster(&self) -> ClusterId {
+        self.shared.identity.cluster()
+    }
+
+    pub async fn snapshots(&self) -> Result<Vec<v1::Snapshot>, Failure> {
+        Ok(self.shared.snapshots.list())
+    }
+
+    pub async fn create_snapshot(&self) -> Result<v1::Snapshot, Failure> {
+        if self.shared.live.current().is_none() {
+            return Err(not_ready());
+        }
+        match ask_core(&self.shared, ClientRequest::BuildSnapshot, false).await? {
+            Answer::Snapshot(index) => self
+                .shared
+                .snapshots
+                .list()
+                .into_iter()
+                .find(|snapshot| snapshot.index == index)
+                .ok_or_else(|| Failure::new(Code::Internal, "the new snapshot is missing")),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Reads and verifies every byte of a stored snapshot, named by its hex id.
+    pub async fn verify_snapshot(&self, id: &str) -> Result<v1::VerifySnapshotResponse, Failure> {
+        self.shared.snapshots.verify(id).await
+    }
+
+    /// Compacts this node's log as far as safety and pins allow.
+    pub async fn compact_log(&self) -> Result<v1::CompactLogResponse, Failure> {
+        match ask_core(&self.shared, ClientRequest::CompactLog, false).await? {
+            Answer::Compacted(start) => Ok(v1::CompactLogResponse {
+                first_index: start + 1,
+                log_bytes: self.shared.storage.log.bytes(),
+            }),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Pulls in progress on any node, and the last finished ones.
+    pub async fn transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
+        let cluster = status::cluster(&self.shared, false).await;
+        Ok(cluster.nodes.into_iter().flat_map(|node| node.transfers).collect())
+    }
+
+    /// Cancels the pull of `receiver`.
+    pub async fn cancel_transfer(&self, receiver: NodeId) -> Result<(), Failure> {
+        if receiver == self.shared.id() {
+            return self.shared.snapshots.cancel();
+        }
+        if !self.shared.nodes.borrow().iter().any(|node| node.id == receiver) {
+            return Err(Failure::new(
+                Code::NodeNotFound,
+                format!("no node {receiver} is enrolled"),
+            ));
+        }
+        calls::cancel_transfer_of(&self.shared, receiver).await
+    }
+
+    /// Sets this node's bulk rate limit in bytes per second; 0 removes it.
+    pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
+        self.shared.snapshots.limit(bytes_per_second)?;
+        Ok(bytes_per_second)
+    }
+
+    /// Health for `/healthz` and `/readyz`.
+    pub fn health(&self) -> Health {
+        Health { not_ready: self.readiness().problem(self.shared.clock.now()) }
+    }
+
+    /// See `Readiness::is_starting`.
+    pub fn admit_stale_read(&self) -> Result<(), Failure> {
+        let uptime_ms = self.shared.clock.now().monotonic_ms;
+        let wait_ms = self.shared.options.catch_up_ms;
+        let has_caught_up = self.shared.published.borrow().caught_up_ms.is_some();
+        if has_caught_up || !self.readiness().is_starting(uptime_ms, wait_ms) {
+            return Ok(());
+        }
+        self.current_view(Consistency::Stale { min_index: 0 })?;
+        Err(Failure::new(Code::NotReady, "this node has not caught up since it started")
+            .hint("ask another node, or try again"))
+    }
+
+    fn readiness(&self) -> Readiness {
+        let (raft_status, caught_up_ms) = {
+            let published = self.shared.published.borrow();
+            (published.raft_status.clone(), published.caught_up_ms)
+        };
+        Readiness {
+            condition: self.shared.live.health.condition(),
+            raft_status,
+            caught_up_ms,
+            has_state: self.shared.live.current().is_some(),
+            is_pulling: self.shared.snapshots.is_pulling(),
+        }
+    }
+
+    /// Time since this node's state contained everything that was committed, ms. None: there is no
+    /// state yet.
+    pub fn data_age_ms(&self) -> Option<u64> {
+        status::data_age_ms(&self.shared)
+    }
+
+    /// All metrics in Prometheus text format.
+    pub fn metrics(&self) -> String {
+        let leader_known = self.shared.published.borrow().raft_status.leader.is_some();
+        // A node without a state has no links and slots.
+        let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
+        let links = state.as_ref().and_then(|it| links::list_links(&*it.view, it.now).ok());
+        let (files, backups) = self.files_and_backups();
+        metrics::render(&metrics::Sources {
+            lost_log_lines: super::LOST_LOG_LINES.load(std::sync::atomic::Ordering::Relaxed),
+            scrub: self.scrub_status().unwrap_or_default(),
+            files,
+            backups,
+            now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),
+            repaired_packs: self
+                .shared
+                .jobs
+                .repaired_packs
+                .load(std::sync::atomic::Ordering::Relaxed),
+            links: links.into_iter().flatten().map(|(_, link)| link).collect(),
+            // Metrics must be served even if the slots cannot be read.
+            slots: state
+                .and_then(|state| read::list_slots(&*state.view, state.now, |_| true).ok())
+                .unwrap_or_default(),
+            status: status::local(&self.shared),
+            leader_known,
+            ready: self.health().not_ready.is_none(),
+            block_cache_bytes: self.shared.databases.block_cache_used_bytes(),
+            memtable_bytes: self.shared.databases.memtable_used_bytes(),
+            log_syncs: self.shared.storage.log.sync_count(),
+            timings: metrics::Timings {
+                requests: self.shared.requests.by_method().into_iter().collect(),
+                stages: self.shared.timeline.stages(),
+                log_writes: self.shared.timeline.log_writes(),
+            },
+            collected: *self.shared.jobs.collected.lock(),
+        })
+    }
+}

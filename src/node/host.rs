@@ -1,0 +1,209 @@
+//! This node as the `Host` of the core's jobs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use ratoon_core::host::{
+    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Route,
+};
+use ratoon_core::integrity::{CallKind, ScrubAnswer, ScrubCall};
+use ratoon_core::objects::Objects;
+use ratoon_core::proto::internal::v1::RowsRequest;
+use ratoon_core::proto::v1;
+use ratoon_core::raft::{Answer, ClientRequest, Input};
+use ratoon_core::replica::LiveState;
+use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
+use ratoon_core::replica::timing::scrub_call_ms_max;
+use ratoon_core::types::{
+    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
+};
+use slog::Logger;
+
+use super::packs::NodePacks;
+use super::remote::ClientRemote;
+use super::{Handle, NodeError, calls, runtimes, status};
+use ratoon_storage::objects::{Encrypted, Store};
+
+/// A node that has accepted a notice of a take-over sends its answer within this time.
+const ANSWER_TIME: Duration = Duration::from_millis(50);
+
+#[async_trait::async_trait]
+impl Clock for Handle {
+    fn local_time(&self) -> Now {
+        self.shared.clock.now()
+    }
+
+    async fn sleep(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
+#[async_trait::async_trait]
+impl Host for Handle {
+    fn id(&self) -> NodeId {
+        self.shared.id()
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.shared.addresses.all().into_iter().map(|(node, _)| node).collect()
+    }
+
+    fn leads(&self) -> bool {
+        self.shared.published.borrow().raft_status.role == Role::Leader
+    }
+
+    fn now(&self) -> CommitTime {
+        Handle::now(self)
+    }
+
+    fn options(&self) -> &JobOptions {
+        &self.shared.options.jobs
+    }
+
+    fn logger(&self) -> &Logger {
+        &self.shared.logger
+    }
+
+    fn jobs(&self) -> &JobState {
+        &self.shared.jobs
+    }
+
+    fn live(&self) -> &dyn LiveState {
+        &*self.shared.live
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        self
+    }
+
+    fn start(&self, priority: Priority, work: BoxFuture<'static, ()>) {
+        match priority {
+            Priority::Urgent => self.shared.runtime.spawn(work),
+            Priority::Normal => runtimes::NORMAL.spawn(work),
+            Priority::Low => runtimes::LOW.spawn(work),
+        };
+    }
+
+    fn restart(&self) {
+        self.shared.fail(NodeError::Rebuilt);
+    }
+
+    fn end_replaced(&self, epoch: Index) {
+        let shared = self.shared.clone();
+        if let Err(error) = shared.storage.data.mark_replaced(epoch) {
+            // The new cluster tells it again after its next start.
+            slog::warn!(shared.logger, "the take-over could not be recorded"; "error" => %error);
+        }
+        self.shared.runtime.spawn(async move {
+            tokio::time::sleep(ANSWER_TIME).await;
+            shared.fail(NodeError::Replaced);
+        });
+    }
+
+    fn cluster_secret(&self, keyring: &Keyring) -> Result<[u8; 32], Failure> {
+        Ok(self.authority(keyring)?.secret())
+    }
+
+    async fn announce(
+        &self,
+        endpoint: &str,
+        notices: &[v1::TakeOverNotice],
+    ) -> Result<Vec<String>, Failure> {
+        super::announce(self.cluster(), endpoint, notices).await
+    }
+
+    fn report(&self, input: Input) {
+        self.shared.inbox.report(input);
+    }
+
+    async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
+        calls::ask_core(&self.shared, request, route == Route::OnlyThisNode).await
+    }
+
+    async fn catch_up(&self) -> Result<(), Failure> {
+        self.wait_for(Consistency::Linearizable).await
+    }
+
+    async fn wait_until_applied(&self, index: Index) -> Result<(), Failure> {
+        self.await_applied(index).await
+    }
+
+    fn activity(&self) -> u64 {
+        // The requests of this node include its reads; the index includes the writes of all nodes.
+        self.shared.published.borrow().applied_index + self.shared.pending.count()
+    }
+
+    async fn status(&self) -> v1::NodeStatus {
+        status::observed(&self.shared)
+    }
+
+    async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        if let Some(CallKind::Rows(range)) = call.kind {
+            let request =
+                RowsRequest { index: call.index, is_stale: call.is_stale, range: Some(range) };
+            let rows = self.shared.bulk.read_rows(node, request).await?;
+            return scrub_answer(decode_response(node, rows)?);
+        }
+        let limit = Duration::from_millis(scrub_call_ms_max(&call));
+        scrub_answer(calls::call(&self.shared, node, encode_scrub(call), limit).await?)
+    }
+
+    fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
+        // The threads of jobs may block, so the connections run on those of the API.
+        let _inside = self.shared.runtime.enter();
+        Ok(Arc::new(ClientRemote::connect(profile)?))
+    }
+
+    fn bulk_rate(&self) -> u64 {
+        self.shared.bulk.bytes_per_second()
+    }
+
+    async fn throttle(&self, bytes: usize) {
+        self.shared.bulk.admit_message(bytes).await;
+    }
+
+    fn objects(&self, place: &Place) -> Result<Arc<dyn Objects>, Failure> {
+        let files = &self.shared.files;
+        Ok(match place {
+            Place::Node(node) => Arc::new(NodePacks::new(self, *node, &[])),
+            Place::Pipeline(nodes) => Arc::new(NodePacks::new(self, nodes[0], &nodes[1..])),
+            Place::Cache => {
+                files
+                    .cache
+                    .spare_bytes
+                    .store(self.shared.published.borrow().spare_disk_bytes, Ordering::Relaxed);
+                files.cache.clone()
+            }
+            Place::Store(url) => {
+                // Otherwise this node would write the only copy to its own disk.
+                if url
+                    .strip_prefix("file://")
+                    .is_some_and(|path| !std::path::Path::new(path).is_dir())
+                {
+                    let failure = Failure::new(
+                        Code::StoreFailed,
+                        format!("node {} does not see {url}", self.id()),
+                    );
+                    return Err(failure
+                        .hint("mount the directory on all nodes; `ratoon file store` creates it"));
+                }
+                let mut stores = files.stores.lock();
+                if !stores.contains_key(url) {
+                    stores.insert(url.clone(), Store::open(url)?.into());
+                }
+                stores[url].clone()
+            }
+        })
+    }
+
+    fn destination(
+        &self,
+        url: &str,
+        key: &[u8],
+        traffic: Arc<BackupTraffic>,
+    ) -> Result<Arc<dyn Objects>, Failure> {
+        Ok(Arc::new(Encrypted::open(url, key, traffic)?))
+    }
+}

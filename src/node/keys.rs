@@ -1,0 +1,76 @@
+//! The cryptography for clients and for the certificate authority. `ratoon_core::admin` decides who is
+//! accepted, and when a certificate is renewed.
+
+use std::sync::Arc;
+
+use super::Handle;
+use ratoon_core::admin::{self, Credentials, Validity};
+use ratoon_core::proto::v1;
+use ratoon_core::types::{BearerToken, Failure, Keyring, Name, RegisteredClient};
+use ratoon_net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey};
+
+impl Handle {
+    /// The enabled client that has the key of this certificate.
+    pub async fn client(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
+        let shared = &self.shared;
+        let ClientCertificate { name, key_hash, .. } = certificate;
+        let validity =
+            certificate.validity(&shared.live.register().keyring, shared.clock.now().unix_ms);
+        // The task that registers administrators logs a directory that cannot be read.
+        let has_new = || shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty());
+        let credentials = Credentials { name, key_hash, validity };
+        Ok((admin::authenticate(&self.host(), credentials, has_new).await?, validity))
+    }
+
+    /// The enabled client that has this access token.
+    pub async fn bearer(&self, token: &BearerToken) -> Result<RegisteredClient, Failure> {
+        admin::authenticate_bearer(&self.host(), token).await
+    }
+
+    /// The same by the state of this node.
+    pub fn known_bearer(&self, token: &BearerToken) -> Result<RegisteredClient, Failure> {
+        self.shared.live.register().bearer(token, self.now())
+    }
+
+    /// Fails if the client has changed since its request was authorized. Call it after a request has
+    /// waited for a newer state.
+    pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        self.shared.live.register().confirm(client)
+    }
+
+    /// Fails with an error that permits a retry if a request was denied only because this node lags.
+    pub async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        admin::confirm_denial(&self.host(), client).await
+    }
+
+    pub fn issue_client(&self, name: &Name, key: &PublicKey) -> Result<v1::Certificates, Failure> {
+        let host = self.host();
+        let authority = self.authority(&*admin::issuing_keyring(&host)?)?;
+        Ok(authority.issue_client(name, key, admin::issuing_unix_ms(&host))?)
+    }
+
+    /// The certificate for the next connection to the API.
+    pub fn api_certificate(&self) -> Result<ApiCertificate, Failure> {
+        self.shared.api_certificate.current(&self.host(), |keyring, now_unix_ms| {
+            Ok(self.authority(keyring)?.issue_api(now_unix_ms)?)
+        })
+    }
+
+    pub async fn rotate_authority(
+        &self,
+        client: &RegisteredClient,
+        grace_ms: u64,
+    ) -> Result<v1::RotateAuthorityResponse, Failure> {
+        admin::rotate_authority(&self.host(), client, grace_ms, |keyring, grace_ends_unix_ms| {
+            Ok(self.authority(keyring)?.rotate(grace_ends_unix_ms)?.keyring().clone())
+        })
+        .await
+    }
+
+    pub(super) fn authority(&self, keyring: &Keyring) -> Result<CertificateAuthority, Failure> {
+        Ok(CertificateAuthority::open(keyring, &self.shared.identity)?)
+    }
+}

@@ -1,0 +1,56 @@
+//! The runtime of one node: executes the outputs of the core, and is the host of its jobs.
+//!
+//! It has three threads (raft, log, apply), tasks for the network, and the blocking pool for long
+//! operations. It decides only what concerns sockets, TLS, RocksDB, the data directory and threads, and how the
+//! status is shown; `docs/architecture.md` has the list. Everything else is decided in the core, which the
+//! simulation runs.
+
+mod addresses;
+mod administrators;
+mod bulk;
+mod calls;
+mod channels;
+mod digests;
+mod disk;
+mod dispatch;
+mod enroll;
+mod files;
+mod handle;
+mod host;
+mod inbound;
+mod inbox;
+mod keys;
+mod memory;
+pub mod meters;
+mod metrics;
+mod packs;
+mod peers;
+mod pending;
+mod process;
+mod raft_thread;
+mod remote;
+mod runner;
+mod runtimes;
+mod salvage;
+mod shared;
+mod snapshots;
+mod start;
+mod status;
+mod storage;
+mod upkeep;
+mod usage;
+mod worker;
+
+pub use enroll::Joining;
+pub use files::Chunks;
+pub use handle::{Handle, Health};
+pub use memory::MemoryPlan;
+pub use peers::{CallError, Class, Inbound, Peers};
+pub use process::LOST_LOG_LINES;
+pub use ratoon_core::replica::StateView;
+pub use remote::{ClientRemote, announce};
+pub use runtimes::{ChannelRuntimes, spawn};
+pub use snapshots::Options as SnapshotOptions;
+pub use start::{
+    Node, NodeError, Options, RaftOptions, create_first, create_joiner, make_first, read_state,
+};

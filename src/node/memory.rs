@@ -1,0 +1,100 @@
+//! Divides the memory of a node among its caches and buffers. docs/operating/sizing.md has the result.
+
+use ratoon_core::limits::{
+    API_ANSWER_BYTES_MAX, API_REQUEST_BYTES_MAX, CUT_UPLOADS_BYTES_MAX, GIB, MIB,
+};
+
+/// With this much memory, all buffers have their full size. More goes to the caches.
+const FULL_BYTES: usize = GIB;
+/// What raft and the program need under load, whatever the setting is. While flushes wait for a slow disk, the
+/// memtables of the state and the log take up to six times their size, and must fit into half of the rest.
+const FIXED_BYTES: usize = 256 * MIB;
+const MEMTABLE_BYTES_MIN: usize = 4 * MIB;
+/// Larger ones would only make flushes and restarts take longer.
+const MEMTABLE_BYTES_MAX: usize = 512 * MIB;
+
+/// All sizes are upper limits, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryPlan {
+    pub bytes_max: u64,
+    pub memtable_bytes: usize,
+    pub block_cache_bytes: usize,
+    /// Requests that are being received or executed.
+    pub request_bytes: usize,
+    /// Answers that are being read or sent.
+    pub answer_bytes: usize,
+    /// Files that the node cuts into chunks itself.
+    pub upload_bytes: usize,
+}
+
+impl MemoryPlan {
+    /// The plan for a node that must stay below `bytes_max`.
+    pub fn new(bytes_max: u64) -> MemoryPlan {
+        let total = bytes_max as usize;
+        let buffer =
+            |full_bytes: usize| full_bytes * (total.min(FULL_BYTES) / MIB) / (FULL_BYTES / MIB);
+        let memtable_share = (total / 16).min(total.saturating_sub(FIXED_BYTES) / 12);
+        MemoryPlan {
+            bytes_max,
+            memtable_bytes: memtable_share.clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
+            block_cache_bytes: total / 16 + total.saturating_sub(FULL_BYTES) / 2,
+            request_bytes: buffer(API_REQUEST_BYTES_MAX),
+            answer_bytes: buffer(API_ANSWER_BYTES_MAX),
+            upload_bytes: buffer(CUT_UPLOADS_BYTES_MAX),
+        }
+    }
+
+    /// Overrides the size of a memtable, unless `bytes` is 0.
+    pub fn with_memtable(mut self, bytes: usize) -> MemoryPlan {
+        if bytes > 0 {
+            self.memtable_bytes = bytes.max(MEMTABLE_BYTES_MIN);
+        }
+        self
+    }
+
+    /// Overrides the size of the block cache, unless `bytes` is 0.
+    pub fn with_block_cache(mut self, bytes: usize) -> MemoryPlan {
+        if bytes > 0 {
+            self.block_cache_bytes = bytes.max(MIB);
+        }
+        self
+    }
+
+    /// Whether freed memory must return to the kernel at once, although that costs time.
+    pub fn is_tight(&self) -> bool {
+        self.bytes_max < FULL_BYTES as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_core::limits::{CUT_UPLOAD_BYTES, GRPC_MESSAGE_BYTES_MAX};
+
+    use super::*;
+
+    fn plan(mebibytes: usize) -> MemoryPlan {
+        MemoryPlan::new((mebibytes * MIB) as u64)
+    }
+
+    #[test]
+    fn the_plan_leaves_a_quarter_to_raft_and_the_program() {
+        for mebibytes in [512, 700, 1_024, 4_096, 1 << 20] {
+            let plan = plan(mebibytes);
+            let planned = plan.memtable_bytes * 3 / 2
+                + plan.block_cache_bytes
+                + plan.request_bytes
+                + plan.answer_bytes
+                + plan.upload_bytes;
+            assert!(planned <= mebibytes * MIB * 3 / 4, "{plan:?}");
+        }
+    }
+
+    #[test]
+    fn with_the_least_memory_the_half_of_one_client_takes_the_largest_request() {
+        let plan = plan(512);
+        assert!(
+            plan.request_bytes / 2 >= GRPC_MESSAGE_BYTES_MAX
+                && plan.upload_bytes / 2 >= CUT_UPLOAD_BYTES as usize
+        );
+    }
+}

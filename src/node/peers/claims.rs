@@ -1,0 +1,149 @@
+//! Keeps a second process with the id of a node away from this one.
+//!
+//! If a node connects from a second address, nothing is read from that connection until both processes
+//! were asked who they are. These are the only streams that the accepting side of a connection opens.
+//! `ratoon_core::replica::judge_claims` decides.
+
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use slog::{Logger, warn};
+use tokio::time::{Instant, timeout};
+
+use super::{Context, Inbound};
+use ratoon_core::limits::{KIB, RAFT_IDLE_TIMEOUT_MS};
+use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
+use ratoon_net::{Connection, NetError};
+
+/// Asks for the `ProcessId`.
+const IDENTIFY: &[u8] = b"identify";
+/// Tells a process to stop. The address of the process that stays follows.
+const DUPLICATE: &[u8] = b"duplicate ";
+const FRAME_BYTES_MAX: usize = KIB;
+/// The connection of a dead process ends within this time anyway.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(RAFT_IDLE_TIMEOUT_MS);
+
+pub(super) struct Claims {
+    own: ProcessId,
+    began: Instant,
+    /// In the order of their arrival.
+    accepted: Mutex<Vec<Accepted>>,
+}
+
+#[derive(Clone)]
+struct Accepted {
+    connection: Connection,
+    arrived_ms: u64,
+}
+
+/// An accepted connection. Later ones are compared with it until this is dropped.
+pub(super) struct Registration<'a> {
+    claims: &'a Claims,
+    accepted: Accepted,
+    /// The earlier connections of the same node from other addresses.
+    rivals: Vec<Accepted>,
+}
+
+impl Claims {
+    pub fn new() -> Claims {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let started_unix_ms = since_epoch.as_millis() as u64;
+        let own = ProcessId { started_unix_ms, random: rand::random() };
+        Claims { own, began: Instant::now(), accepted: Mutex::default() }
+    }
+
+    pub fn register(&self, connection: &Connection) -> Registration<'_> {
+        let arrived_ms = self.began.elapsed().as_millis() as u64;
+        let accepted = Accepted { connection: connection.clone(), arrived_ms };
+        let is_rival = |earlier: &&Accepted| {
+            earlier.connection.peer() == connection.peer()
+                && earlier.connection.remote_address() != connection.remote_address()
+        };
+        let mut all = self.accepted.lock();
+        let rivals = all.iter().filter(is_rival).cloned().collect();
+        all.push(accepted.clone());
+        Registration { claims: self, accepted, rivals }
+    }
+}
+
+impl Registration<'_> {
+    /// Returns false if it has closed the connection.
+    pub async fn admit(&mut self, logger: &Logger) -> bool {
+        let connection = &self.accepted.connection;
+        for rival in std::mem::take(&mut self.rivals) {
+            let (earlier, later) = tokio::join!(rival.claim(), self.accepted.claim());
+            match judge_claims(earlier, later) {
+                ClaimVerdict::NoConflict => {}
+                ClaimVerdict::EarlierIsDuplicate => {
+                    refuse(&rival.connection, connection, logger).await;
+                }
+                ClaimVerdict::LaterIsDuplicate => {
+                    refuse(connection, &rival.connection, logger).await;
+                    return false;
+                }
+                ClaimVerdict::LaterUnidentified => {
+                    connection.close("this node is already connected from another address");
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let id = self.accepted.connection.id();
+        self.claims.accepted.lock().retain(|accepted| accepted.connection.id() != id);
+    }
+}
+
+impl Accepted {
+    async fn claim(&self) -> Claim {
+        let answer = ask(&self.connection, IDENTIFY).await;
+        let process = answer.and_then(|answer| ProcessId::decode(&answer));
+        Claim { process, arrived_ms: self.arrived_ms }
+    }
+}
+
+/// Answers the questions of the peer on a connection that this node has dialled, until it breaks.
+pub(super) async fn answer_all(
+    context: &Context,
+    connection: &Connection,
+) -> Result<Infallible, NetError> {
+    loop {
+        let (mut answer, mut question) = connection.accept_bi().await?;
+        // The peer may have given up this question. If the connection broke, the next accept fails.
+        let Ok(Some(question)) = question.read_frame(FRAME_BYTES_MAX).await else { continue };
+        if let Some(address) = question.strip_prefix(DUPLICATE) {
+            let address = String::from_utf8_lossy(address).into_owned();
+            let refusal = Inbound::Duplicate { by: connection.peer(), address };
+            context.inbound.send(refusal).await.map_err(|_| NetError::Closed)?;
+        }
+        // A peer that has given up needs no answer.
+        if answer.write_frame(&context.claims.own.encode()).await.is_ok() {
+            let _finished = answer.finish();
+        }
+    }
+}
+
+/// None: the process does not answer.
+async fn ask(connection: &Connection, question: &[u8]) -> Option<bytes::Bytes> {
+    let exchange = async {
+        let (mut stream, mut answer) = connection.open_bi().await?;
+        stream.write_frame(question).await?;
+        stream.finish()?;
+        answer.read_frame(FRAME_BYTES_MAX).await
+    };
+    timeout(ANSWER_TIMEOUT, exchange).await.ok()?.ok()?
+}
+
+async fn refuse(duplicate: &Connection, kept: &Connection, logger: &Logger) {
+    let kept = kept.remote_address().to_string();
+    warn!(logger, "two processes run as one node; one data directory is a copy of the other";
+        "peer" => duplicate.peer().0, "kept" => &kept, "refused" => %duplicate.remote_address());
+    // A process that misses the refusal dials again, and is refused again.
+    let _confirmed = ask(duplicate, &[DUPLICATE, kept.as_bytes()].concat()).await;
+    duplicate.close("another process runs as this node");
+}

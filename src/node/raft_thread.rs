@@ -1,0 +1,83 @@
+//! The task that owns the core: takes queued inputs, advances the core once, and dispatches its
+//! outputs.
+//!
+//! It shares the *raft thread* with the raft endpoint, including its handshakes and forwarded commands. So
+//! a message goes from the socket to the core and back without waking another thread.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::dispatch::ServerRuntime;
+use super::inbox::{Clock, InboxReceiver, Item};
+use super::storage::NodeStorage;
+use ratoon_core::raft::{Core, Halt, Input};
+use ratoon_core::replica::Dispatcher;
+use ratoon_storage::snapshot_store::DiskSnapshotStore;
+
+pub(super) struct RaftThread {
+    pub core: Core,
+    pub dispatcher: Dispatcher<NodeStorage, DiskSnapshotStore>,
+    pub runtime: ServerRuntime,
+    pub clock: Clock,
+    pub tick: Duration,
+}
+
+impl RaftThread {
+    /// Runs until it is told to stop, or until the node must halt.
+    pub async fn run(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
+        let mut next_tick = Instant::now() + self.tick;
+        let mut timer = pin!(sleep_until(next_tick));
+        let mut cycle = Vec::new();
+        self.dispatch_all();
+        loop {
+            let deadline = self.timeout().map_or(next_tick, |timeout| timeout.min(next_tick));
+            if timer.deadline() != deadline {
+                timer.as_mut().reset(deadline);
+            }
+            tokio::select! {
+                biased;
+                () = inbox.ready() => {}
+                () = &mut timer => {}
+            }
+            let now = self.clock.now();
+            let mut stop = false;
+            inbox.take(&mut cycle);
+            for item in cycle.drain(..) {
+                match item {
+                    Item::External(input) | Item::Completion(input) => {
+                        self.core.handle(now, input)?
+                    }
+                    Item::Stop => stop = true,
+                }
+            }
+            let is_tick = Instant::now() >= next_tick;
+            if is_tick {
+                self.core.handle(now, Input::Tick)?;
+                // Skip the ticks missed while the process was suspended: replaying them at once
+                // would start an election before a heartbeat can arrive.
+                next_tick = (next_tick + self.tick).max(Instant::now());
+            }
+            self.core.advance(now)?;
+            self.dispatch_all();
+            self.runtime.publish(&self.core, is_tick);
+            self.runtime.deliver_outcomes();
+            if stop {
+                return Ok(());
+            }
+        }
+    }
+
+    fn timeout(&self) -> Option<Instant> {
+        let left_ms = self.core.timeout_ms()?.saturating_sub(self.clock.now().monotonic_ms);
+        Some(Instant::now() + Duration::from_millis(left_ms))
+    }
+
+    fn dispatch_all(&mut self) {
+        let now = self.clock.now();
+        while let Some(output) = self.core.poll_output() {
+            let Ok(()) = self.dispatcher.dispatch(now, output, &mut self.runtime);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The runtimes beside that of the API: one for each channel between nodes, and two for work that blocks.
+
+use std::sync::LazyLock;
+
+use futures::future::BoxFuture;
+use ratoon_core::types::{Code, Failure};
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::task::AbortOnDropHandle;
+
+use ratoon_storage::objects::ended;
+
+/// Such threads get about a tenth of a processor for which they compete.
+const NICENESS: i32 = 10;
+
+/// For `Priority::Normal`: files, links, S3 and garbage collection.
+pub(super) static NORMAL: LazyLock<Runtime> =
+    LazyLock::new(|| build(Builder::new_multi_thread().thread_name("jobs")));
+
+/// For `Priority::Low`: backups, scrubs and repairs.
+pub(super) static LOW: LazyLock<Runtime> = LazyLock::new(|| {
+    let lower = || {
+        // On Linux, this concerns only the thread. It fails if the priority is already lower.
+        let _lowered = rustix::process::setpriority_process(None, NICENESS);
+    };
+    let mut builder = Builder::new_multi_thread();
+    build(builder.worker_threads(2).thread_name("background").on_thread_start(lower))
+});
+
+/// The runtimes of one run of a node.
+pub struct ChannelRuntimes {
+    /// One thread for the raft core and the raft endpoint.
+    pub(super) raft: Runtime,
+    pub(super) bulk: Runtime,
+}
+
+impl ChannelRuntimes {
+    pub fn start() -> Result<ChannelRuntimes, Failure> {
+        let start = |name: &str, threads| {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(threads).thread_name(name).enable_all();
+            let failed = |error| Failure::new(Code::Internal, format!("runtime {name}: {error}"));
+            builder.build().map_err(failed)
+        };
+        let raft = start("raft", 1)?;
+        match start("bulk", 2) {
+            Ok(bulk) => Ok(ChannelRuntimes { raft, bulk }),
+            Err(failure) => {
+                // Dropping a runtime within another one would panic.
+                raft.shutdown_background();
+                Err(failure)
+            }
+        }
+    }
+
+    /// Ends the tasks of a node that has stopped or failed. It does not wait for reads or writes of chunks.
+    pub fn stop(self) {
+        self.raft.shutdown_background();
+        self.bulk.shutdown_background();
+    }
+}
+
+/// The sockets and tasks that `start` creates belong to `runtime`.
+pub(super) fn within<T>(runtime: &Runtime, start: impl FnOnce() -> T) -> T {
+    let _inside = runtime.enter();
+    start()
+}
+
+fn build(builder: &mut Builder) -> Runtime {
+    builder.enable_all().build().expect("the node could start its other threads")
+}
+
+/// Starts work of a client that may block. It ends if the result is dropped.
+pub fn spawn<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> BoxFuture<'static, Result<T, Failure>> {
+    let task = AbortOnDropHandle::new(NORMAL.spawn(work));
+    Box::pin(async { task.await.map_err(ended)? })
+}

@@ -1,0 +1,167 @@
+//! The data directory as the `Disk` of the core's jobs: above all, what a repair can get out of it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use ratoon_core::host::{Disk, Rebuild};
+use ratoon_core::integrity::Damage;
+use ratoon_core::kv::{Batch, KvError, StoreFault, View};
+use ratoon_core::limits::SCRUB_RANGE_BYTES;
+use ratoon_core::raft::LogStore;
+use ratoon_core::replica::admit_rebuild;
+use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
+use ratoon_core::snapshots::SnapshotStore;
+use ratoon_core::storage::{Generations, StateStorage, StorageError};
+use ratoon_core::types::{Failure, Index};
+
+use super::Handle;
+use ratoon_storage::{DataDir, StateDb};
+
+/// What a repair has opened of a damaged state.
+#[derive(Default)]
+pub(super) struct Salvage {
+    remains: Mutex<Option<StateDb>>,
+    /// The state without these files.
+    partial: Mutex<(BTreeSet<u64>, Option<StateDb>)>,
+}
+
+impl Salvage {
+    /// Open files keep their disk space, even after a snapshot has replaced their state.
+    pub fn close(&self) {
+        *self.remains.lock() = None;
+        *self.partial.lock() = Default::default();
+    }
+}
+
+impl Handle {
+    fn damaged_state(&self) -> Option<StateDb> {
+        let shared = &self.shared;
+        let mut remains = self.shared.salvage.remains.lock();
+        if let Some((_, db)) = shared.live.current() {
+            return Some(db);
+        }
+        if remains.is_none() {
+            // If this fails, the repair fetches all rows.
+            let directory =
+                shared.storage.data.generation(shared.storage.data.current_generation().ok()??);
+            *remains =
+                StateDb::open_damaged(&directory, &shared.databases, &shared.options.storage).ok();
+        }
+        remains.clone()
+    }
+}
+
+/// A running node rarely reads its log, but could not start again with a damaged one.
+fn log_damage(log: &impl LogStore) -> Option<String> {
+    let began = Instant::now();
+    let mut next = 0;
+    let end = log.last_index() + 1;
+    while began.elapsed() < Duration::from_millis(SCRUB_OPEN_MS_MAX) / 3 {
+        next = next.max(log.start().index + 1);
+        match log.entries(next, end, SCRUB_RANGE_BYTES) {
+            Ok(entries) => next = entries.last()?.index + 1,
+            Err(error) => return (error.fault == StoreFault::Corrupt).then(|| error.to_string()),
+        }
+    }
+    None
+}
+
+impl Disk for Handle {
+    fn log(&self) -> &dyn LogStore {
+        &self.shared.storage.log
+    }
+
+    fn snapshots(&self) -> &dyn SnapshotStore {
+        self.shared.snapshots.store()
+    }
+
+    fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
+        self.shared.storage.data.save_damage(damage)
+    }
+
+    fn refresh(&self) -> Result<(), KvError> {
+        let shared = &self.shared;
+        let options = &self.shared.options.storage;
+        shared.databases.clear_block_cache(options);
+        shared.live.health.note_log_damage(log_damage(&shared.storage.log).unwrap_or_default());
+        let Some((_, db)) = shared.live.current() else { return Ok(()) };
+        let opened = shared.storage.data.scratch().and_then(|scratch| {
+            let directory = scratch.path().join("checkpoint");
+            db.checkpoint(&directory)?;
+            StateDb::open_read_only(&directory, &shared.databases, options)
+        });
+        match opened.map_err(KvError::from) {
+            // The rows can still be compared.
+            Err(error) if error.fault == StoreFault::DiskFull => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
+    fn remains(&self) -> Option<Arc<dyn View>> {
+        self.damaged_state().map(|db| db.view_for_sweep())
+    }
+
+    fn salvage(&self) -> Option<Arc<dyn View>> {
+        let shared = &self.shared;
+        let db = self.damaged_state()?;
+        let (omitted, partial) = &mut *shared.salvage.partial.lock();
+        // One damaged file may have hidden another.
+        let damaged =
+            &db.damaged_files() | &partial.iter().flat_map(StateDb::damaged_files).collect();
+        if !damaged.is_subset(omitted) {
+            omitted.extend(damaged);
+            let scratch = shared.storage.data.scratch().ok()?;
+            let salvaged =
+                db.salvage(omitted, scratch.path(), &shared.databases, &shared.options.storage);
+            *partial = salvaged.inspect_err(|error| {
+                slog::warn!(shared.logger, "the repair fetches all rows that the damage hides"; "error" => %error);
+            }).ok();
+        }
+        partial.as_ref().map(StateDb::view_for_sweep)
+    }
+
+    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
+        let shared = &self.shared;
+        let options = &self.shared.options.storage;
+        let damaged = self.damaged_state();
+        let spare_bytes = shared.published.borrow().spare_disk_bytes;
+        admit_rebuild(spare_bytes, damaged.as_ref())?;
+        if let Some((_, db)) = shared.live.current() {
+            // Only flushed rows can be salvaged. The damage may prevent this.
+            let _flushed = db.flush();
+        }
+        *shared.salvage.partial.lock() = Default::default();
+        // Memtables that cannot be flushed must not use up the budget of the new state.
+        let databases = ratoon_storage::Shared::new(options, shared.logger.clone());
+        databases.stop_waiting();
+        let data = shared.storage.data.clone();
+        let db = StateDb::create(&data.rebuilding(), &databases, options).map_err(KvError::from)?;
+        Ok(Box::new(RebuiltState { db, data }))
+    }
+
+    fn discard_rebuild(&self) -> Result<(), StorageError> {
+        self.shared.storage.data.discard_rebuilt()
+    }
+}
+
+struct RebuiltState {
+    db: StateDb,
+    data: Arc<DataDir>,
+}
+
+impl Rebuild for RebuiltState {
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
+        self.db.write(batch)
+    }
+
+    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
+        self.db.flush().map(|()| self.db.view_for_sweep())
+    }
+
+    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure> {
+        self.db.close()?;
+        Ok(self.data.finish_rebuild(index).map_err(KvError::from)?)
+    }
+}

@@ -1,0 +1,161 @@
+//! State shared by all parts of a running node.
+
+use std::sync::Arc;
+
+use slog::Logger;
+use tokio::sync::{mpsc, watch};
+
+use super::channels::Channels;
+use super::digests::Digests;
+use super::inbox::{Clock, Inbox};
+use super::peers::Peers;
+use super::pending::{Origin, Outcome, PendingRequests};
+use super::snapshots::Snapshots;
+use super::storage::NodeStorage;
+use super::{NodeError, Options};
+use crate::bulk::Transport;
+use crate::meters::{Requests, Timeline};
+use ratoon_core::admin::CertificateCache;
+use ratoon_core::host::JobState;
+use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
+use ratoon_core::replica::{AddressBook, CommitClock, Live, Task, shutting_down};
+use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
+use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
+use ratoon_storage::StateDb;
+
+pub(super) use ratoon_core::replica::not_ready;
+
+/// One per node, behind an `Arc`.
+pub(super) struct Shared {
+    pub logger: Logger,
+    pub options: Options,
+    pub identity: Identity,
+    pub storage: NodeStorage,
+    pub databases: ratoon_storage::Shared,
+    pub live: Arc<Live<StateDb>>,
+    pub digests: Arc<Digests>,
+    pub commit_clock: Arc<CommitClock>,
+    pub jobs: JobState,
+    pub files: super::files::Files,
+    pub salvage: super::salvage::Salvage,
+    pub pending: PendingRequests,
+    pub requests: Arc<Requests>,
+    pub timeline: Timeline,
+    pub inbox: Inbox,
+    pub peers: Peers,
+    pub bulk: Arc<Transport>,
+    pub channels: Channels,
+    pub snapshots: Snapshots,
+    pub published: watch::Sender<Published>,
+    pub nodes: watch::Sender<Vec<Node>>,
+    pub addresses: Arc<AddressBook>,
+    /// The keyring of `live`, for the endpoints.
+    pub keyring: watch::Sender<Arc<Keyring>>,
+    /// Those of the listeners for HTTP and S3.
+    pub certificates: parking_lot::Mutex<Vec<Arc<ServedCertificate>>>,
+    pub api_certificate: CertificateCache<ApiCertificate>,
+    /// The first error sent here ends the node.
+    pub failures: mpsc::UnboundedSender<NodeError>,
+    pub runtime: tokio::runtime::Handle,
+    pub clock: Clock,
+}
+
+/// The part of the core's status that the raft thread publishes.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Published {
+    pub raft_status: RaftStatus,
+    pub first_index: Index,
+    pub last_index: Index,
+    pub commit_index: Index,
+    /// With the term of that entry.
+    pub last_committed: (Index, Term),
+    pub applied_index: Index,
+    pub flushed_index: Index,
+    pub log_bytes: u64,
+    /// This node's data may grow by this many bytes before its disk reaches the reserve.
+    pub spare_disk_bytes: u64,
+    /// See `Core::caught_up_ms`.
+    pub caught_up_ms: Option<u64>,
+    /// Highest log index known to be replicated to each member; empty unless this node leads.
+    pub matched: Vec<(NodeId, Index)>,
+    /// See `Core::silent_members`.
+    pub silent_members: Vec<NodeId>,
+    /// See `Core::sync_ms`.
+    pub sync_ms: Option<u64>,
+}
+
+impl Published {
+    pub fn of(core: &Core) -> Self {
+        let (first_index, last_index) = core.log_range();
+        Published {
+            raft_status: core.status().clone(),
+            first_index,
+            last_index,
+            commit_index: core.commit_index(),
+            last_committed: core.last_committed(),
+            applied_index: core.applied_index(),
+            flushed_index: core.flushed_index(),
+            log_bytes: core.log_bytes(),
+            spare_disk_bytes: core.spare_disk_bytes(),
+            caught_up_ms: core.caught_up_ms(),
+            matched: core.matched_indexes(),
+            silent_members: core.silent_members(),
+            sync_ms: core.sync_ms(),
+        }
+    }
+}
+
+impl Shared {
+    pub fn id(&self) -> NodeId {
+        self.identity.node()
+    }
+
+    /// Fails if a peer was removed. Its connections are closed, but its messages may still be queued.
+    pub fn refuse_removed(&self, peer: NodeId) -> Result<(), Failure> {
+        self.keyring.borrow().refuse_removed(peer)
+    }
+
+    /// Passes a request to the core, and waits for its outcome.
+    pub async fn submit(
+        &self,
+        origin: Origin,
+        input: impl FnOnce(RequestId) -> Input,
+    ) -> Result<Outcome, Failure> {
+        let (request_id, outcome) = self.pending.add(origin);
+        let is_queued = match self.pending.are_several() {
+            true => self.inbox.put_with_others(input(request_id)).await,
+            false => self.inbox.put(input(request_id)).await,
+        };
+        if !is_queued {
+            return Err(shutting_down());
+        }
+        outcome.await.map_err(|_| shutting_down())
+    }
+
+    /// Runs a task for the core and reports its result. Blocks.
+    pub fn run(&self, task: &Task) {
+        let replica = &self.snapshots.replica;
+        let now_ms = self.clock.now().monotonic_ms;
+        match task.run(&self.storage, &self.live, replica, now_ms) {
+            Ok(Some(input)) => self.inbox.report(input),
+            Ok(None) => {}
+            Err(error) => self.fail(error),
+        }
+    }
+
+    /// Stops the node because the cluster has removed it.
+    pub fn end_removed(&self) {
+        if let Err(error) = self.storage.data.mark_removed() {
+            // The next start learns of the removal from the other nodes.
+            slog::warn!(self.logger, "the removal could not be recorded"; "error" => %error);
+        }
+        self.fail(NodeError::Removed);
+    }
+
+    /// Stops the node because of `error`.
+    pub fn fail(&self, error: impl Into<NodeError>) {
+        if self.failures.send(error.into()).is_err() {
+            // The node is already stopping.
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! `recover`: makes a cluster of one node from a survivor of a lost majority.
+
+use serde_json::{Value, json};
+
+use super::init::{next_steps, quoted};
+use super::losses::{files_json, files_text};
+use super::settings;
+use crate::config::Config;
+use crate::service::{self, Findings, InitOptions, LaterBackup, Recovery, Succession};
+use ratoon_cli::context::Context;
+use ratoon_cli::describe;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::RecoverArguments;
+use ratoon_core::types::{Code, Failure};
+
+pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), CliError> {
+    let RecoverArguments { take_over, force, undo, node } = arguments;
+    let config = settings::of(&node)?;
+    let dry_run = context.global.dry_run;
+    if undo {
+        return run_undo(context, &config, force);
+    }
+    if ratoon_storage::is_undo_due(&config.data) {
+        let message = "the undo of an earlier recovery was interrupted";
+        return Err(Failure::new(Code::NotReady, message).hint("complete it with --undo").into());
+    }
+    let options = InitOptions {
+        profile: context.global.profile.clone(),
+        config_directory: context.config_directory()?,
+    };
+    let succession = match take_over {
+        true => Succession::TakeOver { is_forced: force },
+        false => Succession::NewCluster { keeps_stores: false },
+    };
+    if ratoon_storage::is_swap_due(&config.data) {
+        if dry_run {
+            let text = "a recovery was interrupted after it had built the new node; run it again";
+            return context.output.result(json!({"dry_run": true, "is_interrupted": true}), text);
+        }
+        context.output.note("completing a recovery that was interrupted");
+        return complete(context, (&config, &options), succession, Value::Null);
+    }
+    let recovery = Recovery::inspect(&config).await?;
+    let document = findings_json(&recovery.findings);
+    let text = findings_text(&recovery.findings);
+    if dry_run {
+        return context.output.result(json!({"dry_run": true, "survivor": document}), &text);
+    }
+    context.output.note(&format!("{text}\n"));
+    if recovery.findings.state_damage.is_some() && !force {
+        let failure = Failure::new(Code::Corrupt, "the state of this node is damaged");
+        return Err(failure.hint("use another survivor or a backup, or pass --force").into());
+    }
+    if recovery.findings.is_replaced && take_over && !force {
+        let message = "another cluster has taken over already, and this would stop it";
+        let hint = "recover a node of that cluster, or pass --force if all of them are lost";
+        return Err(Failure::new(Code::MembershipRefused, message).hint(hint).into());
+    }
+    recovery.build(&config, &options, succession).await.map_err(|failure| match failure.code {
+        Code::AlreadyExists if !take_over => failure.hint(
+            "to replace the old cluster, pass --take-over; for a drill, name a new --profile",
+        ),
+        _ => failure,
+    })?;
+    complete(context, (&config, &options), succession, document)
+}
+
+fn run_undo(context: &Context, config: &Config, force: bool) -> Result<(), CliError> {
+    let undone = service::undo_recovery(config, force)?.display().to_string();
+    let data = config.data.display().to_string();
+    let text = format!(
+        "the old node is back in {data}\n  recovered node  {undone}\n\nif the recovery has created a \
+         profile, delete it: it trusts only the recovered node"
+    );
+    context.output.result(json!({"data": data, "undone_data": undone}), &text)
+}
+
+fn complete(
+    context: &Context,
+    (config, options): (&Config, &InitOptions),
+    succession: Succession,
+    survivor: Value,
+) -> Result<(), CliError> {
+    let old = service::complete_recovery(config)?;
+    let made = service::adopt_profile(config, options)?;
+    let data = config.data.display().to_string();
+    let old = old.display().to_string();
+    let next = format!("ratoon start --data {}", quoted(&data));
+    let cluster = made.cluster;
+    let node = made.node;
+    let path = made.profile_path.display().to_string();
+    let text = format!(
+        "recovered cluster {cluster}, with node {node} as its only voter\n  data      {data}\n  \
+         old node  {old}\n  profile   {} ({path})\n\nstart the node:\n\n  {next}{}",
+        options.profile,
+        next_steps(succession),
+    );
+    let document = json!({
+        "survivor": survivor,
+        "cluster_id": cluster.to_string(),
+        "node": node.0,
+        "data": data,
+        "old_data": old,
+        "profile_path": path,
+        "next_command": next,
+    });
+    context.output.result(document, &text)
+}
+
+fn findings_json(found: &Findings) -> Value {
+    let backup_json = |LaterBackup { url, index, unix_ms, epoch }: &LaterBackup| json!({"url": url, "index": index, "unix_ms": unix_ms, "epoch": epoch});
+    json!({
+        "cluster_id": found.cluster.to_string(),
+        "node": found.node.0,
+        "voters": found.voters,
+        "epoch": found.epoch,
+        "is_replaced": found.is_replaced,
+        "term": found.term,
+        "index": found.index,
+        "unix_ms": found.unix_ms,
+        "commit_index": found.committed,
+        "log_damage": found.log_damage,
+        "state_damage": found.state_damage,
+        "unchecked_stores": found.unchecked_stores,
+        "later_backups": found.later_backups.iter().map(backup_json).collect::<Vec<_>>(),
+        "incomplete_files": files_json(&found.incomplete_files),
+    })
+}
+
+fn findings_text(found: &Findings) -> String {
+    let Findings { cluster, node, term, index, committed, .. } = *found;
+    let voters: Vec<String> = found.voters.iter().map(u64::to_string).collect();
+    let mut lines = vec![
+        format!("node {node} of cluster {cluster}, whose voters were {}", voters.join(", ")),
+        format!(
+            "  has       all writes up to {}, in term {term}",
+            describe::moment(index, found.unix_ms)
+        ),
+        "  may lack  all that the other nodes have acknowledged after that".to_owned(),
+    ];
+    if found.epoch > 0 {
+        lines.push(format!("  epoch     {}", found.epoch));
+    }
+    if found.is_replaced {
+        lines.push("  replaced  another cluster has taken over from that of this node".to_owned());
+    }
+    if committed < index {
+        lines.push(format!(
+            "  in doubt  all after index {committed}: it is applied, but may never have been acknowledged"
+        ));
+    }
+    lines.extend(found.later_backups.iter().map(|LaterBackup { url, index, unix_ms, .. }| {
+        let reached = describe::moment(*index, *unix_ms);
+        let has = if *index > found.index { "has" } else { "may have" };
+        format!("  backup    {url} {has} more: all writes up to {reached}")
+    }));
+    lines.extend(found.log_damage.iter().map(|damage| format!("  log       {damage}")));
+    lines.extend(found.state_damage.iter().map(|damage| format!("  state     {damage}")));
+    lines.extend(found.unchecked_stores.iter().map(|why| format!("  unchecked {why}")));
+    lines.push(format!("  files     {}", files_text(&found.incomplete_files)));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_core::types::{ClusterId, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn the_report_names_entries_in_doubt_only_if_there_are_some() {
+        let text = |committed| {
+            findings_text(&Findings {
+                cluster: ClusterId([1; 16]),
+                node: NodeId(2),
+                voters: vec![1, 2, 3],
+                epoch: 0,
+                is_replaced: false,
+                term: 4,
+                index: 90,
+                unix_ms: 0,
+                committed,
+                log_damage: None,
+                state_damage: None,
+                unchecked_stores: Vec::new(),
+                incomplete_files: Vec::new(),
+                later_backups: Vec::new(),
+            })
+        };
+        assert!(text(87).contains("in doubt  all after index 87"));
+        assert!(!text(90).contains("in doubt"));
+    }
+}

@@ -1,0 +1,412 @@
+//! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init`, `join` and `start`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use futures::TryStreamExt;
+use serde_json::json;
+
+use super::losses::{losses_json, losses_text};
+use crate::config::Config;
+use crate::service::{BackupReader, InitOptions, Losses, Succession};
+use ratoon_cli::address::Scoped;
+use ratoon_cli::backup::{command, read_key};
+use ratoon_cli::context::Context;
+use ratoon_cli::end::interrupted;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments, RestoreArguments};
+use ratoon_cli::progress::Progress;
+use ratoon_cli::{describe, parse, text};
+use ratoon_client::Client;
+use ratoon_core::backup::{Restore, RestoredChunks, restore_points};
+use ratoon_core::files::ChunkSource;
+use ratoon_core::host::{Clock, Remote};
+use ratoon_core::kv::View;
+use ratoon_core::links::{Push, PushSource};
+use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
+use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
+use ratoon_core::state::{files, links, read};
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{
+    Code, CollectionName, Failure, LinkAction, Moment, Name, Note, Now, Retry, Scope,
+};
+use ratoon_node::ClientRemote;
+
+/// Rounds in a row that may fail during a restore into a cluster.
+const FAILURES_MAX: u32 = 30;
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+
+/// Gives a new node its data from a backup, if the flags name one. Returns what has happened, for people.
+pub async fn bootstrap(
+    context: &Context,
+    flags: &BootstrapFlags,
+    config: &Config,
+) -> Option<String> {
+    let (url, key_file) = flags.from.as_ref().zip(flags.key_file.as_ref())?;
+    let bar = Progress::unbounded(context.output, "downloading");
+    let progress = |bytes| bar.add(bytes);
+    let loading = async {
+        let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
+        Ok::<_, CliError>(reader.bootstrap(config).await?)
+    };
+    Some(match loading.await {
+        Ok(index) => format!("took the state at index {} and its files from {url}", index?),
+        Err(error) => {
+            format!("the node gets its data from the other nodes instead of the backup: {error}")
+        }
+    })
+}
+
+/// There may be no cluster whose clock could be asked.
+fn absolute(moment: Option<Moment>) -> Moment {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    match moment.unwrap_or_default() {
+        Moment::Ago(ms) => Moment::Time(parse::milliseconds(now).saturating_sub(ms)),
+        other => other,
+    }
+}
+
+/// What a restore has given.
+pub struct Restored {
+    pub point: BackupPoint,
+    pub losses: Losses,
+}
+
+/// None: the flags name no backup.
+pub async fn restore_cluster(
+    context: &Context,
+    node: (&Config, &InitOptions),
+    arguments: &InitArguments,
+    succession: Succession,
+) -> Result<Option<Restored>, CliError> {
+    let BootstrapFlags { from: Some(url), key_file: Some(key_file) } = &arguments.backup else {
+        return Ok(None);
+    };
+    let bar = Progress::unbounded(context.output, "restoring");
+    let progress = |bytes| bar.add(bytes);
+    let mut reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
+    reader.allows_missing = arguments.allow_missing;
+    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
+    let mut plan = reader.plan_by(&manifest, &absolute(arguments.at.clone())).await?;
+    let losses = reader.restore_cluster((manifest, &mut plan), node, succession).await?;
+    Ok(Some(Restored { point: plan.point, losses }))
+}
+
+/// Runs `work` on the state of a restore point, which is deleted afterwards. If it `allows_missing`, the state
+/// has no files that lack content.
+async fn with_state(
+    context: &Context,
+    source: &BackupSource,
+    allows_missing: bool,
+    work: impl AsyncFnOnce(&Restore, Arc<dyn View>, &Progress) -> Result<(), Failure>,
+) -> Result<Restored, CliError> {
+    let key = read_key(&source.key_file)?;
+    let bar = Progress::unbounded(context.output, "reading the backup");
+    let mut interruption = std::pin::pin!(interrupted("run the same command again"));
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let directory =
+        tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
+    let directory = directory.map_err(CliError::temporary)?;
+    let working = async {
+        let progress = |bytes| bar.add(bytes);
+        let mut reader = BackupReader::open(&source.url, &key, &progress)?;
+        reader.allows_missing = allows_missing;
+        let at = absolute(source.at.clone());
+        let mut plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
+        let state = directory.path().join("state");
+        let db = reader.state(&mut plan, &state, &ratoon_storage::Options::default()).await?;
+        let result = async {
+            let lost_packs = match allows_missing {
+                true => reader.lost_packs(&plan, &*db.view()).await?,
+                false => BTreeSet::new(),
+            };
+            let losses = reader.losses(&plan, &*db.view(), &lost_packs)?;
+            if !lost_packs.is_empty() {
+                db.write(&files::hide_incomplete_files(&*db.view(), &lost_packs)?)?;
+            }
+            work(&plan, db.view(), &bar).await.map(|()| losses)
+        };
+        let result = result.await;
+        db.discard();
+        result.map(|losses| Restored { point: plan.point, losses })
+    };
+    tokio::select! {
+        result = working => Ok(result?),
+        error = &mut interruption => Err(error),
+    }
+}
+
+/// A backup is also verified where no cluster runs, or where the profile is that of another. Returns whether
+/// its cluster has got the message.
+async fn tell_cluster(context: &Context, url: &str, action: BackupAction) -> bool {
+    let Ok(client) = context.default_client() else { return false };
+    let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
+    client.set_backup(command(url, action)).await.is_ok()
+}
+
+pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {
+    let mut objects = 0;
+    let mut bytes = 0;
+    let check = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        if let [name, ..] = &plan.lost_objects()[..] {
+            let message =
+                format!("the backup is damaged: {name} is lost, though this point can be restored");
+            return Err(Failure::new(Code::Corrupt, message));
+        }
+        files::check_references(&*view)?;
+        let packs = plan.packs(&*view)?;
+        packs.require_complete()?;
+        if let lost @ 1.. = packs.damaged.len() {
+            let message =
+                format!("the cluster had lost {lost} packs of files before they were backed up");
+            return Err(Failure::new(Code::ChunkMissing, message)
+                .hint("upload these files again, or delete them"));
+        }
+        let mut all = plan.read(plan.objects());
+        while let Some(object) = all.try_next().await? {
+            objects += 1;
+            bytes += object.len() as u64;
+            bar.add(object.len() as u64);
+        }
+        Ok(())
+    };
+    let verified = with_state(context, &source, false, check).await;
+    let has_failed = |code: Code| verified.as_ref().is_err_and(|error| error.code == code.as_str());
+    // With a wrong key, not even a manifest can be read.
+    let read_manifest = async || {
+        let reader = BackupReader::open(&source.url, &read_key(&source.key_file)?, &drop)?;
+        Ok::<_, CliError>(reader.manifest().await?)
+    };
+    let is_damaged = has_failed(Code::Corrupt) && read_manifest().await.is_ok();
+    let is_gone = has_failed(Code::BackupNotFound) && source.at.is_none();
+    if (is_damaged || is_gone) && tell_cluster(context, &source.url, BackupAction::Heal).await {
+        context.output.note(
+            "the cluster now reads the backup, and heals it if it can; verify it again later",
+        );
+    }
+    let BackupPoint { index, unix_ms, .. } = verified?.point;
+    if source.at.is_none() {
+        tell_cluster(context, &source.url, BackupAction::NoteVerified).await;
+    }
+    let shown = format!(
+        "{} can be restored; {objects} objects with {} are intact",
+        describe::moment(index, unix_ms),
+        text::size(bytes)
+    );
+    context.output.result(
+        json!({"index": index, "unix_ms": unix_ms, "objects": objects, "bytes": bytes}),
+        &shown,
+    )
+}
+
+pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), CliError> {
+    let RestoreArguments {
+        backup,
+        source,
+        target: Scoped { prefix, scope: target, .. },
+        overwrite,
+        allow_missing,
+    } = arguments;
+    if source.name.is_some() != target.name.is_some() {
+        return Err(CliError::usage(
+            "source and target must both be collections, or both be namespaces",
+            "write NS/NAME or NS twice",
+        ));
+    }
+    let client = context.client_of(prefix.as_deref())?;
+    let existing =
+        client.list_namespaces().await?.into_iter().find(|it| it.name == target.namespace.as_str());
+    let client = context.patient(&client);
+    let reports = context.client_of(prefix.as_deref())?;
+    let remote = Arc::new(ClientRemote::of(target.namespace.clone(), client.clone(), reports));
+    let restore = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        let names = match source.collection() {
+            Some(name) => read::describe(&*view, &name).map(|_| vec![name]),
+            None => read::collection_names(&*view, &source.namespace),
+        };
+        let names = names.map_err(|it| {
+            Failure::from(it).hint("the backup lacks it; choose another restore point with --at")
+        })?;
+        if existing.is_none() {
+            client.create_namespace(&target.namespace).await?;
+        }
+        let sender = Sender {
+            client: &client,
+            remote: remote.clone(),
+            chunks: plan.chunks(view.clone()),
+            view,
+            bar,
+            began: Instant::now(),
+        };
+        let Some(id) = overwrite else {
+            return sender.create(names, &target).await.map_err(|failure| {
+                match (failure.code, &target.name, existing) {
+                    (Code::AlreadyExists, None, Some(it)) => failure.hint(format!(
+                        "choose another namespace, or replace all of this one with --overwrite {}",
+                        it.created_index
+                    )),
+                    _ => failure,
+                }
+            });
+        };
+        sender.send(&source, &target, &Moment::Now, id).await?;
+        client.change_link(&target, LinkAction::Drop).await.map(drop)
+    };
+    let Restored { point: BackupPoint { index, unix_ms, .. }, mut losses } =
+        with_state(context, &backup, allow_missing, restore).await?;
+    let is_restored = |name: &CollectionName| {
+        name.namespace == source.namespace && source.name.iter().all(|only| *only == name.name)
+    };
+    losses.files.retain(|(collection, _)| is_restored(collection));
+    let shown = format!(
+        "restored {source} into {target}, with the writes up to {}{}",
+        describe::moment(index, unix_ms),
+        losses_text(&losses),
+    );
+    let target = target.to_string();
+    let missing = losses_json(&losses);
+    let document =
+        json!({"target": target, "index": index, "unix_ms": unix_ms, "missing": missing});
+    context.output.result(document, &shown)
+}
+
+/// Sends collections of a restored state, as a cluster would push them.
+struct Sender<'a> {
+    client: &'a Client,
+    view: Arc<dyn View>,
+    chunks: RestoredChunks,
+    remote: Arc<ClientRemote>,
+    bar: &'a Progress,
+    began: Instant,
+}
+
+impl Sender<'_> {
+    /// The links stay until the end, so that a second attempt may write to what the first has created.
+    async fn create(&self, names: Vec<CollectionName>, into: &Scope) -> Result<(), Failure> {
+        let names = names.into_iter().filter(|it| !it.name.is_temporary());
+        let pairs: Vec<_> = names
+            .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
+            .collect();
+        for (target, source) in &pairs {
+            let mut tags = read::list_tags(&*self.view, source)?;
+            let known = self.client.list_tags(target).await.unwrap_or_default();
+            tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
+            tags.sort_by_key(|tag| tag.index);
+            for tag in tags {
+                let note = Note { author: tag.author, message: tag.message };
+                let tag = Name::parse("tag", &tag.name)?;
+                self.send(&source.into(), &target.into(), &Moment::Tag(tag.clone()), 0).await?;
+                self.client.create_tag_with(target, &tag, &Moment::Now, note).await?;
+            }
+            self.send(
+                &source.into(),
+                &target.into(),
+                &Moment::Index(read::applied(&*self.view)?),
+                0,
+            )
+            .await?;
+        }
+        for (target, _) in &pairs {
+            self.client.change_link(&target.into(), LinkAction::Drop).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        source: &Scope,
+        target: &Scope,
+        moment: &Moment,
+        overwrite: u64,
+    ) -> Result<(), Failure> {
+        let options = StartLinkRequest {
+            scope: target.to_string(),
+            source: source.to_string(),
+            moment: moment.into(),
+            overwrite,
+            ..Default::default()
+        };
+        let push = Push::start(self, options).await?;
+        let meter = push.meter();
+        let before = self.bar.position();
+        let mut running = std::pin::pin!(push.run_alone(FAILURES_MAX));
+        loop {
+            let ended = tokio::time::timeout(PROGRESS_EVERY, &mut running).await;
+            self.bar.set(before + meter.crossed_bytes());
+            match ended {
+                Ok(Err(failure)) if failure.retry == Retry::Never => {
+                    // The target must not stay read-only. The first failure is the one to report.
+                    let _dropped = self.client.change_link(target, LinkAction::Drop).await;
+                    return Err(failure);
+                }
+                Ok(result) => return result,
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Clock for Sender<'_> {
+    fn local_time(&self) -> Now {
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let [monotonic_ms, unix_ms] = [self.began.elapsed(), unix].map(parse::milliseconds);
+        Now { monotonic_ms, unix_ms }
+    }
+
+    async fn sleep(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
+#[async_trait::async_trait]
+impl PushSource for &Sender<'_> {
+    fn clock(&self) -> &dyn Clock {
+        *self
+    }
+
+    async fn receiver(&mut self) -> Result<Arc<dyn Remote>, Failure> {
+        Ok(self.remote.clone())
+    }
+
+    async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
+        Ok(links::read_pages(&*self.view, &request, 0)?)
+    }
+
+    fn chunks(&self) -> &dyn ChunkSource {
+        &self.chunks
+    }
+}
+
+pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Result<(), CliError> {
+    let reader = BackupReader::open(url, &read_key(key_file)?, &drop)?;
+    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
+    for name in reader.damaged_manifests() {
+        context.output.note(&format!("{name} is damaged, and may have had later points"));
+    }
+    let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
+        let kind = if it.is_manual { "requested" } else { "scheduled" };
+        (
+            json!({
+                "index": it.index,
+                "unix_ms": it.unix_ms,
+                "kind": kind,
+                "version": it.version,
+                "feature_level": it.feature_level,
+            }),
+            vec![
+                it.index.to_string(),
+                text::time(it.unix_ms),
+                kind.to_owned(),
+                it.version.clone(),
+                it.feature_level.to_string(),
+            ],
+        )
+    });
+    let (documents, rows): (Vec<_>, _) = points.unzip();
+    let document = json!({"cluster_id": data_encoding::HEXLOWER.encode(&manifest.cluster), "points": documents});
+    let columns = ["INDEX", "TIME", "KIND", "RELEASE", "LEVEL"];
+    context.output.result(document, &text::table(&columns, &[0], rows))
+}

@@ -1,0 +1,539 @@
+//! Builds one node and starts its listeners: `init`, `join`, `start`.
+//!
+//! Connects config, identity, node, API and HTTP.
+
+mod bootstrap;
+mod failure;
+mod profile;
+mod recover;
+mod replace;
+mod restore;
+mod succession;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use slog::{Discard, Logger, info, o, warn};
+use tokio_util::sync::CancellationToken;
+
+pub use self::bootstrap::{Place, find_place};
+use self::failure::{of_api, of_net, of_node, of_storage};
+pub use self::profile::{LocalProfile, create_profile};
+pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
+pub use self::replace::{Replaced, replace};
+pub use self::restore::{BackupReader, Losses};
+pub use self::succession::{Succession, adopt_profile};
+use crate::config::{Config, FILE_NAME, SnapshotMode};
+use ratoon_client::{Client, ClientOptions, Profile};
+use ratoon_core::codec::keys::decode_join_register;
+use ratoon_core::fault::{self, Point};
+use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
+use ratoon_core::proto::v1;
+use ratoon_core::state::Genesis;
+use ratoon_core::state::StepSizes;
+use ratoon_core::storage::Generations;
+use ratoon_core::types::{
+    Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
+    RegisteredClient, Release, Retry,
+};
+use ratoon_frontend::s3::{self, S3Options};
+use ratoon_net::{
+    CertificateAuthority, CertificateFiles, Identity, NetError, PrivateKey, advertised, api_tls,
+    encryption_key, probe_ca,
+};
+use ratoon_node::{
+    ChannelRuntimes, Handle, Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first,
+    create_joiner,
+};
+use ratoon_storage::DataDir;
+
+/// A client's request fails with an unknown outcome after this time.
+const REQUEST_TIMEOUT_MS: u64 = 10_000;
+/// A snapshot receiver that is silent for this long gets another offer.
+const LEASE_MS: u64 = 30_000;
+/// Time limit for the join request to one endpoint of a token. After a timeout `join` fails,
+/// because the request may have consumed the token. A node without a leader answers `Unavailable`,
+/// and `join` tries the next endpoint. The limit must leave enough time for this answer.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// A log larger than this multiple of its soft budget is compacted even if live followers still
+/// need it.
+const LOG_HARD_FACTOR: u64 = 4;
+/// Recommended limit of open files, enough for a state of 1 TiB.
+const OPEN_FILES_ADVISED: u64 = 16_384;
+
+/// Where `init` writes the client's profile.
+#[derive(Clone, Debug)]
+pub struct InitOptions {
+    pub profile: String,
+    /// The directory that contains `profiles/`.
+    pub config_directory: PathBuf,
+}
+
+#[derive(Clone, Debug)]
+pub struct Initialized {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    /// False: the directory contained the node before.
+    pub is_new: bool,
+    /// The profile with an administrator's certificate.
+    pub profile_path: PathBuf,
+    /// The endpoints in the profile.
+    pub endpoints: Vec<String>,
+}
+
+/// Creates a cluster of one node in `config.data`, and a profile for it. What exists already stays
+/// as it is, because start scripts repeat `init`. Fails if the profile belongs to another cluster.
+pub async fn init(config: &Config, options: &InitOptions) -> Result<Initialized, Failure> {
+    if config.data.join("identity").exists() {
+        return init_again(config, options);
+    }
+    let empty = async |data: &DataDir, genesis: &Genesis| {
+        create_first(data, &storage_options(config), genesis, &Logger::root(Discard, o!()))
+            .map_err(of_node)
+    };
+    create_cluster(config, options, empty).await
+}
+
+/// `fill` creates the state and the log.
+async fn create_cluster(
+    config: &Config,
+    options: &InitOptions,
+    fill: impl AsyncFnOnce(&DataDir, &Genesis) -> Result<(), Failure>,
+) -> Result<Initialized, Failure> {
+    // Check this before creating anything: without a profile nobody could use the cluster.
+    Profile::refuse_existing(&options.config_directory, &options.profile)?;
+    let data = begin_first_node(config)?;
+    let cluster = ClusterId(rand::random());
+    let identity = Identity::first(cluster).map_err(of_net)?;
+    let node = identity.node();
+    let authority = CertificateAuthority::create(&identity).map_err(of_net)?;
+    let addresses = advertised(config.addresses(), &[], None);
+    let endpoints = endpoints(config, &addresses);
+    let key = PrivateKey::generate().map_err(of_net)?;
+    let client = RegisteredClient::first(key.public().hash());
+    let profile = profile::issue(&authority, cluster, endpoints, &client.name, &key)?;
+    let genesis = Genesis {
+        cluster,
+        node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false },
+        keyring: authority.keyring().clone(),
+        created_unix_ms: unix_ms(),
+        client,
+        feature_level: config.bootstrap.first_level(),
+    };
+    // Write the profile first, so that there is never a cluster without a usable key.
+    profile.stage_in(&options.config_directory, cluster)?;
+    save_settings(&data, config)?;
+    fill(&data, &genesis).await?;
+    data.end_init().map_err(of_storage)?;
+    // Write the identity last: it marks the directory as a node's.
+    identity.create(&data.identity()).map_err(of_net)?;
+    // Publish the profile last, so that no command finds one of a cluster that does not exist.
+    let profile_path = Profile::publish_in(&options.config_directory, &options.profile, cluster)?;
+    Ok(Initialized { cluster, node, is_new: true, profile_path, endpoints: profile.endpoints })
+}
+
+/// Locks a directory without a node, and deletes what an interrupted attempt has left.
+fn begin_first_node(config: &Config) -> Result<Arc<DataDir>, Failure> {
+    let data = open_data(config)?;
+    let shown = config.data.display();
+    let is_used = data.raft().exists() || data.current_generation().map_err(of_storage)?.is_some();
+    if is_used && !data.is_unfinished() {
+        let message = format!("{shown} contains files of a node, but not its identity");
+        return Err(Failure::new(Code::AlreadyExists, message).hint(
+            "if `join` was interrupted, empty it and try again; if the node has lost its \
+             `identity` directory, restore that from a backup",
+        ));
+    }
+    data.begin_init().map_err(of_storage)?;
+    Ok(data)
+}
+
+/// Where clients on this machine reach its node. An address that was only found may be another one
+/// tomorrow, unlike the loopback address.
+fn endpoints(config: &Config, addresses: &Addresses) -> Vec<String> {
+    let mut endpoints = vec![addresses.api.clone()];
+    let listen = config.listen.api;
+    if config.advertise.api.is_empty() && listen.ip().is_unspecified() {
+        endpoints.insert(0, SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())).to_string());
+        endpoints.dedup();
+    }
+    endpoints
+}
+
+/// `init` of a directory that contains a node: only ensures that there is a profile.
+fn init_again(config: &Config, options: &InitOptions) -> Result<Initialized, Failure> {
+    let identity = Identity::load(&config.data.join("identity")).map_err(of_net)?;
+    let cluster = identity.cluster();
+    let node = identity.node();
+    let InitOptions { profile, config_directory } = options;
+    let profile_path = match Profile::load_from(config_directory, profile) {
+        Ok(known) if known.server_name == cluster.server_name() => {
+            Profile::path_in(config_directory, profile)?
+        }
+        _ if Profile::is_staged_in(config_directory, cluster) => {
+            // An `init` was interrupted, or is still running: then this fails.
+            let _data = open_data(config)?;
+            Profile::publish_in(config_directory, profile, cluster)?
+        }
+        // This fails if the profile is that of another cluster.
+        _ => create_profile(config, options)?.path,
+    };
+    let endpoints = Profile::load_from(config_directory, profile)?.endpoints;
+    Ok(Initialized { cluster, node, is_new: false, profile_path, endpoints })
+}
+
+/// Enrolls this machine with a token, unless it is already enrolled; returns the node's id.
+pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure> {
+    let data = open_data(config)?;
+    if data.identity().exists() {
+        let identity = Identity::load(&data.identity()).map_err(of_net)?;
+        if identity.cluster() != token.cluster {
+            let message = format!(
+                "{} contains a node of cluster {}, but the token is for cluster {}",
+                config.data.display(),
+                identity.cluster(),
+                token.cluster
+            );
+            return Err(Failure::new(Code::WrongCluster, message)
+                .hint("name another data directory, or use a token of that cluster"));
+        }
+        data.remove_join_key().map_err(of_storage)?;
+        return Ok(identity.node());
+    }
+    // Do this before redeeming the token: an unusable directory must not consume the token.
+    create_joiner(&data, &storage_options(config), &Logger::root(Discard, o!()))
+        .map_err(of_node)?;
+    save_settings(&data, config)?;
+    let key = join_key(&data, token)?;
+    let answer = ask_to_join(config, token, &key).await?;
+    fault::point(Point::JoinAdmitted);
+    let keys = decode_join_register(&answer.register)?;
+    let chain = answer.certificates_der.iter().map(|der| der.to_vec()).collect();
+    let identity = Identity::new(chain, key).map_err(of_net)?;
+    if identity.cluster() != token.cluster || identity.node() != NodeId(answer.node_id) {
+        return Err(Failure::new(Code::WrongCluster, "the answer came from another cluster"));
+    }
+    let seeds: Vec<EnrolledNode> = answer
+        .nodes
+        .into_iter()
+        .filter(|node| node.id != answer.node_id)
+        .filter_map(|node| {
+            let addresses = node.addresses?;
+            Some(EnrolledNode {
+                id: NodeId(node.id),
+                addresses,
+                learner: false,
+                lacks_packs: false,
+            })
+        })
+        .collect();
+    data.save_seeds(&seeds, &keys).map_err(of_storage)?;
+    // A sponsor that cannot read its state reports 0.
+    let level = answer.feature_level.max(Release::THIS.levels.lowest);
+    data.set_feature_level(level).map_err(of_storage)?;
+    // Write the identity last: it marks the directory as a node's.
+    identity.create(&data.identity()).map_err(of_net)?;
+    data.remove_join_key().map_err(of_storage)?;
+    Ok(identity.node())
+}
+
+/// The key of the joining node. It is on disk before the first request, because the cluster answers
+/// a used token again only for the same key.
+fn join_key(data: &DataDir, token: &JoinToken) -> Result<PrivateKey, Failure> {
+    let token = Digest::of(&token.secret).0;
+    if let Some(der) = data.load_join_key(&token).map_err(of_storage)? {
+        return PrivateKey::from_der(&der).map_err(of_net);
+    }
+    let key = PrivateKey::generate().map_err(of_net)?;
+    data.save_join_key(&token, key.der()).map_err(of_storage)?;
+    Ok(key)
+}
+
+/// Tries the token's endpoints until one admits or rejects the node.
+async fn ask_to_join(
+    config: &Config,
+    token: &JoinToken,
+    key: &PrivateKey,
+) -> Result<v1::JoinResponse, Failure> {
+    let mut last = Failure::new(Code::Unavailable, "the token names no endpoint");
+    for endpoint in &token.endpoints {
+        let probed = match probe_ca(endpoint, token.cluster, token.ca_fingerprint).await {
+            Ok(probed) => probed,
+            Err(error) => {
+                let hint = match &error {
+                    NetError::FingerprintMismatch { .. } => {
+                        "another cluster answers at that address, or `ratoon ca rotate` has revoked \
+                         the token; create a new one"
+                            .to_owned()
+                    }
+                    _ => format!(
+                        "check that the node is running and reachable from here at TCP {endpoint}"
+                    ),
+                };
+                last = of_net(error).hint(hint);
+                continue;
+            }
+        };
+        let profile = Profile {
+            endpoints: vec![endpoint.clone()],
+            server_name: token.cluster.server_name(),
+            ca_pem: ratoon_net::certificate_pem(&probed.ca_certificate_der),
+            ..Profile::default()
+        };
+        let request = v1::JoinRequest {
+            secret: Bytes::copy_from_slice(&token.secret),
+            cluster_id: token.cluster.to_string(),
+            addresses: Some(advertised(config.addresses(), &[probed.address], None)),
+            certificate_request: key.request().map_err(of_net)?.into(),
+            encryption_key: encryption_key(key).map_err(of_net)?.into(),
+            supported_levels: Some(Release::THIS.levels),
+        };
+        let options = ClientOptions {
+            timeout: JOIN_TIMEOUT,
+            attempt_timeout: JOIN_TIMEOUT,
+            ..ClientOptions::default()
+        };
+        match Client::connect_with(&profile, options)?.join(request).await {
+            Ok(answer) => return Ok(answer),
+            Err(failure) if failure.retry != Retry::Never => last = failure,
+            Err(failure) => return Err(failure),
+        }
+    }
+    Err(last)
+}
+
+/// Why a node has ended without a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ended {
+    Stopped,
+    /// A repair has built a new state, which the next process opens. This one must not run a node again.
+    Rebuilt,
+}
+
+/// Runs the node in `config.data` until `shutdown`, or until it cannot continue. `peers`: more
+/// addresses where nodes of the cluster may be.
+pub async fn start(
+    config: Config,
+    peers: Vec<String>,
+    logger: Logger,
+    shutdown: CancellationToken,
+) -> Result<Ended, Failure> {
+    let data = open_data(&config)?;
+    if !data.identity().exists() {
+        let message = format!("{} contains no node", config.data.display());
+        return Err(Failure::new(Code::InvalidArgument, message).hint(
+            "create a cluster with `ratoon init`, or join one with `ratoon start --join-file FILE`",
+        ));
+    }
+    let identity = Identity::load(&data.identity()).map_err(of_net)?;
+    let logger = logger.new(o!("node" => identity.node().0));
+    if let Some(path) = Identity::exposed_file(&data.identity()) {
+        warn!(logger, "other users of this machine can read a secret of the cluster: remove their \
+             access with `chmod o=`"; "path" => %path.display());
+    }
+    info!(logger, "starting"; "version" => env!("CARGO_PKG_VERSION"),
+        "cluster" => %identity.cluster(), "data" => %config.data.display());
+    let open_files_max = ratoon_storage::raise_open_files_max();
+    if open_files_max < OPEN_FILES_ADVISED {
+        warn!(logger, "a large state needs more open files than this process may have: raise the \
+             hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)";
+            "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
+    }
+    let options = Options { peers, ..node_options(&config, &data)? };
+    let runtimes = ChannelRuntimes::start()?;
+    let result = match Node::start(options, data, identity, &runtimes, logger.clone()).await {
+        Ok(node) => serve(node, &config, &logger, shutdown).await,
+        Err(error) => Err(of_node(error)),
+    };
+    runtimes.stop();
+    result
+}
+
+async fn serve(
+    mut node: Node,
+    config: &Config,
+    logger: &Logger,
+    shutdown: CancellationToken,
+) -> Result<Ended, Failure> {
+    let listeners = CancellationToken::new();
+    let handle = node.handle();
+    // This fails only for a node that was removed, and that is about to stop.
+    let tls = api_tls(move || handle.api_certificate().ok()).map_err(of_net)?;
+    let api_options = ratoon_frontend::ApiOptions {
+        listen: config.listen.api,
+        tls,
+        requests: node.handle().requests().clone(),
+        memory: config.memory_plan(),
+    };
+    let serving = ratoon_frontend::serve(
+        api_options,
+        http_options(config, &node.handle(), logger)?,
+        node.handle(),
+        logger.clone(),
+        listeners.clone(),
+    );
+    let ratoon_frontend::Servers { grpc: api, http } = serving.await.map_err(of_api)?;
+    let s3 = match s3_options(config) {
+        Some(options) => Some(s3::serve(options, node.handle(), logger.clone()).await?),
+        None => None,
+    };
+    info!(logger, "serving"; "api" => %api.address, "http" => %http.address);
+    let mut api_task = api.task;
+    let mut http_task = http.task;
+    let ended = |listener: &str, result: String| {
+        Failure::new(Code::Internal, format!("the {listener} listener closed: {result}"))
+    };
+    let failure = tokio::select! {
+        () = shutdown.cancelled() => None,
+        error = node.failed() => match error {
+            NodeError::Rebuilt => return Ok(Ended::Rebuilt),
+            error => Some(of_node(error)),
+        },
+        result = &mut api_task => Some(ended("API", format!("{result:?}"))),
+        result = &mut http_task => Some(ended("HTTP", format!("{result:?}"))),
+    };
+    listeners.cancel();
+    drop(s3);
+    match failure {
+        // After a failure, exit without an orderly shutdown, which could write more to the disk.
+        Some(failure) => Err(failure),
+        None => {
+            if let Err(error) = tokio::try_join!(api_task, http_task) {
+                info!(logger, "the task of a listener failed during shutdown"; "error" => %error);
+            }
+            node.stop().await.map(|()| Ended::Stopped).map_err(of_node)
+        }
+    }
+}
+
+fn http_options(
+    config: &Config,
+    handle: &Handle,
+    logger: &Logger,
+) -> Result<ratoon_frontend::HttpOptions, Failure> {
+    let settings = &config.http;
+    let files = CertificateFiles::of(&settings.certificate_file, &settings.key_file);
+    let certificate =
+        files.map(|files| files.load(logger.clone())).transpose().map_err(|problem| {
+            Failure::new(Code::LocalFault, format!("cannot serve HTTPS: {problem}"))
+                .hint("check the section [http] of ratoon.toml")
+        })?;
+    certificate.iter().for_each(|certificate| handle.watch_certificate(certificate.clone()));
+    let tls = certificate.map(|certificate| certificate.server_tls(&[b"h2", b"http/1.1"]));
+    Ok(ratoon_frontend::HttpOptions {
+        listen: config.listen.http,
+        tls,
+        is_behind_tls_proxy: settings.behind_tls_proxy,
+        cors_origins: settings.origins().map(str::to_owned).collect(),
+    })
+}
+
+/// None: the endpoint is not configured.
+fn s3_options(config: &Config) -> Option<S3Options> {
+    let settings = &config.s3;
+    if settings.listen.is_empty() {
+        return None;
+    }
+    Some(S3Options {
+        listen: settings.listen.clone(),
+        certificate: CertificateFiles::of(&settings.certificate_file, &settings.key_file),
+        cors_origins: config.http.origins().map(str::to_owned).collect(),
+    })
+}
+
+fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
+    let (seeds, seed_keys) = match data.load_seeds() {
+        // A node with a state writes the file again.
+        Err(_) if data.current_generation().is_ok_and(|it| it.is_some()) => Default::default(),
+        loaded => loaded.map_err(of_storage)?,
+    };
+    let raft = &config.raft;
+    Ok(Options {
+        data: config.data.clone(),
+        listen_raft: config.listen.raft,
+        listen_bulk: config.listen.bulk,
+        addresses: config.addresses(),
+        seeds,
+        seed_keys: Arc::new(seed_keys),
+        peers: Vec::new(),
+        bootstrap_secret_file: Some(&config.bootstrap.secret_file)
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from),
+        raft: RaftOptions {
+            tick_ms: raft.tick_ms,
+            election_ticks: raft.election_ticks as usize,
+            heartbeat_ticks: raft.heartbeat_ticks as usize,
+            request_timeout_ms: REQUEST_TIMEOUT_MS,
+            lease_ms: LEASE_MS,
+            pin_age_ms_max: raft.pin_ms_max,
+            pin_bytes_max: raft.pinned_log_bytes_max,
+            log_bytes_soft: raft.log_bytes_kept,
+            log_bytes_hard: raft.log_bytes_kept.saturating_mul(LOG_HARD_FACTOR),
+            flush_bytes: config.storage.flush_log_bytes,
+            promote: config.membership.promote,
+        },
+        storage: storage_options(config),
+        cache_bytes: config.files.cache_bytes,
+        jobs: JobOptions {
+            collect: StepSizes::default(),
+            files: FileOptions {
+                upload_ms: config.files.upload_ms,
+                grace_ms: config.files.grace_ms,
+                packs: PackSizes::default(),
+            },
+            links: LinkOptions::default(),
+            scrub: ScrubOptions {
+                every_ms: config.scrub.every_ms,
+                bytes_per_second: config.scrub.bytes_per_second_max,
+                range_bytes: ratoon_core::limits::SCRUB_RANGE_BYTES,
+            },
+        },
+        catch_up_ms: raft.catch_up_ms,
+        slow_request_ms: config.log.slow_request_ms,
+        memory: config.memory_plan(),
+        http_url: format!(
+            "{}://{}",
+            if config.http.certificate_file.is_empty() { "http" } else { "https" },
+            config.listen.http
+        ),
+        snapshots: SnapshotOptions {
+            embedded: config.snapshot.mode == SnapshotMode::Embedded,
+            chunk_bytes: config.snapshot.chunk_bytes,
+            keep: config.snapshot.keep,
+            streams: config.snapshot.streams,
+            bytes_per_second: config.bulk.bytes_per_second_max,
+            pin_age_ms_max: raft.pin_ms_max,
+            disk_reserve_bytes: config.storage.disk_reserve_bytes,
+        },
+    })
+}
+
+fn storage_options(config: &Config) -> ratoon_storage::Options {
+    let plan = config.memory_plan();
+    ratoon_storage::Options {
+        memtable_bytes: plan.memtable_bytes,
+        block_cache_bytes: plan.block_cache_bytes,
+        raft_memtable_bytes: (plan.memtable_bytes / 2)
+            .min(ratoon_core::limits::RAFT_MEMTABLE_BYTES_MAX),
+        ..ratoon_storage::Options::default()
+    }
+}
+
+fn open_data(config: &Config) -> Result<Arc<DataDir>, Failure> {
+    DataDir::open(&config.data).map(Arc::new).map_err(of_storage)
+}
+
+/// Saves the current settings to the file, so that the next start needs no flags.
+fn save_settings(data: &DataDir, config: &Config) -> Result<(), Failure> {
+    data.save_settings(FILE_NAME, &config.render_toml()).map_err(of_storage)
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,306 @@
+//! Makes a new node of one that has outlived the majority of its cluster. It works on a checkpoint; see
+//! `storage/recovery.rs`.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slog::{Discard, Logger, o};
+
+use super::failure::{of_net, of_storage};
+use super::succession::{Inherited, Predecessor, Succession};
+use super::{BackupReader, InitOptions, open_data, storage_options};
+use crate::config::Config;
+use ratoon_core::fault::{self, Point};
+use ratoon_core::files::PackId;
+use ratoon_core::kv::View;
+use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::proto::internal::v1::Authority;
+use ratoon_core::raft::LogStore;
+use ratoon_core::recovery::{Survivor, replay_log};
+use ratoon_core::state::epochs::Tail;
+use ratoon_core::state::{StateError, backups, files, read};
+use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
+use ratoon_core::types::{ClusterId, Code, CollectionName, Failure, Index, NodeId, Term};
+use ratoon_net::{CertificateAuthority, Identity};
+use ratoon_storage::objects::{PackDirectory, Store};
+use ratoon_storage::{DataDir, RaftLog, RecoveryDirectory, StateDb};
+
+/// What a survivor has, after its whole log.
+pub struct Findings {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    pub voters: Vec<u64>,
+    /// See `Keyring::epoch`.
+    pub epoch: Index,
+    /// The node or a backup shows that another cluster has taken over already.
+    pub is_replaced: bool,
+    /// Of its last entry.
+    pub term: Term,
+    pub index: Index,
+    pub unix_ms: u64,
+    /// The entries after this one were not known to be committed.
+    pub committed: Index,
+    /// Why its log may have had more.
+    pub log_damage: Option<String>,
+    /// What the node had found wrong with its state.
+    pub state_damage: Option<String>,
+    /// Object stores that did not answer, with the reason.
+    pub unchecked_stores: Vec<String>,
+    pub incomplete_files: Vec<(CollectionName, Bytes)>,
+    pub later_backups: Vec<LaterBackup>,
+}
+
+/// A backup that has more than the survivor knows to be committed.
+pub struct LaterBackup {
+    pub url: String,
+    /// Of its last restore point.
+    pub index: Index,
+    pub unix_ms: u64,
+    /// Above that of the survivor if another cluster has taken over.
+    pub epoch: Index,
+}
+
+/// A recovery that has changed nothing yet.
+pub struct Recovery {
+    pub findings: Findings,
+    db: StateDb,
+    generation: u64,
+    tail: Tail,
+    lost_packs: BTreeSet<PackId>,
+    authorities: Vec<Authority>,
+    /// These two are dropped last, and in this order.
+    work: RecoveryDirectory,
+    _locked: Arc<DataDir>,
+}
+
+fn unusable(problem: &str) -> Failure {
+    Failure::new(Code::NotReady, problem).hint("use another survivor, or restore a backup")
+}
+
+fn authority(view: &dyn View, identity: &Identity) -> Result<Option<Authority>, Failure> {
+    let (_, keyring) = read::cluster(view)?;
+    if keyring.is_removed(identity.node()) {
+        return Ok(None);
+    }
+    let secret = CertificateAuthority::open(&keyring, identity).map_err(of_net)?.secret();
+    let endpoints = read::nodes(view)?.into_iter().map(|node| node.addresses.api).collect();
+    Ok(Some(Authority { keyring: Some(keyring), secret: secret.to_vec().into(), endpoints }))
+}
+
+fn packs_in(data: &Path) -> Result<PackDirectory, Failure> {
+    PackDirectory::open(data)
+        .map_err(|error| of_storage(StorageError::io_at("opening", data)(error)))
+}
+
+/// The packs that are neither on the disk nor in their object store, and the stores that cannot be listed.
+async fn find_lost_packs(
+    view: &dyn View,
+    cluster: ClusterId,
+    disk: &PackDirectory,
+) -> Result<(BTreeSet<PackId>, Vec<String>), Failure> {
+    let mut lost = BTreeSet::new();
+    let mut unchecked = Vec::new();
+    for store in [String::new()].into_iter().chain(files::stores(view)?.used) {
+        let names = match &*store {
+            "" => Ok(disk.list("").await?),
+            url => async { Store::open(&files::packs_url(url, cluster))?.list("").await }.await,
+        };
+        let found: BTreeSet<_> = match names {
+            Ok(names) => names.iter().filter_map(|name| PackId::from_name(name)).collect(),
+            Err(failure) => {
+                unchecked.push(failure.message);
+                continue;
+            }
+        };
+        let absent = files::packs(view, |id, row| row.store == store && !found.contains(&id))?;
+        lost.extend(absent.into_iter().map(|(id, _)| id));
+    }
+    Ok((lost, unchecked))
+}
+
+/// The backups with a point after the index `committed`. The survivor's own entries after it may be other
+/// ones. Adds the stores that do not answer to `unchecked`.
+async fn find_later_backups(
+    view: &dyn View,
+    committed: Index,
+    unchecked: &mut Vec<String>,
+) -> Result<Vec<LaterBackup>, Failure> {
+    let mut later = Vec::new();
+    for backup in backups::list(view, read::time(view)?)? {
+        let key = backups::destination(view, &backup.url)?.key;
+        match async { BackupReader::open(&backup.url, &key, &|_| ())?.manifest().await }.await {
+            Ok(manifest) => {
+                let point = manifest.points.last().filter(|point| point.index > committed);
+                later.extend(point.map(|point| LaterBackup {
+                    url: backup.url,
+                    index: point.index,
+                    unix_ms: point.unix_ms,
+                    epoch: manifest.epoch(),
+                }));
+            }
+            Err(failure) => unchecked.push(failure.message),
+        }
+    }
+    Ok(later)
+}
+
+/// Puts the node that `Recovery::build` has made in its place. Returns where the old one is now.
+pub fn complete_recovery(config: &Config) -> Result<PathBuf, Failure> {
+    let data = open_data(config)?;
+    Ok(ratoon_storage::last_old_node(data.path()).map_err(of_storage)?.unwrap_or_default())
+}
+
+/// Puts back the node that the last recovery has replaced, or completes an undo that was interrupted.
+/// Returns where the recovered node is now. `is_forced`: even if that has run.
+pub fn undo_recovery(config: &Config, is_forced: bool) -> Result<PathBuf, Failure> {
+    let nothing = || {
+        let message = format!("{} has no node from before a recovery", config.data.display());
+        Failure::new(Code::InvalidArgument, message).hint("nothing was changed; check --data")
+    };
+    if !config.data.exists() {
+        return Err(nothing());
+    }
+    let was_interrupted = ratoon_storage::is_undo_due(&config.data);
+    let data = open_data(config)?;
+    if !was_interrupted {
+        let old = ratoon_storage::last_old_node(data.path()).map_err(of_storage)?;
+        let old = old.filter(|old| old.join("identity").exists()).ok_or_else(nothing)?;
+        if !is_forced {
+            require_unused(&data, config)?;
+        }
+        ratoon_storage::undo_recovery(&data, &old).map_err(of_storage)?;
+    }
+    Ok(ratoon_storage::last_undone_node(data.path()).map_err(of_storage)?.unwrap_or_default())
+}
+
+/// A node that has run has voted, or has entries.
+fn require_unused(data: &DataDir, config: &Config) -> Result<(), Failure> {
+    let options = storage_options(config);
+    let databases = ratoon_storage::Shared::new(&options, Logger::root(Discard, o!()));
+    databases.stop_waiting();
+    let (log, _) = RaftLog::open(&data.raft(), &databases, &options).map_err(of_storage)?;
+    if log.last_index() == log.start().index && log.hard_state().vote == 0 {
+        return Ok(());
+    }
+    let message = "the recovered node has run: it may have writes, and clients that trust only it";
+    Err(Failure::new(Code::InvalidArgument, message).hint("pass --force to undo it all the same"))
+}
+
+impl Recovery {
+    /// Locks the directory, and applies the whole log to a checkpoint of the state.
+    pub async fn inspect(config: &Config) -> Result<Recovery, Failure> {
+        if !config.data.join("identity").exists() {
+            return Err(unusable(&format!("{} contains no node", config.data.display())));
+        }
+        let locked = open_data(config)?;
+        let options = storage_options(config);
+        let identity = Identity::load(&locked.identity()).map_err(of_net)?;
+        let work = RecoveryDirectory::begin(&locked).map_err(of_storage)?;
+        let old = DataDir::open(&work.old()).map_err(of_storage)?;
+        let databases = ratoon_storage::Shared::new(&options, Logger::root(Discard, o!()));
+        databases.stop_waiting();
+        ratoon_storage::raise_open_files_max();
+        let log = RaftLog::open(&old.raft(), &databases, &options).map(|(log, _)| log);
+        if let Ok(log) = &log {
+            old.redo_install_at_boot(log).map_err(of_storage)?;
+        }
+        let generation = old.current_generation().map_err(of_storage)?;
+        let generation = generation.ok_or_else(|| unusable("this node has no state yet"))?;
+        let db = StateDb::open(&old.generation(generation), &databases, &options)
+            .map_err(|error| unusable(&format!("the state cannot be opened: {error}")))?;
+        let before = authority(&*db.view(), &identity)?;
+        let Survivor { term, index, tail, damage } = match &log {
+            Ok(log) => replay_log(&db, log)?,
+            Err(error) => Survivor::without_log(&*db.view(), error.to_string())?,
+        };
+        fault::point(Point::RecoveryReplayed);
+        let view = db.view();
+        // The last entries may remove this node, or rotate the authority without the others knowing.
+        let authorities: Vec<_> = authority(&*view, &identity)?.into_iter().chain(before).collect();
+        if authorities.is_empty() {
+            return Err(unusable("this node was removed from its cluster"));
+        }
+        let cluster = identity.cluster();
+        let (lost_packs, mut unchecked_stores) =
+            find_lost_packs(&*view, cluster, &packs_in(&work.new_node())?).await?;
+        let committed = tail.after.unwrap_or(index);
+        let later_backups = find_later_backups(&*view, committed, &mut unchecked_stores).await?;
+        let epoch = read::cluster(&*view)?.1.epoch();
+        let findings = Findings {
+            cluster,
+            node: identity.node(),
+            voters: read::conf_state(&*view)?.voters,
+            epoch,
+            is_replaced: locked.is_replaced()
+                || later_backups.iter().any(|backup| backup.epoch > epoch),
+            term,
+            index,
+            unix_ms: read::time(&*view)?.unix_ms,
+            committed,
+            log_damage: damage.or(locked.check_not_lost().err().map(|error| error.to_string())),
+            state_damage: old.saved_damage().map_err(of_storage)?.map(|damage| damage.reason),
+            unchecked_stores,
+            incomplete_files: files::incomplete_files(&*view, &lost_packs)?,
+            later_backups,
+        };
+        Ok(Recovery {
+            findings,
+            db,
+            generation,
+            tail,
+            lost_packs,
+            authorities,
+            work,
+            _locked: locked,
+        })
+    }
+
+    /// Builds the new node. The next `DataDir::open` puts it in the place of the old one.
+    pub async fn build(
+        self,
+        config: &Config,
+        options: &InitOptions,
+        succession: Succession,
+    ) -> Result<(), Failure> {
+        let Recovery { findings, db, generation, tail, lost_packs, authorities, work, _locked } =
+            self;
+        let Findings { cluster, index: last_index, .. } = findings;
+        let inherit = async |data: &DataDir, _| {
+            if let Succession::NewCluster { .. } = succession {
+                download_packs(&*db.view(), cluster, &lost_packs, &packs_in(data.path())?).await?;
+            }
+            db.flush().and_then(|()| db.close()).map_err(StateError::from)?;
+            let from = DataDir::unlocked(&work.old()).generation(generation);
+            let generation = data.adopt_state(&from).map_err(of_storage)?;
+            let options = storage_options(config);
+            let databases = ratoon_storage::Shared::new(&options, Logger::root(Discard, o!()));
+            databases.stop_waiting();
+            let db = StateDb::open(&data.generation(generation), &databases, &options);
+            Ok(Inherited { generation, db: db.map_err(of_storage)?, tail, lost_packs })
+        };
+        let staged = Config { data: work.new_node(), ..config.clone() };
+        let predecessor = Predecessor { cluster, authorities, last_index };
+        predecessor.continue_in((&staged, options), succession, inherit).await
+    }
+}
+
+/// A new cluster must not use the directory of the old one in an object store, where that deletes packs.
+async fn download_packs(
+    view: &dyn View,
+    old: ClusterId,
+    lost: &BTreeSet<PackId>,
+    disk: &PackDirectory,
+) -> Result<(), Failure> {
+    for url in files::stores(view)?.used {
+        let store = Store::open(&files::packs_url(&url, old))?;
+        for (id, _) in files::packs(view, |id, row| row.store == url && !lost.contains(&id))? {
+            let name = id.to_string();
+            let gone = || Failure::new(Code::StoreFailed, format!("{url} no longer has {name}"));
+            let pack = store.get(&name, None).await?.ok_or_else(gone)?;
+            disk.put(&name, vec![pack], PutMode::Overwrite).await?;
+        }
+    }
+    Ok(())
+}

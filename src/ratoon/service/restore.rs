@@ -1,0 +1,366 @@
+//! Turns a backup into files: the only node of a new cluster, the first state of a joining node, or a
+//! temporary state from which collections are read.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use slog::{Discard, Logger, o};
+
+use super::failure::{of_net, of_storage};
+use super::succession::{Inherited, Predecessor, Succession};
+use super::{InitOptions, open_data, storage_options};
+use crate::config::Config;
+use ratoon_core::backup::{Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
+use ratoon_core::fault::{self, Point};
+use ratoon_core::files::{PackId, digest_of};
+use ratoon_core::kv::View;
+use ratoon_core::manifest::is_part_name;
+use ratoon_core::objects::{Objects, PutMode};
+use ratoon_core::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PackRow};
+use ratoon_core::raft::{HardState, InstallPlan, LogStart};
+use ratoon_core::state::epochs::Tail;
+use ratoon_core::state::{State, StateError, files};
+use ratoon_core::storage::{Generations, StateStorage, StorageError};
+use ratoon_core::types::{ClusterId, Code, CollectionName, Digest, Failure, Index, Moment};
+use ratoon_net::Identity;
+use ratoon_node::create_joiner;
+use ratoon_storage::objects::{Encrypted, PackDirectory, Store};
+use ratoon_storage::{DataDir, StateDb};
+
+/// Packs that are downloaded at a time.
+const DOWNLOADS: usize = 4;
+/// How long a joining node waits for a backup that contains it, and how often it looks.
+const ENROLLMENT_WAIT: Duration = Duration::from_secs(120);
+const ENROLLMENT_POLL: Duration = Duration::from_secs(1);
+
+/// The backups at one URL. `progress` gets the size of each downloaded object.
+pub struct BackupReader<'a> {
+    url: String,
+    store: ObjectSnapshotStore,
+    progress: &'a dyn Fn(u64),
+    /// Restore what is intact, instead of failing for a lost object.
+    pub allows_missing: bool,
+    /// Those after the newest intact one, as of the last `manifest`.
+    damaged_manifests: RefCell<Vec<String>>,
+}
+
+/// What a restore has done without.
+#[derive(Default)]
+pub struct Losses {
+    /// Missing or damaged in the store.
+    pub objects: Vec<String>,
+    /// The chosen point, if only an earlier one was restored.
+    pub unreached: Option<BackupPoint>,
+    /// They lack some of their content.
+    pub files: Vec<(CollectionName, Bytes)>,
+}
+
+/// What becomes of the packs that were in the object store of a namespace.
+#[derive(Clone, Copy)]
+enum StorePacks {
+    Skip,
+    CopyFor(ClusterId),
+    Download,
+}
+
+fn silent() -> Logger {
+    Logger::root(Discard, o!())
+}
+
+fn predecessor(manifest: BackupManifest) -> Result<Predecessor, Failure> {
+    let malformed = || Failure::new(Code::Corrupt, "the manifest of the backup is incomplete");
+    let last_point = manifest.points.last().map_or(0, |point| point.index);
+    Ok(Predecessor {
+        cluster: ClusterId(manifest.cluster[..].try_into().map_err(|_| malformed())?),
+        last_index: last_point.max(manifest.epoch()),
+        authorities: vec![manifest.authority.ok_or_else(malformed)?],
+    })
+}
+
+fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+    move |error| of_storage(StorageError::io_at("writing", path)(error))
+}
+
+impl<'a> BackupReader<'a> {
+    pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(u64)) -> Result<Self, Failure> {
+        let store = ObjectSnapshotStore(Arc::new(Encrypted::open(url, key, Arc::default())?));
+        let url = url.to_owned();
+        Ok(BackupReader {
+            url,
+            store,
+            progress,
+            allows_missing: false,
+            damaged_manifests: RefCell::default(),
+        })
+    }
+
+    /// The newest intact one.
+    pub async fn manifest(&self) -> Result<BackupManifest, Failure> {
+        let Manifests { newest, damaged, .. } = self.store.manifests(0).await?;
+        self.damaged_manifests.replace(damaged);
+        newest.ok_or_else(|| {
+            Failure::new(Code::BackupNotFound, format!("there is no backup at {}", self.url))
+        })
+    }
+
+    pub fn damaged_manifests(&self) -> Vec<String> {
+        self.damaged_manifests.borrow().clone()
+    }
+
+    pub async fn plan(&self, moment: &Moment) -> Result<Restore, Failure> {
+        self.plan_by(&self.manifest().await?, moment).await
+    }
+
+    pub async fn plan_by(
+        &self,
+        manifest: &BackupManifest,
+        moment: &Moment,
+    ) -> Result<Restore, Failure> {
+        if let (Some(name), Moment::Now, false) =
+            (self.damaged_manifests().first(), moment, self.allows_missing)
+        {
+            let message = format!("the backup is damaged: {name} may have had later points");
+            let hint =
+                "pass --allow-missing, or choose a point of `ratoon backup list URL` with --at";
+            return Err(Failure::new(Code::Corrupt, message).hint(hint));
+        }
+        Restore::plan(&self.store, manifest, moment).await
+    }
+
+    /// Builds the state of a restore point in a new directory. The plan changes if it needs a lost object.
+    pub async fn state(
+        &self,
+        plan: &mut Restore,
+        directory: &Path,
+        options: &ratoon_storage::Options,
+    ) -> Result<StateDb, Failure> {
+        loop {
+            if !self.allows_missing {
+                plan.require_wanted()?;
+            }
+            match self.build_state(plan, directory, options).await {
+                Err(Failure { code: Code::Corrupt, .. }) if plan.avoid_losses()? => {
+                    std::fs::remove_dir_all(directory).map_err(unwritable(directory))?;
+                }
+                built => return built,
+            }
+        }
+    }
+
+    async fn build_state(
+        &self,
+        plan: &Restore,
+        directory: &Path,
+        options: &ratoon_storage::Options,
+    ) -> Result<StateDb, Failure> {
+        let failed = unwritable(directory);
+        std::fs::create_dir(directory).map_err(&failed)?;
+        let mut pieces =
+            plan.read(plan.parts().iter().flat_map(|part| part.pieces.clone()).collect());
+        for part in plan.parts() {
+            if !is_part_name(&part.name) {
+                return Err(Failure::new(
+                    Code::Corrupt,
+                    "the backup has a file with an invalid name",
+                ));
+            }
+            let mut file =
+                std::fs::File::create_new(directory.join(&part.name)).map_err(&failed)?;
+            let mut own = pieces.by_ref().take(part.pieces.len());
+            while let Some(piece) = own.try_next().await? {
+                file.write_all(&piece).map_err(&failed)?;
+                (self.progress)(piece.len() as u64);
+            }
+            file.sync_all().map_err(&failed)?;
+            fault::point(Point::RestorePartWritten);
+        }
+        std::fs::File::open(directory).and_then(|it| it.sync_all()).map_err(&failed)?;
+        let databases = ratoon_storage::Shared::new(options, silent());
+        databases.stop_waiting();
+        ratoon_storage::raise_open_files_max();
+        let db = StateDb::open(directory, &databases, options).map_err(of_storage)?;
+        plan.replay(&db).await.map(|()| db)
+    }
+
+    /// Keeps what an interrupted attempt has downloaded. Returns the packs that it could not get.
+    async fn packs(
+        &self,
+        plan: &Restore,
+        db: &StateDb,
+        data: &DataDir,
+        mode: StorePacks,
+    ) -> Result<BTreeSet<PackId>, Failure> {
+        let disk: Arc<dyn Objects> =
+            Arc::new(PackDirectory::open(data.path()).map_err(unwritable(data.path()))?);
+        let mut places = std::collections::BTreeMap::from([(String::new(), disk.clone())]);
+        for url in files::stores(&*db.view())?.used {
+            match mode {
+                StorePacks::Skip => None,
+                StorePacks::Download => places.insert(url, disk.clone()),
+                StorePacks::CopyFor(cluster) => places
+                    .insert(url.clone(), Arc::new(Store::open(&files::packs_url(&url, cluster))?)),
+            };
+        }
+        let download = async |id: PackId, row: PackRow, object: ObjectRef| {
+            let name = id.to_string();
+            let Some(place) = places.get(&row.store) else {
+                return Ok(true);
+            };
+            let is_there = match Arc::ptr_eq(place, &disk) {
+                true => disk
+                    .get(&name, None)
+                    .await?
+                    .is_some_and(|pack| digest_of(&pack) == object.digest),
+                false => place.contains(&name).await?,
+            };
+            if !is_there {
+                let Some(pack) = self.read_pack(plan, &object).await? else { return Ok(false) };
+                place.put(&name, vec![pack], PutMode::Overwrite).await?;
+                fault::point(Point::RestorePackWritten);
+            }
+            Ok(true)
+        };
+        self.for_each_pack(plan, &*db.view(), download).await
+    }
+
+    /// Reads all packs, and returns those that cannot be had.
+    pub async fn lost_packs(
+        &self,
+        plan: &Restore,
+        view: &dyn View,
+    ) -> Result<BTreeSet<PackId>, Failure> {
+        let is_intact = async |_, _, object| Ok(self.read_pack(plan, &object).await?.is_some());
+        self.for_each_pack(plan, view, is_intact).await
+    }
+
+    /// `get` returns false for a pack that is lost. Returns all that are.
+    async fn for_each_pack(
+        &self,
+        plan: &Restore,
+        view: &dyn View,
+        get: impl AsyncFn(PackId, PackRow, ObjectRef) -> Result<bool, Failure>,
+    ) -> Result<BTreeSet<PackId>, Failure> {
+        let packs = plan.packs(view)?;
+        if !self.allows_missing {
+            packs.require_complete()?;
+        }
+        let RestoredPacks { stored, lacking, damaged } = packs;
+        let results = stream::iter(stored).map(async |(id, row, object)| {
+            let bytes = object.bytes;
+            let is_had = get(id, row, object).await?;
+            (self.progress)(bytes);
+            Ok::<_, Failure>((!is_had).then_some(id))
+        });
+        let lost: Vec<_> = results.buffer_unordered(DOWNLOADS).try_collect().await?;
+        Ok(lost.into_iter().flatten().chain(lacking).chain(damaged).collect())
+    }
+
+    /// None: it is lost, and that is allowed.
+    async fn read_pack(
+        &self,
+        plan: &Restore,
+        object: &ObjectRef,
+    ) -> Result<Option<Bytes>, Failure> {
+        match self.allows_missing {
+            true => plan.read_if_intact(object).await,
+            false => plan.store.read(object).await.map(Some),
+        }
+    }
+
+    pub fn losses(
+        &self,
+        plan: &Restore,
+        view: &dyn View,
+        lost_packs: &BTreeSet<PackId>,
+    ) -> Result<Losses, Failure> {
+        Ok(Losses {
+            objects: [self.damaged_manifests(), plan.lost_objects()].concat(),
+            unreached: plan.require_wanted().is_err().then(|| plan.wanted.clone()),
+            files: files::incomplete_files(view, lost_packs)?,
+        })
+    }
+
+    /// Like `init`, with the content of a backup. The caller must then call `adopt_profile`.
+    pub async fn restore_cluster(
+        &self,
+        (manifest, plan): (BackupManifest, &mut Restore),
+        (config, options): (&Config, &InitOptions),
+        succession: Succession,
+    ) -> Result<Losses, Failure> {
+        if config.data.join("identity").exists() {
+            let message = format!("{} contains a node", config.data.display());
+            return Err(
+                Failure::new(Code::AlreadyExists, message).hint("restore into an empty directory")
+            );
+        }
+        let mut losses = Losses::default();
+        let inherit = async |data: &DataDir, cluster| {
+            let generation = data.next_generation().map_err(of_storage)?;
+            let options = storage_options(config);
+            let db = self.state(plan, &data.generation(generation), &options).await?;
+            let mode = match succession {
+                Succession::NewCluster { keeps_stores: false } => StorePacks::Download,
+                _ => StorePacks::CopyFor(cluster),
+            };
+            let lost_packs = self.packs(plan, &db, data, mode).await?;
+            losses = self.losses(plan, &*db.view(), &lost_packs)?;
+            Ok(Inherited { generation, db, tail: Tail::default(), lost_packs })
+        };
+        predecessor(manifest)?.continue_in((config, options), succession, inherit).await?;
+        Ok(losses)
+    }
+
+    /// Gives an enrolled node its first state and its packs. Returns their index; None: the node has run
+    /// before. After a failure, the node can still get everything from the other nodes.
+    pub async fn bootstrap(&self, config: &Config) -> Result<Option<Index>, Failure> {
+        let data = open_data(config)?;
+        let options = storage_options(config);
+        let is_new = data.raft().exists() && data.install_plan().map_err(of_storage)?.is_none();
+        if !is_new || create_joiner(&data, &options, &silent()).is_err() {
+            return Ok(None);
+        }
+        let identity = Identity::load(&data.identity()).map_err(of_net)?;
+        let manifest = self.manifest().await?;
+        if manifest.cluster != identity.cluster().0[..] || !manifest.is_scheduled {
+            return Err(Failure::new(
+                Code::BackupNotFound,
+                format!("this cluster writes no scheduled backups to {}", self.url),
+            ));
+        }
+        let mut plan = self.plan(&Moment::Now).await?;
+        let generation = data.next_generation().map_err(of_storage)?;
+        let db = self.state(&mut plan, &data.generation(generation), &options).await?;
+        self.packs(&plan, &db, &data, StorePacks::Skip).await?;
+        let began = Instant::now();
+        let state = loop {
+            self.plan(&Moment::Now).await?.replay(&db).await?;
+            match State::load(&*db.view())? {
+                state if state.register().keyring.node(identity.node()).is_some() => break state,
+                _ if began.elapsed() > ENROLLMENT_WAIT => {
+                    return Err(Failure::new(
+                        Code::BackupNotFound,
+                        "no backup was written since this node has joined",
+                    ));
+                }
+                _ => tokio::time::sleep(ENROLLMENT_POLL).await,
+            }
+        };
+        db.flush().and_then(|()| db.close()).map_err(StateError::from)?;
+        let index = state.applied();
+        let term = state.applied_term();
+        let start = LogStart { index, term };
+        let hard_state = HardState { term, vote: 0, commit: index };
+        data.raise_feature_level(state.feature_level()).map_err(of_storage)?;
+        // The start of the node completes the install.
+        let id = Digest::of(&plan.point.fingerprint);
+        data.begin_install(&InstallPlan { id, start, hard_state, generation })
+            .map_err(of_storage)?;
+        Ok(Some(index))
+    }
+}

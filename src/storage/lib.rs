@@ -1,0 +1,42 @@
+//! What a node stores: the state, the raft log, snapshots and packs, in its data directory.
+//!
+//! The only crate that uses RocksDB. `StateDb` implements `StateStorage`, and `RaftLog` implements
+//! `LogStorage`; `ratoon_core::storage::memory` contains in-memory fakes of both for the
+//! simulation. Their calls block and belong on the log, apply and blocking threads. This crate does
+//! not interpret the values of the state or the content of raft entries.
+
+mod data_dir;
+mod durable_file;
+mod log_records;
+mod log_size;
+mod newest_versions;
+pub mod objects;
+mod open_files;
+mod options;
+mod raft_log;
+mod recovery;
+mod reserve;
+mod rocksdb_error;
+mod salvage;
+pub mod set_aside;
+mod shared_view;
+pub mod snapshot_store;
+mod state_db;
+mod state_view;
+mod wal_check;
+
+#[cfg(test)]
+mod tests;
+
+pub use data_dir::{DataDir, free_bytes};
+pub use open_files::raise_open_files_max;
+pub use options::{Options, Shared};
+pub use raft_log::RaftLog;
+pub use recovery::{
+    RecoveryDirectory, is_swap_due, is_undo_due, last_old_node, last_undone_node, undo_recovery,
+};
+pub use reserve::Reserve;
+pub use state_db::{LiveFile, MemoryUse, StateDb};
+pub use state_view::LatestView;
+
+use rocksdb_error::rocksdb_error;

@@ -1,0 +1,443 @@
+//! The store at `DATA/snapshots/`: one directory per snapshot, with `<id>/manifest` and
+//! `<id>/parts/`.
+//!
+//! A snapshot directory is renamed to its id as the last step. At start, the store removes what is
+//! left of interrupted builds and removals. It renames a damaged snapshot to `damaged-<n>-<id>` and
+//! never deletes it. Damaged or unknown files do not prevent the node from starting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use slog::{Logger, info, warn};
+
+use super::files::{
+    FreeBytes, PartFile, identify, move_aside, open_part_file, read_bounded, remove_directory,
+    sum_file, sync_directory, sync_files, write_atomically,
+};
+use crate::free_bytes;
+use ratoon_core::codec::manifest::{decode_manifest, encode_manifest};
+use ratoon_core::fault::{self, Point};
+use ratoon_core::limits::{DISK_RESERVE_BYTES_DEFAULT, MANIFEST_BYTES_MAX, PULL_RECORD_BYTES_MAX};
+use ratoon_core::manifest::Manifest;
+use ratoon_core::snapshots::{
+    DigestCache, PartReader, PartSource, PinPolicy, Pins, Retained, SnapshotMeta, SnapshotStore,
+    StoreError, StoredManifest, VerifyReport, compare, describe, newest_first,
+};
+use ratoon_core::types::{Digest, Index, NodeId, SnapshotId};
+
+pub(super) const MANIFEST_FILE: &str = "manifest";
+pub(super) const PARTS_DIRECTORY: &str = "parts";
+/// Digests of SST files.
+const DIGESTS_FILE: &str = "digests";
+/// Name prefix of a snapshot that is being built.
+const BUILDING: &str = "building-";
+/// Name prefix of a snapshot that is being removed.
+const REMOVING: &str = "removing-";
+
+#[derive(Clone)]
+pub struct DiskOptions {
+    pub policy: PinPolicy,
+    /// Disk space to leave free. With less free space, no snapshot is built.
+    pub reserve_bytes: u64,
+    /// Returns the free bytes of the disk.
+    pub free_bytes: FreeBytes,
+}
+
+impl Default for DiskOptions {
+    fn default() -> Self {
+        DiskOptions {
+            policy: PinPolicy::default(),
+            reserve_bytes: DISK_RESERVE_BYTES_DEFAULT,
+            free_bytes: Arc::new(free_bytes),
+        }
+    }
+}
+
+/// The store on disk, shared through an `Arc`.
+pub struct DiskSnapshotStore {
+    root: PathBuf,
+    options: DiskOptions,
+    digests: DigestCache,
+    logger: Logger,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    stored: BTreeMap<SnapshotId, StoredManifest>,
+    by_digest: BTreeSet<(Digest, SnapshotId, u32)>,
+    pins: Pins,
+    builds: u64,
+}
+
+impl DiskSnapshotStore {
+    /// Opens the store; creates its directory if it does not exist.
+    pub fn open(root: &Path, options: DiskOptions, logger: Logger) -> Result<Self, StoreError> {
+        let failed = |cause| StoreError::io(format!("opening {}", root.display()), cause);
+        fs::create_dir_all(root).map_err(failed)?;
+        let store = DiskSnapshotStore {
+            root: root.to_owned(),
+            options,
+            digests: load_digests(&root.join(DIGESTS_FILE)),
+            logger,
+            inner: Mutex::new(Inner::default()),
+        };
+        for entry in fs::read_dir(root).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+            store.load_entry(&name);
+        }
+        Ok(store)
+    }
+
+    /// Returns a path for a new checkpoint, which `save` will take over. Fails if free disk space
+    /// is below the reserve.
+    pub fn building_directory(&self) -> Result<PathBuf, StoreError> {
+        let free = (self.options.free_bytes)(&self.root)
+            .map_err(|cause| StoreError::io("measuring free space", cause))?;
+        if free < self.options.reserve_bytes {
+            return Err(StoreError::DiskFull { needed: self.options.reserve_bytes, free });
+        }
+        let mut inner = self.lock();
+        inner.builds += 1;
+        let path = self.root.join(format!("{BUILDING}{}", inner.builds));
+        drop(inner);
+        remove_directory(&path)?;
+        Ok(path)
+    }
+
+    /// Removes the files of a failed build; the next start would remove them, too.
+    pub fn remove_building(&self, directory: &Path) {
+        if let Err(error) = remove_directory(directory) {
+            warn!(self.logger, "the files of a failed build were not removed"; "error" => %error);
+        }
+    }
+
+    /// Takes over a finished checkpoint directory and its manifest, then applies the retention
+    /// policy. The snapshot is durable when this returns, and the given directory no longer exists.
+    pub fn save(
+        &self,
+        directory: &Path,
+        manifest: &Manifest,
+        now_ms: u64,
+    ) -> Result<SnapshotMeta, StoreError> {
+        let id = self.add(directory, manifest)?;
+        if let Err(error) = self.save_digests() {
+            // After a restart without the cache, the next build has to read the files again.
+            warn!(self.logger, "the digests of SST files were not saved"; "error" => %error);
+        }
+        self.retain(now_ms);
+        self.metadata(id).ok_or(StoreError::Unknown(id))
+    }
+
+    fn save_digests(&self) -> Result<(), StoreError> {
+        let content = self.digests.encode();
+        write_atomically(&self.root.join(DIGESTS_FILE), &content, Point::SnapshotDigestsStaged)?;
+        fault::point(Point::SnapshotDigestsSaved);
+        Ok(())
+    }
+
+    /// Digests of SST files, for `build_manifest`.
+    pub fn digests(&self) -> &DigestCache {
+        &self.digests
+    }
+
+    fn directory(&self, id: SnapshotId) -> PathBuf {
+        self.root.join(id.to_string())
+    }
+
+    /// Loads or cleans up one entry of the store's directory at start.
+    fn load_entry(&self, name: &str) {
+        let path = self.root.join(name);
+        if name.starts_with(BUILDING) || name.starts_with(REMOVING) {
+            // It never had its final name, or was being removed, so nothing refers to it.
+            info!(self.logger, "removing an unfinished snapshot"; "name" => name);
+            if let Err(error) = remove_directory(&path) {
+                warn!(self.logger, "an unfinished snapshot was not removed";
+                    "name" => name, "error" => %error);
+            }
+            return;
+        }
+        let Ok(id) = name.parse::<SnapshotId>() else { return };
+        match load(&path, id) {
+            Ok(stored) => self.lock().insert(id, stored),
+            Err(problem) => {
+                warn!(self.logger, "a stored snapshot is damaged and is quarantined";
+                    "snapshot" => %id, "problem" => &problem);
+                if let Err(error) = move_aside(&path) {
+                    // The snapshot stays in place but is not served. The next start tries again.
+                    warn!(self.logger, "a damaged snapshot could not be quarantined";
+                        "snapshot" => %id, "error" => %error);
+                }
+            }
+        }
+    }
+
+    fn add(&self, directory: &Path, manifest: &Manifest) -> Result<SnapshotId, StoreError> {
+        let (id, encoded) = encode_manifest(manifest)?;
+        if self.lock().stored.contains_key(&id) {
+            remove_directory(directory)?;
+            return Ok(id);
+        }
+        let building = {
+            let mut inner = self.lock();
+            inner.builds += 1;
+            self.root.join(format!("{BUILDING}{}", inner.builds))
+        };
+        remove_directory(&building)?;
+        let published = self.publish(&building, directory, manifest, (id, &encoded));
+        if published.is_err() {
+            self.remove_building(&building);
+        }
+        published?;
+        self.lock().insert(id, StoredManifest { manifest: Arc::new(manifest.clone()), encoded });
+        Ok(id)
+    }
+
+    fn publish(
+        &self,
+        building: &Path,
+        directory: &Path,
+        manifest: &Manifest,
+        (id, encoded): (SnapshotId, &[u8]),
+    ) -> Result<(), StoreError> {
+        let parts = building.join(PARTS_DIRECTORY);
+        let attempt = || -> std::io::Result<()> {
+            fs::create_dir(building)?;
+            fault::fail(Point::SnapshotFrameMade)?;
+            fs::rename(directory, &parts)?;
+            fault::fail(Point::SnapshotPartsMoved)?;
+            remove_unknown_files(&parts, manifest)?;
+            let names: Vec<&str> = manifest.parts.iter().map(|part| part.name.as_str()).collect();
+            sync_files(&parts, &names)?;
+            sync_directory(&parts)?;
+            fault::fail(Point::SnapshotPartsSynced)
+        };
+        attempt().map_err(|cause| StoreError::io("saving a snapshot", cause))?;
+        let manifest = building.join(MANIFEST_FILE);
+        write_atomically(&manifest, encoded, Point::SnapshotManifestStaged)?;
+        let rename = || -> std::io::Result<()> {
+            fault::fail(Point::SnapshotManifestWritten)?;
+            fs::rename(building, self.directory(id))?;
+            fault::fail(Point::SnapshotPublished)?;
+            sync_directory(&self.root)
+        };
+        rename().map_err(|cause| StoreError::io("publishing a snapshot", cause))
+    }
+
+    /// Renames the snapshot first, so that a crash never leaves a partial snapshot under its id.
+    fn delete(&self, id: SnapshotId) -> Result<(), StoreError> {
+        let doomed = self.root.join(format!("{REMOVING}{id}"));
+        remove_directory(&doomed)?;
+        fs::rename(self.directory(id), &doomed)
+            .map_err(|cause| StoreError::io(format!("removing snapshot {id}"), cause))?;
+        self.lock().forget(id);
+        fault::point(Point::SnapshotRemovalRenamed);
+        remove_directory(&doomed)?;
+        fault::point(Point::SnapshotRemovalDone);
+        Ok(())
+    }
+
+    /// Records which files of a damaged snapshot are corrupt, because the live state may share
+    /// them.
+    fn note_damaged(&self, id: SnapshotId, manifest: &Manifest) {
+        let parts = self.directory(id).join(PARTS_DIRECTORY);
+        for part in &manifest.parts {
+            // Unreadable files are reported when they are linked or digested.
+            let Ok(file) = open_part_file(&parts.join(&part.name)) else { continue };
+            let (Ok(sums), Ok(metadata)) = (sum_file(&file, manifest.chunk_bytes), file.metadata())
+            else {
+                continue;
+            };
+            if compare(part, &sums).is_some() {
+                self.digests.note_damaged(identify(0, &metadata));
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock()
+    }
+}
+
+impl SnapshotStore for DiskSnapshotStore {
+    fn list(&self) -> Vec<SnapshotMeta> {
+        let inner = self.lock();
+        let newest_first = newest_first(inner.stored.iter());
+        newest_first.into_iter().filter_map(|(id, ..)| inner.metadata(id)).collect()
+    }
+
+    fn metadata(&self, id: SnapshotId) -> Option<SnapshotMeta> {
+        self.lock().metadata(id)
+    }
+
+    fn manifest(&self, id: SnapshotId) -> Result<StoredManifest, StoreError> {
+        self.lock().stored.get(&id).cloned().ok_or(StoreError::Unknown(id))
+    }
+
+    fn open_part(&self, id: SnapshotId, part: u32) -> Result<Arc<dyn PartReader>, StoreError> {
+        let stored = self.manifest(id)?;
+        let name = match stored.manifest.parts.get(part as usize) {
+            Some(part) => &part.name,
+            None => return Err(StoreError::Unexpected(format!("part {part}"))),
+        };
+        let path = self.directory(id).join(PARTS_DIRECTORY).join(name);
+        let file = open_part_file(&path)
+            .map_err(|cause| StoreError::io(format!("opening part {name} of {id}"), cause))?;
+        Ok(Arc::new(PartFile(file)))
+    }
+
+    fn find_part(&self, digest: Digest, bytes: u64) -> Option<PartSource> {
+        let inner = self.lock();
+        let from = (digest, Digest([0; 32]), 0);
+        let (found, id, part) = inner.by_digest.range(from..).next()?;
+        let part = &inner.stored.get(id)?.manifest.parts[*part as usize];
+        (*found == digest && part.bytes == bytes)
+            .then(|| PartSource::File(self.directory(*id).join(PARTS_DIRECTORY).join(&part.name)))
+    }
+
+    fn pin(&self, id: SnapshotId, receiver: NodeId, now_ms: u64) -> Result<(), StoreError> {
+        let mut inner = self.lock();
+        if !inner.stored.contains_key(&id) {
+            return Err(StoreError::Unknown(id));
+        }
+        inner.pins.pin(id, receiver, now_ms);
+        Ok(())
+    }
+
+    fn unpin(&self, receiver: NodeId) {
+        self.lock().pins.unpin(receiver);
+    }
+
+    fn log_starts_at(&self, index: Index) {
+        self.lock().pins.log_starts_at(index);
+    }
+
+    fn retain(&self, now_ms: u64) -> Retained {
+        let retained = self.lock().retain(&self.options.policy, now_ms);
+        for (receiver, snapshot) in &retained.broken {
+            warn!(self.logger, "a pin exceeds its budget and is released";
+                "receiver" => receiver.0, "snapshot" => %snapshot);
+        }
+        for id in &retained.removed {
+            if let Err(error) = self.delete(*id) {
+                // The next call tries again.
+                warn!(self.logger, "an old snapshot was not removed";
+                    "snapshot" => %id, "error" => %error);
+            }
+        }
+        retained
+    }
+
+    fn remove(&self, id: SnapshotId) -> Result<(), StoreError> {
+        self.manifest(id)?;
+        self.delete(id)
+    }
+
+    fn verify(
+        &self,
+        id: SnapshotId,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<VerifyReport, StoreError> {
+        let manifest = self.manifest(id)?.manifest;
+        let parts = self.directory(id).join(PARTS_DIRECTORY);
+        let mut report = VerifyReport::default();
+        for part in &manifest.parts {
+            if !is_wanted() {
+                report.problems.push("the verification was cancelled".to_owned());
+                break;
+            }
+            let sums = open_part_file(&parts.join(&part.name))
+                .and_then(|file| sum_file(&file, manifest.chunk_bytes));
+            match sums {
+                Ok(sums) => {
+                    report.bytes += sums.bytes;
+                    report.problems.extend(compare(part, &sums));
+                }
+                Err(error) => report.problems.push(format!("part {}: {error}", part.name)),
+            }
+        }
+        Ok(report)
+    }
+
+    fn set_aside(&self, id: SnapshotId, reason: &str) -> Result<(), StoreError> {
+        let manifest = self.manifest(id)?.manifest;
+        self.note_damaged(id, &manifest);
+        let path = move_aside(&self.directory(id))
+            .map_err(|cause| StoreError::io(format!("quarantining snapshot {id}"), cause))?;
+        self.lock().forget(id);
+        warn!(self.logger, "a damaged snapshot was quarantined";
+            "snapshot" => %id, "reason" => reason, "to" => %path.display());
+        Ok(())
+    }
+}
+
+impl Inner {
+    fn insert(&mut self, id: SnapshotId, stored: StoredManifest) {
+        for (position, part) in (0..).zip(&stored.manifest.parts) {
+            self.by_digest.insert((part.digest, id, position));
+        }
+        self.stored.insert(id, stored);
+    }
+
+    fn forget(&mut self, id: SnapshotId) {
+        if let Some(stored) = self.stored.remove(&id) {
+            for (position, part) in (0..).zip(&stored.manifest.parts) {
+                self.by_digest.remove(&(part.digest, id, position));
+            }
+        }
+        self.pins.forget(id);
+    }
+
+    fn metadata(&self, id: SnapshotId) -> Option<SnapshotMeta> {
+        let stored = self.stored.get(&id)?;
+        Some(describe(id, stored, self.pins.receivers_of(id)))
+    }
+
+    fn retain(&mut self, policy: &PinPolicy, now_ms: u64) -> Retained {
+        self.pins.retain(policy, &newest_first(self.stored.iter()), now_ms)
+    }
+}
+
+/// Loads the digest cache; a missing or damaged file counts as empty.
+pub(super) fn load_digests(path: &Path) -> DigestCache {
+    let content = read_bounded(path, PULL_RECORD_BYTES_MAX as u64).unwrap_or_default();
+    DigestCache::decode(&content).unwrap_or_default()
+}
+
+/// Reads a snapshot's manifest and checks that its parts exist, without reading them.
+fn load(path: &Path, id: SnapshotId) -> Result<StoredManifest, String> {
+    let encoded = read_bounded(&path.join(MANIFEST_FILE), MANIFEST_BYTES_MAX as u64)
+        .map_err(|error| format!("its manifest cannot be read: {error}"))?;
+    let manifest = decode_manifest(id, &encoded).map_err(|error| error.to_string())?;
+    check_lengths(&path.join(PARTS_DIRECTORY), &manifest)?;
+    Ok(StoredManifest { manifest: Arc::new(manifest), encoded: encoded.into() })
+}
+
+/// Checks the existence and length of every part.
+pub(super) fn check_lengths(parts: &Path, manifest: &Manifest) -> Result<(), String> {
+    for part in &manifest.parts {
+        let metadata = fs::symlink_metadata(parts.join(&part.name))
+            .map_err(|error| format!("part {}: {error}", part.name))?;
+        if !metadata.is_file() || metadata.len() != part.bytes {
+            let name = &part.name;
+            let found = metadata.len();
+            let expected = part.bytes;
+            return Err(format!("part {name} has {found} bytes instead of {expected}"));
+        }
+    }
+    Ok(())
+}
+
+fn remove_unknown_files(parts: &Path, manifest: &Manifest) -> std::io::Result<()> {
+    let names: BTreeSet<&str> = manifest.parts.iter().map(|part| part.name.as_str()).collect();
+    for entry in fs::read_dir(parts)? {
+        let entry = entry?;
+        if !names.contains(entry.file_name().to_string_lossy().as_ref()) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}

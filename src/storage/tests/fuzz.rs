@@ -1,0 +1,93 @@
+//! Fuzz targets for records of the raft log and the small files of the data directory.
+
+use std::fs;
+
+use bytes::Bytes;
+
+use crate::DataDir;
+use crate::log_records::*;
+use ratoon_core::codec::{encode_install_plan, frame, local, stored};
+use ratoon_core::raft::{HardState, InstallPlan, LogEntry, LogStart};
+use ratoon_core::storage::Generations;
+use ratoon_core::storage::StorageError;
+use ratoon_core::types::Digest;
+use ratoon_fuzz::{Target, Verdict, bounded, canonical};
+
+#[test]
+fn records_of_the_raft_log() {
+    let entry = LogEntry { index: 7, term: 3, bytes: Bytes::from_static(b"entry") };
+    let state = HardState { term: 3, vote: 2, commit: 7 };
+    let start = LogStart { index: 1, term: 1 };
+    let examples = vec![
+        ("entry", encode_entry(&entry)),
+        ("hard-state", encode_hard_state(&state)),
+        ("start", encode_start(&start)),
+    ];
+    Target::new("log-record", examples).run(|input| {
+        // Decode the input as it is, and its payload with a correct checksum for each kind of key.
+        let payload = &input[input.len().min(frame::HEADER_BYTES)..];
+        let framed = |key: &[u8]| frame::encode(1, key, payload);
+        let entry = |input: &[u8]| canonical(input, |bytes| decode_entry(7, bytes), encode_entry);
+        let state = |input: &[u8]| canonical(input, decode_hard_state, encode_hard_state);
+        let start = |input: &[u8]| canonical(input, decode_start, encode_start);
+        assert!(decode_entry(8, input).is_err() && decode_entry_term(8, input).is_err());
+        let verdicts = [
+            entry(input),
+            state(input),
+            start(input),
+            entry(&framed(&entry_key(7))),
+            state(&framed(HARD_STATE_KEY)),
+            start(&framed(START_KEY)),
+        ];
+        if let Some(index) = entry_index(input) {
+            assert_eq!(entry_key(index), input);
+        }
+        verdicts.into_iter().fold(Verdict::Refused, Verdict::or)
+    });
+}
+
+#[test]
+fn files_of_the_data_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let directory = DataDir::open(root.path()).unwrap();
+    let plan = InstallPlan {
+        id: Digest([7; 32]),
+        start: LogStart { index: 1000, term: 3 },
+        hard_state: HardState { term: 4, vote: 2, commit: 1000 },
+        generation: 5,
+    };
+    let seed = |id: u64, raft: &str| {
+        let raft = raft.to_owned();
+        let bulk = "a:7401".to_owned();
+        let api = "a:7402".to_owned();
+        (id, stored::Node { raft, bulk, api, version: 3, learner: false, lacks_packs: false })
+    };
+    let seeds = vec![seed(1, "a:7400"), seed(2, "b:7400")];
+    let examples = vec![
+        ("current", frame::encode_integers(1, b"current generation", [5])),
+        ("plan", encode_install_plan(&plan)),
+        ("seeds", frame::encode(3, b"seeds", &local::encode(3, &(seeds, Vec::<u8>::new())))),
+    ];
+    let paths = ["state/CURRENT", "state/PLAN", "SEEDS", "LOST"].map(|name| root.path().join(name));
+    Target::new("data-dir", examples).run(|input| {
+        for path in &paths {
+            fs::write(path, input).unwrap();
+        }
+        let read = |result: Result<bool, StorageError>| match result {
+            Ok(true) => Verdict::Accepted,
+            Ok(false) => panic!("an existing file was read as missing"),
+            Err(error) => {
+                assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+                Verdict::Refused
+            }
+        };
+        let lost = bounded(input, || directory.check_not_lost());
+        assert!(lost.is_err(), "the existence of the file decides, not its content");
+        let verdicts = [
+            read(bounded(input, || directory.current_generation()).map(|it| it.is_some())),
+            read(bounded(input, || directory.install_plan()).map(|it| it.is_some())),
+            read(bounded(input, || directory.load_seeds()).map(|_| true)),
+        ];
+        verdicts.into_iter().fold(Verdict::Refused, Verdict::or)
+    });
+}

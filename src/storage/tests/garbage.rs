@@ -1,0 +1,160 @@
+//! Garbage collection on RocksDB: records overwritten many times use little more disk than their
+//! live and retained versions.
+
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use super::state::wait_for_compactions;
+use super::{filler, options, shared};
+use crate::StateDb;
+use ratoon_core::codec::{encode_entry, encode_request};
+use ratoon_core::kv::Batch;
+use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
+use ratoon_core::storage::StateStorage;
+use ratoon_core::types::{
+    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, Keyring, Moment,
+    Node, NodeId, OpenLease, Payload, Reply, Request, SettingsChange, Write, WriteBatch,
+};
+
+const RECORDS: u64 = 200;
+const VALUE_BYTES: usize = 8 << 10;
+const LIVE_BYTES: u64 = RECORDS * VALUE_BYTES as u64;
+/// How often each record is overwritten.
+const ROUNDS: u64 = 20;
+
+struct Replica {
+    db: StateDb,
+    state: State,
+    clock_ms: u64,
+    planner: Planner,
+    _root: TempDir,
+}
+
+impl Replica {
+    fn new() -> Replica {
+        let root = tempfile::tempdir().unwrap();
+        let db = StateDb::create(&root.path().join("state"), &shared(), &options()).unwrap();
+        let addresses =
+            || Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
+        db.write(&genesis(&Genesis {
+            cluster: ClusterId([7; 16]),
+            node: Node {
+                id: NodeId(1),
+                addresses: addresses(),
+                learner: false,
+                lacks_packs: false,
+            },
+            keyring: Keyring::of_node((NodeId(1), [0; 32])),
+            created_unix_ms: 1_000,
+            client: ratoon_core::types::RegisteredClient::first([0; 32]),
+            feature_level: ratoon_core::types::Release::THIS.levels.highest,
+        }))
+        .unwrap();
+        let state = State::load(&*db.view()).unwrap();
+        let planner = Planner::new(StepSizes { rows: 500, times: 100, ..StepSizes::default() });
+        let mut replica = Replica { db, state, clock_ms: 1_000, planner, _root: root };
+        let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
+        replica.run(Command::create_collection_with(name(), settings));
+        replica
+    }
+
+    fn run(&mut self, command: Command) -> Reply {
+        self.propose(&encode_request(&Request::from(command)))
+    }
+
+    fn propose(&mut self, request: &[u8]) -> Reply {
+        let payload = Payload::Command(encode_entry(self.clock_ms, request));
+        let committed = Committed { index: self.state.applied() + 1, term: 1, payload };
+        let mut batch = Batch::default();
+        let outcome = self.state.apply(&self.db.latest(), &mut batch, &committed).unwrap();
+        self.db.write(&batch).unwrap();
+        outcome.reply.unwrap()
+    }
+
+    /// Overwrites every record, and runs garbage collection for a while.
+    fn churn(&mut self, round: u64) {
+        for number in 0..RECORDS {
+            let write = Write {
+                collection: name(),
+                key: Bytes::from(format!("record/{number:06}")),
+                condition: Condition::Always,
+                action: Action::put(filler(round << 32 | number, VALUE_BYTES), String::new()),
+            };
+            self.run(Command::write(WriteBatch { writes: vec![write] }));
+        }
+        self.collect();
+    }
+
+    fn collect(&mut self) {
+        self.clock_ms += 6_000;
+        while let Some(step) = self.planner.next(&*self.db.view(), self.clock_ms).unwrap() {
+            self.propose(&step.encode());
+        }
+        if self.db.has_unflushed_deletions().unwrap() {
+            self.db.flush().unwrap();
+        }
+    }
+
+    /// Bytes of all files, after RocksDB has finished its background work.
+    fn disk_bytes(&self) -> u64 {
+        self.db.flush().unwrap();
+        self.db.compact_deletions().unwrap();
+        wait_for_compactions(&self.db);
+        self.db.live_files().unwrap().iter().map(|file| file.bytes).sum()
+    }
+}
+
+fn name() -> CollectionName {
+    CollectionName::parse("default", "churned").unwrap()
+}
+
+#[test]
+fn records_overwritten_twenty_times_use_at_most_1_5_times_the_live_bytes() {
+    let mut replica = Replica::new();
+    let mut lease = 0;
+    for round in 0..ROUNDS {
+        replica.churn(round);
+        if round == ROUNDS / 2 {
+            let open = OpenLease {
+                collection: name(),
+                moment: Moment::Now,
+                ttl_ms: 3_600_000,
+                bytes_max: u64::MAX,
+            };
+            let Reply::Moment { lease: opened, .. } = replica.run(Command::open_lease(open)) else {
+                panic!("creating a lease returns its moment");
+            };
+            lease = opened;
+        }
+    }
+    replica.collect();
+    let bytes = replica.disk_bytes();
+    assert!(bytes >= 2 * LIVE_BYTES, "the versions retained by the lease are missing: {bytes}");
+    assert!(
+        bytes <= 2 * LIVE_BYTES * 3 / 2,
+        "{bytes} bytes for {LIVE_BYTES} live and as many retained"
+    );
+    replica.run(Command::close_lease(lease));
+    replica.collect();
+    let digest = content_digest(&*replica.db.view()).unwrap();
+    let bytes = replica.disk_bytes();
+    assert!(bytes <= LIVE_BYTES * 3 / 2, "{bytes} bytes for {LIVE_BYTES} live");
+    assert_eq!(
+        content_digest(&*replica.db.view()).unwrap(),
+        digest,
+        "compaction does not change the content"
+    );
+}
+
+#[test]
+fn a_dropped_collection_frees_its_disk_space() {
+    let mut replica = Replica::new();
+    replica.churn(0);
+    assert!(replica.disk_bytes() >= LIVE_BYTES);
+    replica.run(Command::drop_collection(name()));
+    for _ in 0..2 {
+        replica.collect();
+    }
+    let bytes = replica.disk_bytes();
+    assert!(bytes <= LIVE_BYTES / 20, "{bytes} bytes without live records");
+}

@@ -1,0 +1,9 @@
+//! The S3 endpoint as a client sees it: signed HTTP requests to a cluster of one node in this process.
+
+mod access;
+mod downloads;
+mod listings;
+mod moments;
+mod multipart;
+mod objects;
+mod server;
