@@ -5,18 +5,19 @@ use ratoon_api::types::{Code, Failure, Grants, Index, Name, NodeId, SnapshotId, 
 use ratoon_api::v1;
 
 use super::Client;
-use super::call::{Kind, clients, cluster, enrollment, method, missing, snapshots};
+use super::call::{Kind, missing};
+use super::rpc;
 
 impl Client {
     /// The status of every node that answers; with `local`, only that of the called node.
     pub async fn status(&self, local: bool) -> Result<v1::StatusResponse, Failure> {
-        self.call(Kind::Read, v1::StatusRequest { local }, method!(cluster.status)).await
+        self.call(Kind::Read, v1::StatusRequest { local }, rpc::cluster::status).await
     }
 
     /// All nodes with their addresses and roles.
     pub async fn list_nodes(&self) -> Result<Vec<v1::Node>, Failure> {
         let request = v1::ListNodesRequest {};
-        Ok(self.call(Kind::Read, request, method!(cluster.list_nodes)).await?.nodes)
+        Ok(self.call(Kind::Read, request, rpc::cluster::list_nodes).await?.nodes)
     }
 
     /// Creates a single-use join token that expires after `ttl_ms` milliseconds (0: an hour). A
@@ -32,7 +33,7 @@ impl Client {
     ) -> Result<v1::CreateTokenResponse, Failure> {
         let host = host.to_owned();
         let request = v1::CreateTokenRequest { ttl_ms, learner, host };
-        self.call(Kind::Once, request, method!(cluster.create_token)).await
+        self.call(Kind::Once, request, rpc::cluster::create_token).await
     }
 
     /// One page of the audit: which client has changed what, with the entries after a log index. An empty
@@ -40,13 +41,13 @@ impl Client {
     pub async fn audit(&self, after: Index) -> Result<Vec<v1::AuditEntry>, Failure> {
         let consistency = Some(self.consistency.into());
         let request = v1::ListAuditRequest { after, consistency };
-        Ok(self.call(Kind::Read, request, method!(cluster.list_audit)).await?.entries)
+        Ok(self.call(Kind::Read, request, rpc::cluster::list_audit).await?.entries)
     }
 
     /// The join tokens that can still be used, by expiry.
     pub async fn list_tokens(&self) -> Result<Vec<v1::Token>, Failure> {
         let request = v1::ListTokensRequest {};
-        Ok(self.call(Kind::Read, request, method!(cluster.list_tokens)).await?.tokens)
+        Ok(self.call(Kind::Read, request, rpc::cluster::list_tokens).await?.tokens)
     }
 
     /// Revokes an unused join token. Returns the log index.
@@ -56,13 +57,13 @@ impl Client {
     /// [`Code::TokenUnknown`] if there is no unused token with this id.
     pub async fn revoke_token(&self, id: TokenId) -> Result<Index, Failure> {
         let request = v1::RevokeTokenRequest { id: id.to_string() };
-        Ok(self.call(Kind::Once, request, method!(cluster.revoke_token)).await?.index)
+        Ok(self.call(Kind::Once, request, rpc::cluster::revoke_token).await?.index)
     }
 
     /// Redeems a join token. The profile needs no client certificate. If the outcome is unknown,
     /// send the same request to any node: a used token is answered again for the same key.
     pub async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Failure> {
-        let joined = self.call(Kind::Once, request, method!(enrollment.join)).await;
+        let joined = self.call(Kind::Once, request, rpc::enrollment::join).await;
         joined.map_err(|failure| match failure.code {
             Code::OutcomeUnknown => failure.hint("run the same command again"),
             _ => failure,
@@ -75,7 +76,7 @@ impl Client {
         &self,
         request: v1::RequestTokenRequest,
     ) -> Result<v1::RequestTokenResponse, Failure> {
-        self.call(Kind::Once, request, method!(enrollment.request_token)).await
+        self.call(Kind::Once, request, rpc::enrollment::request_token).await
     }
 
     /// Stops a node whose cluster has been taken over, and returns the API addresses that it knows. Only the
@@ -89,7 +90,7 @@ impl Client {
         notices: Vec<v1::TakeOverNotice>,
     ) -> Result<Vec<String>, Failure> {
         let request = v1::AnnounceTakeOverRequest { notices };
-        Ok(self.call(Kind::Read, request, method!(enrollment.announce_take_over)).await?.endpoints)
+        Ok(self.call(Kind::Read, request, rpc::enrollment::announce_take_over).await?.endpoints)
     }
 
     /// Registers a client of the cluster, and returns its certificates for the key of
@@ -110,7 +111,7 @@ impl Client {
             certificate_request: Bytes::copy_from_slice(certificate_request),
         };
         // Repeating the request has no further effect.
-        let answer = self.call(Kind::Session, request, method!(clients.create_client)).await?;
+        let answer = self.call(Kind::Session, request, rpc::clients::create_client).await?;
         answer.certificates.ok_or_else(|| missing("certificates"))
     }
 
@@ -121,19 +122,19 @@ impl Client {
         request: v1::UpdateClientRequest,
     ) -> Result<v1::UpdateClientResponse, Failure> {
         // Repeating the request has no further effect.
-        self.call(Kind::Session, request, method!(clients.update_client)).await
+        self.call(Kind::Session, request, rpc::clients::update_client).await
     }
 
     /// Removes a client of the cluster. Returns the log index.
     pub async fn drop_client(&self, name: &Name) -> Result<Index, Failure> {
         let request = v1::DropClientRequest { name: name.to_string() };
-        Ok(self.call(Kind::Once, request, method!(clients.drop_client)).await?.index)
+        Ok(self.call(Kind::Once, request, rpc::clients::drop_client).await?.index)
     }
 
     /// The clients of the cluster, by name; only this one unless it is an administrator.
     pub async fn list_clients(&self) -> Result<Vec<v1::Client>, Failure> {
         let request = v1::ListClientsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(clients.list_clients)).await?.clients)
+        Ok(self.call(Kind::Read, request, rpc::clients::list_clients).await?.clients)
     }
 
     /// Creates a token with which HTTP requests have the grants of `client` for `ttl_ms` milliseconds, at most
@@ -145,7 +146,7 @@ impl Client {
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
         let request = v1::CreateAccessTokenRequest { client: client.to_string(), ttl_ms };
         // If an answer is lost, its token is known to no one, and expires.
-        self.call(Kind::Session, request, method!(clients.create_access_token)).await
+        self.call(Kind::Session, request, rpc::clients::create_access_token).await
     }
 
     /// Like `create_access_token`, for the client of this connection.
@@ -154,21 +155,21 @@ impl Client {
         ttl_ms: u64,
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
         let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms };
-        self.call(Kind::Session, request, method!(clients.create_access_token)).await
+        self.call(Kind::Session, request, rpc::clients::create_access_token).await
     }
 
     /// Ends an access token, also for its requests under way. Returns the log index.
     pub async fn revoke_access_token(&self, client: &Name, id: TokenId) -> Result<Index, Failure> {
         let request =
             v1::RevokeAccessTokenRequest { client: client.to_string(), id: id.to_string() };
-        Ok(self.call(Kind::Once, request, method!(clients.revoke_access_token)).await?.index)
+        Ok(self.call(Kind::Once, request, rpc::clients::revoke_access_token).await?.index)
     }
 
     /// The access tokens of a client that have not expired, without their secrets.
     pub async fn list_access_tokens(&self, client: &Name) -> Result<Vec<v1::AccessToken>, Failure> {
         let consistency = Some(self.consistency.into());
         let request = v1::ListAccessTokensRequest { client: client.to_string(), consistency };
-        Ok(self.call(Kind::Read, request, method!(clients.list_access_tokens)).await?.tokens)
+        Ok(self.call(Kind::Read, request, rpc::clients::list_access_tokens).await?.tokens)
     }
 
     /// Replaces the certificate authority and the cluster secret, and revokes the unused join tokens.
@@ -178,7 +179,7 @@ impl Client {
         grace_ms: u64,
     ) -> Result<v1::RotateAuthorityResponse, Failure> {
         let request = v1::RotateAuthorityRequest { grace_ms };
-        self.call(Kind::Once, request, method!(cluster.rotate_authority)).await
+        self.call(Kind::Once, request, rpc::cluster::rotate_authority).await
     }
 
     /// Makes a learner a voter. Returns the log index.
@@ -188,7 +189,7 @@ impl Client {
     /// [`Code::NotCaughtUp`] if the learner is not near the commit index yet.
     pub async fn promote_node(&self, node: NodeId) -> Result<Index, Failure> {
         let request = v1::PromoteNodeRequest { id: node.0 };
-        Ok(self.call(Kind::Once, request, method!(cluster.promote_node)).await?.index)
+        Ok(self.call(Kind::Once, request, rpc::cluster::promote_node).await?.index)
     }
 
     /// Removes a node from the cluster permanently. Returns the log index, also if the node was removed
@@ -204,20 +205,20 @@ impl Client {
 
     async fn remove(&self, request: v1::RemoveNodeRequest) -> Result<Index, Failure> {
         // Repeating the request has no further effect, because ids are never used again.
-        Ok(self.call(Kind::Session, request, method!(cluster.remove_node)).await?.index)
+        Ok(self.call(Kind::Session, request, rpc::cluster::remove_node).await?.index)
     }
 
     /// Transfers leadership to a voter. Returns the leader.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<NodeId, Failure> {
         let request = v1::TransferLeaderRequest { to: to.0 };
-        Ok(NodeId(self.call(Kind::Once, request, method!(cluster.transfer_leader)).await?.leader))
+        Ok(NodeId(self.call(Kind::Once, request, rpc::cluster::transfer_leader).await?.leader))
     }
 
     /// Confirms that the clock of the cluster is right, after it went ahead by a large step. Until
     /// then, nothing expires because of that step. Without such a step, this changes nothing.
     pub async fn confirm_clock(&self) -> Result<v1::ConfirmClockResponse, Failure> {
         // A confirmation is idempotent, so it may be repeated like a read.
-        self.call(Kind::Read, v1::ConfirmClockRequest {}, method!(cluster.confirm_clock)).await
+        self.call(Kind::Read, v1::ConfirmClockRequest {}, rpc::cluster::confirm_clock).await
     }
 
     /// Raises the feature level of the cluster to the highest one that any node supports. Afterwards, releases
@@ -229,12 +230,12 @@ impl Client {
     pub async fn finalize_upgrade(&self) -> Result<v1::FinalizeUpgradeResponse, Failure> {
         // It is idempotent, so it may be repeated like a read.
         let request = v1::FinalizeUpgradeRequest {};
-        self.call_long(Kind::Read, request, method!(cluster.finalize_upgrade)).await
+        self.call_long(Kind::Read, request, rpc::cluster::finalize_upgrade).await
     }
 
     /// Content digests of all nodes at one index. Takes as long as reading the whole state.
     pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
-        self.call_long(Kind::Read, v1::DigestRequest {}, method!(cluster.digest)).await
+        self.call_long(Kind::Read, v1::DigestRequest {}, rpc::cluster::digest).await
     }
 
     /// Begins to read and compare what all nodes store, of one collection or of all. With `now`, it runs
@@ -249,7 +250,7 @@ impl Client {
     ) -> Result<Index, Failure> {
         let collection = collection.map(ToString::to_string).unwrap_or_default();
         let request = v1::ScrubRequest { collection, now };
-        Ok(self.call(Kind::Read, request, method!(cluster.start_scrub)).await?.index)
+        Ok(self.call(Kind::Read, request, rpc::cluster::start_scrub).await?.index)
     }
 
     /// Ends a dispute between replicas: all other reachable nodes replace their state with that of `node`.
@@ -259,21 +260,20 @@ impl Client {
     /// Fails with `condition_failed` if there is no dispute, or if `node` is quarantined or needs a snapshot.
     pub async fn trust_node(&self, node: NodeId) -> Result<Vec<NodeId>, Failure> {
         let request = v1::TrustNodeRequest { id: node.0 };
-        let response = self.call(Kind::Once, request, method!(cluster.trust_node)).await?;
+        let response = self.call(Kind::Once, request, rpc::cluster::trust_node).await?;
         Ok(response.nodes.into_iter().map(NodeId).collect())
     }
 
     /// The snapshots stored on the called node.
     pub async fn list_snapshots(&self) -> Result<Vec<v1::Snapshot>, Failure> {
         let request = v1::ListSnapshotsRequest {};
-        Ok(self.call(Kind::Read, request, method!(snapshots.list_snapshots)).await?.snapshots)
+        Ok(self.call(Kind::Read, request, rpc::snapshots::list_snapshots).await?.snapshots)
     }
 
     /// Builds a snapshot of the called node's state.
     pub async fn create_snapshot(&self) -> Result<v1::Snapshot, Failure> {
         let request = v1::CreateSnapshotRequest {};
-        let answer =
-            self.call_long(Kind::Once, request, method!(snapshots.create_snapshot)).await?;
+        let answer = self.call_long(Kind::Once, request, rpc::snapshots::create_snapshot).await?;
         answer.snapshot.ok_or_else(|| missing("snapshot"))
     }
 
@@ -283,25 +283,25 @@ impl Client {
         id: SnapshotId,
     ) -> Result<v1::VerifySnapshotResponse, Failure> {
         let request = v1::VerifySnapshotRequest { id: id.to_string() };
-        self.call_long(Kind::Read, request, method!(snapshots.verify_snapshot)).await
+        self.call_long(Kind::Read, request, rpc::snapshots::verify_snapshot).await
     }
 
     /// Compacts the log of the called node as far as followers and pins allow.
     pub async fn compact_log(&self) -> Result<v1::CompactLogResponse, Failure> {
         // Compaction is idempotent, so it may be repeated like a read.
-        self.call_long(Kind::Read, v1::CompactLogRequest {}, method!(snapshots.compact_log)).await
+        self.call_long(Kind::Read, v1::CompactLogRequest {}, rpc::snapshots::compact_log).await
     }
 
     /// Snapshot transfers in progress in the cluster, and the last finished ones.
     pub async fn list_transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
         let request = v1::ListTransfersRequest {};
-        Ok(self.call(Kind::Read, request, method!(snapshots.list_transfers)).await?.transfers)
+        Ok(self.call(Kind::Read, request, rpc::snapshots::list_transfers).await?.transfers)
     }
 
     /// Cancels the transfer to `receiver`.
     pub async fn cancel_transfer(&self, receiver: NodeId) -> Result<(), Failure> {
         let request = v1::CancelTransferRequest { receiver: receiver.0 };
-        self.call(Kind::Once, request, method!(snapshots.cancel_transfer)).await.map(|_empty| ())
+        self.call(Kind::Once, request, rpc::snapshots::cancel_transfer).await.map(|_empty| ())
     }
 
     /// Limits how many bytes per second the called node sends and receives in transfers (0: no
@@ -309,7 +309,7 @@ impl Client {
     pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
         let request = v1::LimitTransfersRequest { bytes_per_second };
         // Setting a limit is idempotent, so it may be repeated like a read.
-        let answer = self.call(Kind::Read, request, method!(snapshots.limit_transfers)).await?;
+        let answer = self.call(Kind::Read, request, rpc::snapshots::limit_transfers).await?;
         Ok(answer.bytes_per_second)
     }
 }

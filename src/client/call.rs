@@ -3,6 +3,7 @@
 //! Reads may always be repeated, and so may writes in a session, because the cluster executes them
 //! once. Other requests are repeated only if they were certainly not executed.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
@@ -10,26 +11,15 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ratoon_api::limits::GRPC_MESSAGE_BYTES_MAX;
+use futures::future::BoxFuture;
 use ratoon_api::types::{Code, Failure, Retry, causes};
 use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
-use tonic::{ConnectError, Request, Response, Status};
+use tonic::{ConnectError, Request, Status};
 
 use super::Client;
 use super::endpoints::Choice;
+use super::rpc::{Method, Sending};
 use super::verifier::OTHER_AUTHORITY;
-use crate::grpc::backups_client::BackupsClient;
-use crate::grpc::changes_client::ChangesClient;
-use crate::grpc::clients_client::ClientsClient;
-use crate::grpc::cluster_client::ClusterClient;
-use crate::grpc::collections_client::CollectionsClient;
-use crate::grpc::enrollment_client::EnrollmentClient;
-use crate::grpc::files_client::FilesClient;
-use crate::grpc::links_client::LinksClient;
-use crate::grpc::multiplexer_client::MultiplexerClient;
-use crate::grpc::records_client::RecordsClient;
-use crate::grpc::snapshots_client::SnapshotsClient;
 use crate::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status};
 
 const CHECK_ENDPOINT: &str = "check that the cluster runs and that the endpoint is right";
@@ -46,37 +36,23 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// A long call that keeps failing immediately is repeated for at most this time.
 const LONG_REPEATS_MAX: Duration = Duration::from_secs(300);
 
-macro_rules! services {
-    ($($name:ident: $client:ident;)*) => {$(
-        pub(super) fn $name(channel: Channel) -> $client<Channel> {
-            $client::new(channel)
-                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        }
-    )*};
+/// The answer of any method. The retry loops do not know its type, so that they are compiled only once.
+pub(super) struct AnyAnswer(Box<dyn Any + Send>);
+
+impl AnyAnswer {
+    pub(super) fn of<'a, Answer: Send + 'static>(
+        sending: Sending<'a, Answer>,
+    ) -> Sending<'a, AnyAnswer> {
+        Box::pin(async { Ok(sending.await?.map(|answer| AnyAnswer(Box::new(answer)))) })
+    }
+
+    pub(super) fn downcast<Answer: 'static>(self) -> Answer {
+        *self.0.downcast().expect("a call returns the answer of one of its own attempts")
+    }
 }
 
-services! {
-    backups: BackupsClient;
-    changes: ChangesClient;
-    clients: ClientsClient;
-    cluster: ClusterClient;
-    collections: CollectionsClient;
-    enrollment: EnrollmentClient;
-    files: FilesClient;
-    links: LinksClient;
-    multiplexer: MultiplexerClient;
-    records: RecordsClient;
-    snapshots: SnapshotsClient;
-}
-
-/// `method!(service.method)` sends a request to that method, for `Client::call`.
-macro_rules! method {
-    ($service:ident.$method:ident) => {
-        |channel, request| async move { $service(channel).$method(request).await }
-    };
-}
-pub(super) use method;
+/// Starts one attempt: puts the message into the prepared request, and sends it to the chosen endpoint.
+type StartAttempt<'a> = dyn Fn(Choice, Request<()>) -> Sending<'a, AnyAnswer> + Sync + 'a;
 
 /// The failure for an answer with a missing field.
 pub(super) fn missing(what: &str) -> Failure {
@@ -243,19 +219,16 @@ pub(super) struct Failed {
 
 impl Client {
     /// Repeats a call until it succeeds, must not be repeated, or times out.
-    pub(super) async fn call<Message, Answer, Sending>(
+    pub(super) async fn call<Message: Clone + Sync, Answer: Send + 'static>(
         &self,
         kind: Kind,
         message: Message,
-        send: impl Fn(Channel, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failure>
-    where
-        Message: Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
-        self.attempts(kind, message, self.usual_times(kind), send)
-            .await
-            .map_err(|failed| failed.failure)
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
+        self.call_within(kind, message, self.usual_times(kind), |choice, request| {
+            method(choice.channel, request)
+        })
+        .await
     }
 
     /// The time limits of a call that begins now.
@@ -276,53 +249,50 @@ impl Client {
 
     /// Like `call`, for long operations: one attempt may take the whole time limit, but no attempt
     /// starts after `LONG_REPEATS_MAX`.
-    pub(super) async fn call_long<Message, Answer, Sending>(
+    pub(super) async fn call_long<Message: Clone + Sync, Answer: Send + 'static>(
         &self,
         kind: Kind,
         message: Message,
-        send: impl Fn(Channel, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failure>
-    where
-        Message: Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
         let times = Times::slow(self.options.timeout.min(LONG_REPEATS_MAX), self.options.timeout);
-        self.attempts(kind, message, times, send).await.map_err(|failed| failed.failure)
+        self.call_within(kind, message, times, |choice, request| method(choice.channel, request))
+            .await
     }
 
-    /// Like `call`, with these time limits.
-    pub(super) async fn attempts<Message, Answer, Sending>(
+    /// Like `call`, with these time limits, and with any way to send an attempt.
+    pub(super) async fn call_within<'a, Message: Clone + Sync, Answer: Send + 'static>(
         &self,
         kind: Kind,
         message: Message,
         times: Times,
-        send: impl Fn(Channel, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failed>
-    where
-        Message: Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
-        self.attempts_at(
-            kind,
-            move || message.clone(),
-            times,
-            move |choice, request| send(choice.channel, request),
-        )
-        .await
+        send: impl Fn(Choice, Request<Message>) -> Sending<'a, Answer> + Sync,
+    ) -> Result<Answer, Failure> {
+        let start = |choice, request: Request<()>| {
+            AnyAnswer::of(send(choice, request.map(|()| message.clone())))
+        };
+        match self.retry(kind, times, &start).await {
+            Ok(answer) => Ok(answer.downcast()),
+            Err(failed) => Err(failed.failure),
+        }
     }
 
-    /// Like `attempts`, for a sender that needs more of an endpoint than its channel. Each attempt calls
-    /// `message`.
-    pub(super) async fn attempts_at<Message, Answer, Sending>(
+    /// Boxed, because the body of an `async fn` is compiled again in every crate that awaits it.
+    pub(super) fn retry<'a>(
+        &'a self,
+        kind: Kind,
+        times: Times,
+        start: &'a StartAttempt<'a>,
+    ) -> BoxFuture<'a, Result<AnyAnswer, Failed>> {
+        Box::pin(self.run_attempts(kind, times, start))
+    }
+
+    async fn run_attempts(
         &self,
         kind: Kind,
-        message: impl Fn() -> Message,
         times: Times,
-        send: impl Fn(Choice, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failed>
-    where
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
+        start: &StartAttempt<'_>,
+    ) -> Result<AnyAnswer, Failed> {
         let began = Instant::now();
         let mut attempts = 0u32;
         let mut timeouts = 0;
@@ -341,9 +311,9 @@ impl Client {
             let limit =
                 left.min(times.attempt_max.saturating_mul(1 + 3 * (timeouts / endpoints) as u32));
             let due = Instant::now() + limit;
-            let mut request = Request::new(message());
+            let mut request = Request::new(());
             request.set_timeout(limit);
-            let answer = tokio::time::timeout(limit, Box::pin(send(choice.clone(), request)));
+            let answer = tokio::time::timeout(limit, start(choice.clone(), request));
             let answer = match attempts {
                 0 if self.on_wait.is_some() => self.report_silence(&choice, answer).await,
                 _ => answer.await,
@@ -365,7 +335,9 @@ impl Client {
                 self.endpoints.failed(choice.position);
             }
             attempts += 1;
-            timeouts += usize::from(Instant::now() >= due);
+            if Instant::now() >= due {
+                timeouts += 1;
+            }
             let earlier_may_have_run = may_have_run;
             may_have_run |= attempt.may_have_run;
             let is_foreign = attempt.try_next && attempt.failure.retry == Retry::Never;

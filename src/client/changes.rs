@@ -10,8 +10,9 @@ use ratoon_api::types::{
 use tonic::Streaming;
 
 use super::Client;
-use super::call::{Kind, changes, method};
+use super::call::Kind;
 use super::read_lease::ReadLease;
+use super::rpc;
 use crate::status::failure_in_status;
 
 /// A watch without a heartbeat for this time continues on a new stream.
@@ -59,7 +60,7 @@ impl Watch {
             let Some(stream) = &mut self.stream else {
                 let request = self.request.clone();
                 self.stream =
-                    Some(self.client.call(Kind::Read, request, method!(changes.watch)).await?);
+                    Some(self.client.call(Kind::Read, request, rpc::changes::watch).await?);
                 continue;
             };
             if let Some(response) = next_message(stream).await? {
@@ -109,7 +110,7 @@ impl Diff {
     /// The next page, which may be empty; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<v1::DiffResponse>, Failure> {
         let Some(request) = &mut self.request else { return Ok(None) };
-        let page = self.client.call(Kind::Read, request.clone(), method!(changes.diff)).await?;
+        let page = self.client.call(Kind::Read, request.clone(), rpc::changes::diff).await?;
         request.cursor = page.cursor.clone();
         if page.cursor.is_empty() {
             self.request = None;
@@ -160,7 +161,7 @@ impl Client {
         let scope = scope.to_string();
         let name = name.to_string();
         let request = v1::SetSlotRequest { scope, name, index, bytes_max };
-        Ok(self.call(Kind::Session, request, method!(changes.set_slot)).await?.slot_index)
+        Ok(self.call(Kind::Session, request, rpc::changes::set_slot).await?.slot_index)
     }
 
     /// Removes a slot. Returns the log index.
@@ -168,13 +169,13 @@ impl Client {
         let namespace = namespace.to_string();
         let name = name.to_string();
         let request = v1::DropSlotRequest { namespace, name, session: None };
-        Ok(self.write_in_session(request, method!(changes.drop_slot)).await?.index)
+        Ok(self.write_in_session(request, rpc::changes::drop_slot).await?.index)
     }
 
     /// The slots of all namespaces that this client may read.
     pub async fn list_slots(&self) -> Result<Vec<v1::Slot>, Failure> {
         let request = v1::ListSlotsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(changes.list_slots)).await?.slots)
+        Ok(self.call(Kind::Read, request, rpc::changes::list_slots).await?.slots)
     }
 
     /// The records that differ between two collections or two namespaces, each at a moment, in key order.
@@ -219,7 +220,7 @@ impl Client {
     pub async fn log(&self, scope: &Scope, before: Index) -> Result<v1::LogResponse, Failure> {
         let consistency = Some(self.consistency.into());
         let request = v1::LogRequest { scope: scope.to_string(), before, consistency };
-        self.call(Kind::Read, request, method!(changes.log)).await
+        self.call(Kind::Read, request, rpc::changes::log).await
     }
 
     /// Adds to the log of a collection an import that has written `changed` records in batches. With
@@ -235,7 +236,7 @@ impl Client {
         let note = Some(note);
         let undo_index = undo_index.unwrap_or(0);
         let request = v1::LogImportRequest { collection, note, changed, undo_index, session: None };
-        Ok(self.write_in_session(request, method!(changes.log_import)).await?.index)
+        Ok(self.write_in_session(request, rpc::changes::log_import).await?.index)
     }
 
     /// Writes to its source what a cloned collection or namespace has changed since it was created or last
@@ -253,7 +254,7 @@ impl Client {
     ) -> Result<v1::MergeResponse, Failure> {
         let clone = clone.into();
         let began =
-            self.write_in_session(options.into().request(&clone), method!(changes.merge)).await?;
+            self.write_in_session(options.into().request(&clone), rpc::changes::merge).await?;
         self.await_merge(&clone.namespace, began).await
     }
 
@@ -272,7 +273,7 @@ impl Client {
         let KeyBounds { start, end } = bounds.clone();
         let request =
             v1::ResetRangeRequest { collection, moment, start, end, note, ..Default::default() };
-        let began = self.write_in_session(request, method!(changes.reset_range)).await?;
+        let began = self.write_in_session(request, rpc::changes::reset_range).await?;
         self.await_merge(&name.namespace, began).await
     }
 
@@ -283,7 +284,7 @@ impl Client {
         command: v1::rehearse_request::Command,
     ) -> Result<Option<Failure>, Failure> {
         let request = v1::RehearseRequest { command: Some(command) };
-        match self.call(Kind::Read, request, method!(changes.rehearse)).await {
+        match self.call(Kind::Read, request, rpc::changes::rehearse).await {
             Ok(answer) => Ok(answer.refusal.map(failure_from_proto)),
             // A rehearsal needs the same rights as its command.
             Err(failure) if failure.code == Code::PermissionDenied => Ok(Some(failure)),
@@ -310,7 +311,7 @@ impl Client {
                 began_index: began,
                 consistency: None,
             };
-            let described = self.call(Kind::Read, request, method!(changes.describe_merge)).await;
+            let described = self.call(Kind::Read, request, rpc::changes::describe_merge).await;
             status = described.map_err(|failure| unknown(&failure.message))?;
         }
         status.failure.take().map_or(Ok(status), |failure| Err(failure_from_proto(failure)))

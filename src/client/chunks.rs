@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Client;
-use super::call::{files, method, missing};
+use super::call::missing;
+use super::rpc;
 use super::transfer::{
     Interruption, REOPEN_PAUSE, RESEND_PAUSE, Remainder, Retries, Transfer, finish, next,
 };
@@ -82,7 +83,7 @@ impl RemoteChunks {
         let mut retries = Retries::default();
         let mut remainder = Remainder::of(&self.transfer);
         let request = self.request(chunks.iter().map(|chunk| &chunk.reference));
-        let mut found = self.transfer.call(request.clone(), method!(files.find_chunks)).await?;
+        let mut found = self.transfer.call(request.clone(), rpc::files::find_chunks).await?;
         let mut turn = None;
         let mut unsent_before = chunks.len();
         let mut accepts_zstd = true;
@@ -110,7 +111,7 @@ impl RemoteChunks {
                 Err(interruption) => self.transfer.tolerate(interruption, &mut retries)?,
             }
             sleep(RESEND_PAUSE).await;
-            found = self.transfer.call_at_home(request.clone(), method!(files.find_chunks)).await?;
+            found = self.transfer.call_at_home(request.clone(), rpc::files::find_chunks).await?;
         }
     }
 
@@ -132,7 +133,7 @@ impl RemoteChunks {
         }
         let sent = CancellationToken::new();
         let mut sending = std::pin::pin!(async {
-            let receipts = self.transfer.send(messages, sent.clone(), method!(files.put_chunks));
+            let receipts = self.transfer.send(messages, sent.clone(), rpc::files::put_chunks);
             remainder.follow(receipts.await?).await.map(drop)
         });
         if let Some(ended) = sent.run_until_cancelled(&mut sending).await {
@@ -146,7 +147,7 @@ impl RemoteChunks {
         let bytes_max = if self.transfer.rate == 0 { u64::MAX } else { self.transfer.rate };
         let wanted = first_chunks(wanted, bytes_max);
         let request = v1::ChunksRequest { offset: offset as u32, ..self.request(wanted) };
-        let pieces = self.transfer.call_at_home(request, method!(files.read_chunks)).await?;
+        let pieces = self.transfer.call_at_home(request, rpc::files::read_chunks).await?;
         Ok(ChunkStream { pieces, expected: wanted.to_vec().into() })
     }
 
@@ -224,7 +225,7 @@ impl ChunkSource for RemoteChunks {
 #[tonic::async_trait]
 impl ChunkSink for RemoteChunks {
     async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        let found = self.transfer.call(self.request(chunks), method!(files.find_chunks)).await?;
+        let found = self.transfer.call(self.request(chunks), rpc::files::find_chunks).await?;
         Some(found.missing)
             .filter(|results| results.len() == chunks.len())
             .ok_or_else(|| missing("result for a chunk"))

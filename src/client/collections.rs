@@ -11,7 +11,8 @@ use ratoon_api::types::{
 use ratoon_api::v1;
 
 use super::Client;
-use super::call::{Kind, collections, method, missing};
+use super::call::{Kind, missing};
+use super::rpc;
 
 /// In a request, 0 means never.
 fn ttl_ms(ttl: Option<Duration>) -> u64 {
@@ -22,7 +23,7 @@ impl Client {
     /// Creates an empty namespace. Returns the log index.
     pub async fn create_namespace(&self, name: &Name) -> Result<Index, Failure> {
         let request = v1::CreateNamespaceRequest { name: name.to_string(), session: None };
-        Ok(self.write_in_session(request, method!(collections.create_namespace)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::create_namespace).await?.index)
     }
 
     /// Drops an empty namespace. Returns the log index.
@@ -32,7 +33,7 @@ impl Client {
     /// [`Code::NamespaceNotEmpty`](crate::Code::NamespaceNotEmpty) while it contains collections.
     pub async fn drop_namespace(&self, name: &Name) -> Result<Index, Failure> {
         let request = v1::DropNamespaceRequest { name: name.to_string(), ..Default::default() };
-        Ok(self.write_in_session(request, method!(collections.drop_namespace)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::drop_namespace).await?.index)
     }
 
     /// Drops a namespace with its collections, atomically. Their clones in other namespaces keep their
@@ -44,13 +45,13 @@ impl Client {
     ) -> Result<Index, Failure> {
         let name = name.to_string();
         let request = v1::DropNamespaceRequest { name, recursive: true, purge, session: None };
-        Ok(self.write_in_session(request, method!(collections.drop_namespace)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::drop_namespace).await?.index)
     }
 
     /// All namespaces, sorted by name.
     pub async fn list_namespaces(&self) -> Result<Vec<v1::Namespace>, Failure> {
         let request = v1::ListNamespacesRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(collections.list_namespaces)).await?.namespaces)
+        Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.namespaces)
     }
 
     /// Limits the bytes that a namespace may store; 0 removes the limit. Writes beyond it fail with
@@ -58,7 +59,7 @@ impl Client {
     pub async fn set_quota(&self, namespace: &Name, bytes_max: u64) -> Result<Index, Failure> {
         let request =
             v1::SetQuotaRequest { namespace: namespace.to_string(), bytes_max, session: None };
-        Ok(self.write_in_session(request, method!(collections.set_quota)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::set_quota).await?.index)
     }
 
     /// What uses the disk of the node that answers, in one namespace or in all that the client may see. Sizes
@@ -67,7 +68,7 @@ impl Client {
         let namespace = namespace.map(Name::to_string).unwrap_or_default();
         let request =
             v1::MeasureUsageRequest { namespace, consistency: Some(self.consistency.into()) };
-        self.call(Kind::Read, request, method!(collections.measure_usage)).await
+        self.call(Kind::Read, request, rpc::collections::measure_usage).await
     }
 
     /// Clones all collections of a namespace, as they were at one index, into a new namespace.
@@ -98,14 +99,14 @@ impl Client {
             grants: grants.to_vec(),
             session: None,
         };
-        self.write_in_session(request, method!(collections.clone_namespace)).await
+        self.write_in_session(request, rpc::collections::clone_namespace).await
     }
 
     /// Lets a cloned collection or namespace expire after `ttl` from now on, or never. Returns the log index.
     pub async fn set_ttl(&self, clone: &Scope, ttl: Option<Duration>) -> Result<Index, Failure> {
         let request =
             v1::SetTtlRequest { scope: clone.to_string(), ttl_ms: ttl_ms(ttl), session: None };
-        Ok(self.write_in_session(request, method!(collections.set_ttl)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::set_ttl).await?.index)
     }
 
     /// Creates an empty collection with default settings in an existing namespace.
@@ -131,7 +132,7 @@ impl Client {
             session: None,
             settings: Some(settings.clone()),
         };
-        let answer = self.write_in_session(request, method!(collections.create_collection)).await?;
+        let answer = self.write_in_session(request, rpc::collections::create_collection).await?;
         answer.collection.ok_or_else(|| missing("collection"))
     }
 
@@ -147,7 +148,7 @@ impl Client {
             settings: Some(settings.clone()),
             session: None,
         };
-        Ok(self.write_in_session(request, method!(collections.configure_collection)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::configure_collection).await?.index)
     }
 
     /// Renames a collection, in the same namespace or into another. Returns the log index.
@@ -161,7 +162,7 @@ impl Client {
             to: Some(to.into()),
             session: None,
         };
-        Ok(self.write_in_session(request, method!(collections.rename_collection)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::rename_collection).await?.index)
     }
 
     /// Deletes all records of a collection at once. They remain visible in clones of the collection
@@ -169,7 +170,7 @@ impl Client {
     pub async fn truncate_collection(&self, collection: &CollectionName) -> Result<Index, Failure> {
         let request =
             v1::TruncateCollectionRequest { collection: Some(collection.into()), session: None };
-        Ok(self.write_in_session(request, method!(collections.truncate_collection)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::truncate_collection).await?.index)
     }
 
     /// Drops a collection that has no clones. As long as the cluster keeps its history,
@@ -211,7 +212,7 @@ impl Client {
         let collection = Some(collection.into());
         let dependants = dependants.into();
         let request = v1::DropCollectionRequest { collection, dependants, purge, session: None };
-        Ok(self.write_in_session(request, method!(collections.drop_collection)).await?.dropped)
+        Ok(self.write_in_session(request, rpc::collections::drop_collection).await?.dropped)
     }
 
     /// The dropped collections that can be restored, in one namespace or in all.
@@ -228,7 +229,7 @@ impl Client {
                 consistency: Some(consistency.into()),
                 cursor,
             };
-            let page = self.call(Kind::Read, request, method!(collections.list_dropped)).await?;
+            let page = self.call(Kind::Read, request, rpc::collections::list_dropped).await?;
             dropped.extend(page.dropped);
             consistency = consistency.not_before(page.index);
             cursor = page.cursor;
@@ -252,7 +253,7 @@ impl Client {
             collection_id: collection_id.unwrap_or(0),
             session: None,
         };
-        Ok(self.write_in_session(request, method!(collections.undrop_collection)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::undrop_collection).await?.index)
     }
 
     /// The collections of one namespace or of all, sorted by name.
@@ -269,8 +270,7 @@ impl Client {
                 consistency: Some(consistency.into()),
                 cursor,
             };
-            let page =
-                self.call(Kind::Read, request, method!(collections.list_collections)).await?;
+            let page = self.call(Kind::Read, request, rpc::collections::list_collections).await?;
             found.extend(page.collections);
             consistency = consistency.not_before(page.index);
             cursor = page.cursor;
@@ -290,7 +290,7 @@ impl Client {
             collection: Some(collection.into()),
             consistency: Some(self.consistency.into()),
         };
-        self.call(Kind::Read, request, method!(collections.describe_collection)).await
+        self.call(Kind::Read, request, rpc::collections::describe_collection).await
     }
 
     /// Creates a collection that starts with the records of another one at a given moment. This
@@ -309,7 +309,7 @@ impl Client {
         ttl: Option<Duration>,
     ) -> Result<v1::CloneCollectionResponse, Failure> {
         let request = v1::CloneCollectionRequest { ttl_ms: ttl_ms(ttl), ..clone.into() };
-        self.write_in_session(request, method!(collections.clone_collection)).await
+        self.write_in_session(request, rpc::collections::clone_collection).await
     }
 
     /// Starts to copy all records that a clone reads from its source into the clone, in the
@@ -324,7 +324,7 @@ impl Client {
             cancel,
             session: None,
         };
-        self.write_in_session(request, method!(collections.materialize_collection)).await
+        self.write_in_session(request, rpc::collections::materialize_collection).await
     }
 
     /// The disk space of a collection before compression, in bytes.
@@ -349,7 +349,7 @@ impl Client {
                 cursor,
                 consistency: Some(consistency.into()),
             };
-            let page = self.call(Kind::Read, request, method!(collections.measure_space)).await?;
+            let page = self.call(Kind::Read, request, rpc::collections::measure_space).await?;
             shared_bytes += page.shared_bytes;
             retained_bytes += page.retained_bytes;
             keys_read += page.keys_read;
@@ -383,7 +383,7 @@ impl Client {
         let note = Some(note);
         let request =
             v1::CreateTagRequest { collection, namespace, tag, moment, note, session: None };
-        let answer = self.write_in_session(request, method!(collections.create_tag)).await?;
+        let answer = self.write_in_session(request, rpc::collections::create_tag).await?;
         answer.tag.ok_or_else(|| missing("tag"))
     }
 
@@ -392,7 +392,7 @@ impl Client {
         let (collection, namespace) = scope_fields(&scope.into());
         let request =
             v1::DropTagRequest { collection, namespace, tag: tag.to_string(), session: None };
-        Ok(self.write_in_session(request, method!(collections.drop_tag)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::drop_tag).await?.index)
     }
 
     /// The tags of a collection, or those of a whole namespace, sorted by name.
@@ -403,13 +403,13 @@ impl Client {
             namespace,
             consistency: Some(self.consistency.into()),
         };
-        Ok(self.call(Kind::Read, request, method!(collections.list_tags)).await?.tags)
+        Ok(self.call(Kind::Read, request, rpc::collections::list_tags).await?.tags)
     }
 
     /// Creates a lease, which keeps a moment of a collection readable until the lease expires.
     pub async fn open_lease(&self, lease: &OpenLease) -> Result<v1::OpenLeaseResponse, Failure> {
         let request = v1::OpenLeaseRequest::from(lease);
-        self.write_in_session(request, method!(collections.open_lease)).await
+        self.write_in_session(request, rpc::collections::open_lease).await
     }
 
     /// Renews a lease: it expires in `ttl_ms` milliseconds. Returns the log index.
@@ -419,18 +419,18 @@ impl Client {
     /// [`Code::LeaseExpired`](crate::Code::LeaseExpired) if it has expired.
     pub async fn renew_lease(&self, lease: u64, ttl_ms: u64) -> Result<Index, Failure> {
         let request = v1::RenewLeaseRequest { lease, ttl_ms, session: None };
-        Ok(self.write_in_session(request, method!(collections.renew_lease)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::renew_lease).await?.index)
     }
 
     /// Releases a lease. Returns the log index.
     pub async fn close_lease(&self, lease: u64) -> Result<Index, Failure> {
         let request = v1::CloseLeaseRequest { lease, session: None };
-        Ok(self.write_in_session(request, method!(collections.close_lease)).await?.index)
+        Ok(self.write_in_session(request, rpc::collections::close_lease).await?.index)
     }
 
     /// All leases of the cluster, oldest first.
     pub async fn list_leases(&self) -> Result<Vec<v1::Lease>, Failure> {
         let request = v1::ListLeasesRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(collections.list_leases)).await?.leases)
+        Ok(self.call(Kind::Read, request, rpc::collections::list_leases).await?.leases)
     }
 }

@@ -13,7 +13,8 @@ use ratoon_api::types::{
 use ratoon_api::v1;
 use tokio::time::timeout;
 
-use super::call::{Kind, backups, files, method, missing};
+use super::call::{Kind, missing};
+use super::rpc;
 use super::{Client, RemoteChunks};
 
 const KEEP_ALIVE: Duration = Duration::from_millis(UPLOAD_RENEWAL_MS);
@@ -44,7 +45,7 @@ impl Download {
         let next = self.reader.next(&self.chunks).await;
         let is_hidden = next.as_ref().is_err_and(|failure| failure.code == Code::ChunkMissing);
         let Some((client, request)) = self.share.take_if(|_| is_hidden) else { return next };
-        client.call(Kind::Read, request, method!(files.share_file)).await?;
+        client.call(Kind::Read, request, rpc::files::share_file).await?;
         self.reader.next(&self.chunks).await
     }
 }
@@ -134,11 +135,7 @@ impl Client {
         moment: &Moment,
     ) -> Result<(Action, Index), Failure> {
         let answer = self
-            .call(
-                Kind::Read,
-                get_request(collection, key.into(), moment),
-                method!(files.share_file),
-            )
+            .call(Kind::Read, get_request(collection, key.into(), moment), rpc::files::share_file)
             .await?;
         let Record { value, content_type, version, .. } =
             answer.record.ok_or_else(|| missing("record"))?;
@@ -149,13 +146,13 @@ impl Client {
     pub async fn set_file_store(&self, namespace: &Name, url: &str) -> Result<Index, Failure> {
         let request =
             v1::SetFileStoreRequest { namespace: namespace.to_string(), url: url.to_owned() };
-        Ok(self.call_long(Kind::Session, request, method!(files.set_file_store)).await?.index)
+        Ok(self.call_long(Kind::Session, request, rpc::files::set_file_store).await?.index)
     }
 
     /// How much space files take, and where.
     pub async fn file_storage(&self) -> Result<v1::FileStorage, Failure> {
         let request = v1::DescribeFileStorageRequest { consistency: Some(self.consistency.into()) };
-        self.call(Kind::Read, request, method!(files.describe_file_storage)).await
+        self.call(Kind::Read, request, rpc::files::describe_file_storage).await
     }
 
     /// New credentials of a client for the S3 endpoint. Its earlier ones become invalid.
@@ -163,19 +160,19 @@ impl Client {
         self.call(
             Kind::Once,
             v1::CreateS3KeyRequest { client: client.to_string() },
-            method!(files.create_s3_key),
+            rpc::files::create_s3_key,
         )
         .await
     }
 
     /// Adds or changes a destination of backups, or requests a backup. Returns the log index.
     pub async fn set_backup(&self, request: v1::SetBackupRequest) -> Result<Index, Failure> {
-        Ok(self.call(Kind::Session, request, method!(backups.set_backup)).await?.index)
+        Ok(self.call(Kind::Session, request, rpc::backups::set_backup).await?.index)
     }
 
     /// The destinations of backups, with their progress and warnings.
     pub async fn list_backups(&self) -> Result<Vec<v1::Backup>, Failure> {
         let request = v1::ListBackupsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(backups.list_backups)).await?.backups)
+        Ok(self.call(Kind::Read, request, rpc::backups::list_backups).await?.backups)
     }
 }

@@ -212,6 +212,7 @@ mod read_lease;
 mod records;
 mod remote_pages;
 mod renewal;
+mod rpc;
 mod session;
 pub mod status;
 mod tcp;

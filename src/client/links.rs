@@ -3,8 +3,9 @@
 use ratoon_api::types::{Failure, Index, LinkAction, Name, Scope};
 use ratoon_api::v1;
 
-use super::call::{Kind, links, method, missing};
+use super::call::{Kind, missing};
 use super::changes::next_message;
+use super::rpc;
 use super::{Client, Profile};
 
 impl From<&v1::Remote> for Profile {
@@ -59,14 +60,14 @@ impl Client {
             replace,
             ..Default::default()
         };
-        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
     }
 
     /// Removes a remote that no running link needs. Returns the log index.
     pub async fn drop_remote(&self, name: &Name) -> Result<Index, Failure> {
         let remote = Some(Profile::default().to_remote(name));
         let request = v1::SetRemoteRequest { remote, ..Default::default() };
-        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
     }
 
     /// Lets a restored cluster call this remote again. Returns the log index.
@@ -77,19 +78,19 @@ impl Client {
     pub async fn resume_remote(&self, name: &Name) -> Result<Index, Failure> {
         let remote = Some(v1::Remote { name: name.to_string(), ..Default::default() });
         let request = v1::SetRemoteRequest { remote, resume: true, ..Default::default() };
-        Ok(self.write_in_session(request, method!(links.set_remote)).await?.index)
+        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
     }
 
     /// The remotes by name, without keys and certificates.
     pub async fn list_remotes(&self) -> Result<Vec<v1::Remote>, Failure> {
         let request = v1::ListRemotesRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(links.list_remotes)).await?.remotes)
+        Ok(self.call(Kind::Read, request, rpc::links::list_remotes).await?.remotes)
     }
 
     /// Starts a fetch or a mirror in the background, or changes the options of a running one. Returns the
     /// log index; [`link`](Client::link) shows the progress.
     pub async fn start_link(&self, request: v1::StartLinkRequest) -> Result<Index, Failure> {
-        Ok(self.write_in_session(request, method!(links.start_link)).await?.index)
+        Ok(self.write_in_session(request, rpc::links::start_link).await?.index)
     }
 
     /// Promotes, fences, verifies or drops. Returns the log index; a planned promotion and a verification
@@ -100,7 +101,7 @@ impl Client {
             action: action.into(),
             session: None,
         };
-        Ok(self.write_in_session(request, method!(links.change_link)).await?.index)
+        Ok(self.write_in_session(request, rpc::links::change_link).await?.index)
     }
 
     /// The state of a mirror or copy.
@@ -119,7 +120,7 @@ impl Client {
 
     async fn find_links(&self, scope: String) -> Result<Vec<v1::Link>, Failure> {
         let request = v1::ListLinksRequest { scope, consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, method!(links.list_links)).await?.links)
+        Ok(self.call(Kind::Read, request, rpc::links::list_links).await?.links)
     }
 
     /// Sends a scope of this cluster to a remote, and waits until it is published there. `progress` gets
@@ -130,8 +131,7 @@ impl Client {
         mut progress: impl FnMut(&v1::Link),
     ) -> Result<v1::Link, Failure> {
         loop {
-            let mut stream =
-                self.call_long(Kind::Read, request.clone(), method!(links.push)).await?;
+            let mut stream = self.call_long(Kind::Read, request.clone(), rpc::links::push).await?;
             // If only the last answer is lost, another call must not replace newer writes.
             request.link.get_or_insert_default().overwrite = 0;
             while let Some(link) = next_message(&mut stream).await? {

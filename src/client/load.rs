@@ -9,7 +9,7 @@ use ratoon_api::types::{Action, CollectionName, Failure, Index, Name, Note, Retr
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Client;
-use super::call::{changes, method};
+use super::rpc;
 
 /// A load stays alive if this many signs of life in a row get lost, less one.
 const SIGNS_OF_LIFE: u32 = 6;
@@ -66,7 +66,7 @@ impl Client {
             idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
             ..v1::BeginLoadRequest::default()
         };
-        let began_index = self.write_in_session(request, method!(changes.begin_load)).await?.index;
+        let began_index = self.write_in_session(request, rpc::changes::begin_load).await?.index;
         let namespace = collection.namespace.clone();
         let target = Target { client: self.clone(), namespace, began_index };
         let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / SIGNS_OF_LIFE));
@@ -130,14 +130,14 @@ impl Target {
         let namespace = self.namespace.to_string();
         let began_index = self.began_index;
         let request = v1::LoadRequest { namespace, began_index, ..run };
-        self.client.write_in_session(request, method!(changes.load)).await.map(drop)
+        self.client.write_in_session(request, rpc::changes::load).await.map(drop)
     }
 
     async fn end(&self, end: v1::EndLoadRequest) -> Result<(), Failure> {
         let namespace = self.namespace.to_string();
         let began_index = self.began_index;
         let request = v1::EndLoadRequest { namespace, began_index, ..end };
-        self.client.write_in_session(request, method!(changes.end_load)).await.map(drop)
+        self.client.write_in_session(request, rpc::changes::end_load).await.map(drop)
     }
 
     /// Sends empty runs until the load has ended.

@@ -32,8 +32,8 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::Client;
-use super::call::{multiplexer, records};
 use super::endpoints::Choice;
+use super::rpc;
 use super::status::{failure_in_status, failure_to_status};
 
 /// The headers of a new stream tell the client about new nodes and due renewals. A short life also keeps
@@ -78,7 +78,7 @@ macro_rules! multiplexed {
                 channel: Channel,
                 request: Request<Self>,
             ) -> BoxFuture<'static, Result<Response<v1::$answer>, Status>> {
-                Box::pin(async move { records(channel).$method(request).await })
+                rpc::records::$method(channel, request)
             }
         }
     )*};
@@ -321,12 +321,13 @@ impl Running {
         let requests = futures::stream::unfold(stream, |stream| async move {
             stream.next_unsent().await.map(|request| (request, stream))
         });
-        let (mut headers, mut responses, _) = match multiplexer(channel).multiplex(requests).await {
-            Ok(accepted) => accepted.into_parts(),
-            Err(status) if is_refusal(&status) => return state.lock().end(|| Reply::Refused),
-            // Like a call that has failed in this way: it may not even have connected.
-            Err(status) => return state.lock().end(|| Reply::Broken(status.clone())),
-        };
+        let (mut headers, mut responses, _) =
+            match rpc::multiplexer::multiplex(channel, Request::new(requests)).await {
+                Ok(accepted) => accepted.into_parts(),
+                Err(status) if is_refusal(&status) => return state.lock().end(|| Reply::Refused),
+                // Like a call that has failed in this way: it may not even have connected.
+                Err(status) => return state.lock().end(|| Reply::Broken(status.clone())),
+            };
         state.lock().is_accepted = true;
         loop {
             match responses.message().await {

@@ -139,7 +139,9 @@ impl Client {
             }
         };
         let request = v1::BatchRequest { writes, session: None };
-        let answer = self.write_in_session_at(request, attempt).await;
+        let answer = self
+            .write_in_session_at(request, |choice, request| Box::pin(attempt(choice, request)))
+            .await;
         let count = callers.len();
         for (position, caller) in callers.into_iter().enumerate() {
             let _given_up = caller.send(outcome_of(&answer, position, count));

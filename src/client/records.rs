@@ -1,6 +1,7 @@
 //! Records: reads, writes, scans and the history of a key.
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::Stream;
 use futures::stream;
 use ratoon_api::limits;
@@ -10,8 +11,9 @@ use ratoon_api::types::{
 };
 use ratoon_api::v1;
 
-use super::call::{Kind, method, missing, records};
+use super::call::{Kind, missing};
 use super::read_lease::ReadLease;
+use super::rpc;
 use super::{Client, Pages, Written};
 
 impl Client {
@@ -41,11 +43,10 @@ impl Client {
             consistency: Some(self.consistency.into()),
             moment: moment.into(),
         };
-        let send = |choice, request| self.multiplex(choice, request);
-        let answer = self
-            .attempts_at(Kind::Read, || request.clone(), self.usual_times(Kind::Read), send)
-            .await;
-        match answer.map_err(|failed| failed.failure) {
+        let send = |choice, request| self.multiplex(choice, request).boxed();
+        let answer =
+            self.call_within(Kind::Read, request, self.usual_times(Kind::Read), send).await;
+        match answer {
             Ok(answer) => answer.record.map(Some).ok_or_else(|| missing("record")),
             Err(failure) if failure.code == Code::RecordNotFound => Ok(None),
             Err(failure) => Err(failure),
@@ -150,7 +151,7 @@ impl Client {
     /// Deletes a range of keys in constant time. Returns the log index.
     pub async fn delete_range(&self, range: &DeleteRange) -> Result<Index, Failure> {
         let request = v1::DeleteRangeRequest::from(range);
-        Ok(self.write_in_session(request, method!(records.delete_range)).await?.index)
+        Ok(self.write_in_session(request, rpc::records::delete_range).await?.index)
     }
 
     /// Executes a batch atomically and exactly once. It may span collections, but contain each key
@@ -169,7 +170,7 @@ impl Client {
 
     pub(super) async fn send_batch(&self, writes: Vec<v1::Write>) -> Result<Written, Failure> {
         let request = v1::BatchRequest { writes, session: None };
-        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request))
+        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request).boxed())
             .await
             .map_err(|failed| failed.failure)
     }
@@ -205,7 +206,7 @@ impl Client {
         options: &ScanOptions,
     ) -> Result<ScanPage, Failure> {
         let request = options.request(collection, self.consistency);
-        self.call(Kind::Read, request, method!(records.scan)).await
+        self.call(Kind::Read, request, rpc::records::scan).await
     }
 
     /// The versions of a key, newest first, as far back as the collection's history reaches.
@@ -294,7 +295,7 @@ impl MultiGet {
             moment: (&self.moment).into(),
             digests_only: self.digests_only,
         };
-        let answer = self.client.call(Kind::Read, request, method!(records.multi_get)).await?;
+        let answer = self.client.call(Kind::Read, request, rpc::records::multi_get).await?;
         let answered = answer.answered as usize;
         if !(1..=keys.len()).contains(&answered) {
             let message = "the node answered for a wrong number of keys";
@@ -347,7 +348,7 @@ impl History {
             }
             self.options.limit = self.left.min(limits::HISTORY_PAGE_VERSIONS_MAX as u32);
             let request = self.options.request(&self.collection, self.client.consistency);
-            let page = self.client.call(Kind::Read, request, method!(records.history)).await?;
+            let page = self.client.call(Kind::Read, request, rpc::records::history).await?;
             self.client.consistency = self.client.consistency.not_before(page.index);
             self.ended = page.cursor.is_empty();
             self.options.cursor = page.cursor;

@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Client;
-use super::call::{links, method, missing};
+use super::call::missing;
+use super::rpc;
 use super::transfer::{
     Interruption, REOPEN_PAUSE, RESEND_PAUSE, Remainder, Retries, Transfer, finish, next,
 };
@@ -90,7 +91,7 @@ impl PageReader {
             }
         }
         let opened_at = Instant::now();
-        let messages = self.transfer.call_at_home(request, method!(links.read_pages)).await?;
+        let messages = self.transfer.call_at_home(request, rpc::links::read_pages).await?;
         Ok(AnswerStream { messages, opened_at })
     }
 
@@ -144,7 +145,7 @@ impl Client {
     ) -> Result<v1::PushState, Failure> {
         let request =
             v1::PollPushRequest { scope: scope.to_string(), progress, digest: Bytes::new() };
-        Transfer::new(self, 0, Meter::default()).call(request, method!(links.poll_push)).await
+        Transfer::new(self, 0, Meter::default()).call(request, rpc::links::poll_push).await
     }
 }
 
@@ -170,8 +171,7 @@ impl PageWriter {
         self.transfer.meter.begin(v1::Awaited::pages(pages.len(), 0));
         loop {
             if is_repeated {
-                let state =
-                    self.transfer.call_at_home(poll.clone(), method!(links.poll_push)).await?;
+                let state = self.transfer.call_at_home(poll.clone(), rpc::links::poll_push).await?;
                 if state.step != step {
                     // Only the last receipt was lost, or the link has changed.
                     return Ok(state);
@@ -186,7 +186,7 @@ impl PageWriter {
             let messages = messages.collect();
             let sent = CancellationToken::new();
             let writing = async {
-                let receipts = self.transfer.send(messages, sent, method!(links.write_pages));
+                let receipts = self.transfer.send(messages, sent, rpc::links::write_pages);
                 remainder.follow(receipts.await?).await
             };
             match writing.await {

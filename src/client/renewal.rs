@@ -9,8 +9,9 @@ use ratoon_api::types::Failure;
 use ratoon_api::v1;
 use tonic::Status;
 
-use super::call::{Kind, clients, method, missing};
+use super::call::{Kind, missing};
 use super::endpoints::Choice;
+use super::rpc;
 use super::{Client, Profile};
 
 /// A renewal that is only advised delays a call by at most this time.
@@ -57,7 +58,7 @@ impl Client {
         let request = v1::RenewCertificateRequest {};
         let credentials = &self.endpoints.credentials;
         let previous = credentials.profile();
-        let answer = self.call(Kind::Read, request, method!(clients.renew_certificate)).await?;
+        let answer = self.call(Kind::Read, request, rpc::clients::renew_certificate).await?;
         let certificates = answer.certificates.ok_or_else(|| missing("certificates"))?;
         let _renewing = credentials.renewing.lock().await;
         // A concurrent renewal may have brought a newer authority.
@@ -90,7 +91,9 @@ impl Client {
             return Ok(());
         }
         let request = v1::RenewCertificateRequest {};
-        let answer = clients(choice.channel.clone()).renew_certificate(request).await?;
+        let answer =
+            rpc::clients::renew_certificate(choice.channel.clone(), tonic::Request::new(request))
+                .await?;
         if let Some(certificates) = answer.into_inner().certificates
             && let Err(failure) = credentials.replace(&certificates).await
         {

@@ -4,19 +4,22 @@
 //! own session. The request of a cancelled write may still arrive. The client therefore never uses
 //! its sequence number for another write.
 
-use std::future::Future;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use ratoon_api::proto::{WriteRequest, v1};
 use ratoon_api::types::{Code, Failure, SessionSequence};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
 use super::Client;
-use super::call::{Failed, Kind, Times, method, records, unknown};
+use super::call::{AnyAnswer, Failed, Kind, Times, unknown};
 use super::endpoints::Choice;
+use super::rpc::{self, Method, Sending};
+
+/// Starts one attempt of a write, with its sequence number.
+type StartWrite<'a> =
+    dyn Fn(Choice, Request<()>, SessionSequence) -> Sending<'a, AnyAnswer> + Sync + 'a;
 
 /// Sessions opened by a client.
 pub(super) struct Sessions {
@@ -78,30 +81,38 @@ impl Drop for SessionLease<'_> {
 
 impl Client {
     /// Sends a write in a session, which is opened if necessary.
-    pub(super) async fn write_in_session<Message, Answer, Sending>(
+    pub(super) async fn write_in_session<
+        Message: WriteRequest + Clone + Sync,
+        Answer: Send + 'static,
+    >(
         &self,
-        request: Message,
-        send: impl Fn(Channel, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failure>
-    where
-        Message: WriteRequest + Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
-        self.write_in_session_at(request, move |choice, request| send(choice.channel, request))
+        message: Message,
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
+        self.write_in_session_at(message, |choice, request| method(choice.channel, request))
             .await
             .map_err(|failed| failed.failure)
     }
 
-    /// Like `write_in_session`, for a sender that needs more of an endpoint than its channel.
-    pub(super) async fn write_in_session_at<Message, Answer, Sending>(
+    /// Like `write_in_session`, with any way to send an attempt.
+    pub(super) async fn write_in_session_at<
+        'a,
+        Message: WriteRequest + Clone + Sync,
+        Answer: Send + 'static,
+    >(
         &self,
-        mut request: Message,
-        send: impl Fn(Choice, Request<Message>) -> Sending,
-    ) -> Result<Answer, Failed>
-    where
-        Message: WriteRequest + Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
+        message: Message,
+        send: impl Fn(Choice, Request<Message>) -> Sending<'a, Answer> + Sync,
+    ) -> Result<Answer, Failed> {
+        let start = |choice, request: Request<()>, sequence| {
+            let mut message = message.clone();
+            *message.session_mut() = Some(sequence);
+            AnyAnswer::of(send(choice, request.map(|()| message)))
+        };
+        Ok(self.retry_in_session(&start).await?.downcast())
+    }
+
+    async fn retry_in_session(&self, start: &StartWrite<'_>) -> Result<AnyAnswer, Failed> {
         let not_sent = |failure| Failed { failure, earlier_may_have_run: false };
         let deadline = Instant::now() + self.options.timeout;
         let waiting = tokio::time::timeout(self.options.timeout, self.sessions.lease());
@@ -115,9 +126,10 @@ impl Client {
                     lease.opened(Box::pin(self.open_session(deadline)).await.map_err(not_sent)?)
                 }
             };
-            *request.session_mut() = Some(sequence);
             let times = Times::until(deadline, self.attempt_max(Kind::Session));
-            let answer = self.attempts_at(Kind::Session, || request.clone(), times, &send).await;
+            let answer = self
+                .retry(Kind::Session, times, &|choice, request| start(choice, request, sequence))
+                .await;
             let failed = match answer {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
@@ -139,14 +151,14 @@ impl Client {
         let times = Times::until(deadline, self.attempt_max(Kind::Read));
         let request = v1::OpenSessionRequest {};
         // This may be retried like a read: the cluster evicts superfluous sessions.
-        let answer = self.attempts(Kind::Read, request, times, method!(records.open_session)).await;
-        match answer {
+        let send = |choice: Choice, request| rpc::records::open_session(choice.channel, request);
+        match self.call_within(Kind::Read, request, times, send).await {
             Ok(answer) => Ok(answer.session),
-            Err(failed) if failed.failure.code == Code::OutcomeUnknown => {
-                Err(Failure::new(Code::Unavailable, failed.failure.message)
+            Err(failure) if failure.code == Code::OutcomeUnknown => {
+                Err(Failure::new(Code::Unavailable, failure.message)
                     .hint("nothing was written; try again"))
             }
-            Err(failed) => Err(failed.failure),
+            Err(failure) => Err(failure),
         }
     }
 }

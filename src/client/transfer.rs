@@ -4,7 +4,6 @@
 //! A node keeps incomplete content in its own memory. So a transfer returns to its node, and leaves it only
 //! if that one is unreachable, refuses, or moves nothing.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,11 +19,12 @@ use ratoon_api::types::{Code, Failure, Retry};
 use ratoon_api::v1;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Streaming};
 
 use super::Client;
 use super::call::{Kind, Times};
+use super::endpoints::Choice;
+use super::rpc::Method;
 use super::status::failure_in_status;
 
 /// After this time, the node has stored what was complete in a broken stream.
@@ -109,15 +109,11 @@ impl Transfer {
     }
 
     /// A repeatable call to any node.
-    pub(super) async fn call<Sent, Answer, Sending>(
+    pub(super) async fn call<Sent: Clone + Sync, Answer: Send + 'static>(
         &self,
         message: Sent,
-        send: impl Fn(Channel, Request<Sent>) -> Sending,
-    ) -> Result<Answer, Failure>
-    where
-        Sent: Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
+        method: Method<Sent, Answer>,
+    ) -> Result<Answer, Failure> {
         let began = Instant::now();
         let limit = self.client.options.timeout;
         loop {
@@ -125,10 +121,11 @@ impl Transfer {
             let times = Times::slow(limit, limit.max(SILENCE_MAX));
             // When the link returns, the first attempt that succeeds must be at home.
             let times = if has_home { times.once_at_each_endpoint() } else { times };
+            let send = |choice: Choice, request| method(choice.channel, request);
             let failure =
-                match self.client.attempts(Kind::Read, message.clone(), times, &send).await {
+                match self.client.call_within(Kind::Read, message.clone(), times, send).await {
                     Ok(answer) => return Ok(answer),
-                    Err(failed) => failed.failure,
+                    Err(failure) => failure,
                 };
             if !has_home || is_final(&failure) || self.stalled_since(began).elapsed() >= limit {
                 return Err(failure);
@@ -140,33 +137,25 @@ impl Transfer {
     }
 
     /// A call that continues content. The node that answers is the home from now on.
-    pub(super) async fn call_at_home<Sent, Answer, Sending>(
+    pub(super) async fn call_at_home<Sent: Clone + Sync, Answer: Send + 'static>(
         &self,
         message: Sent,
-        send: impl Fn(Channel, Request<Sent>) -> Sending,
-    ) -> Result<Answer, Failure>
-    where
-        Sent: Clone,
-        Sending: Future<Output = Result<Response<Answer>, Status>>,
-    {
+        method: Method<Sent, Answer>,
+    ) -> Result<Answer, Failure> {
         self.go_home();
-        let answer = self.call(message, send).await?;
+        let answer = self.call(message, method).await?;
         self.state().home = Some(self.client.endpoints.preferred());
         Ok(answer)
     }
 
     /// Sends messages to the home in one call, which is not repeated. `sent` is cancelled when the last one
     /// is on its way. Returns the node's receipts.
-    pub(super) async fn send<Sent, Receipt, Sending>(
+    pub(super) async fn send<Sent: Message + Clone + 'static, Receipt: 'static>(
         &self,
         messages: Vec<Sent>,
         sent: CancellationToken,
-        send: impl Fn(Channel, Request<Paced<Sent>>) -> Sending,
-    ) -> Result<Streaming<Receipt>, Interruption>
-    where
-        Sent: Message + Clone + 'static,
-        Sending: Future<Output = Result<Response<Streaming<Receipt>>, Status>>,
-    {
+        method: Method<Paced<Sent>, Streaming<Receipt>>,
+    ) -> Result<Streaming<Receipt>, Interruption> {
         let paced = |messages: Vec<Sent>| {
             let transfer = self.clone();
             let sent = sent.clone();
@@ -183,17 +172,19 @@ impl Transfer {
             };
             Paced(stream::iter(messages).then(pace).chain(end).boxed())
         };
-        let open = |channel, request: Request<Vec<Sent>>| send(channel, request.map(paced));
+        let open = |choice: Choice, request: Request<Vec<Sent>>| {
+            method(choice.channel, request.map(paced))
+        };
         self.go_home();
         self.state().home = Some(self.client.endpoints.preferred());
         // The first piece may wait behind those of the last call. That is no reason to report a silent node.
         let quiet = Client { on_wait: None, ..self.client.clone() };
         let times = Times::slow(Duration::ZERO, SILENCE_MAX);
-        quiet.attempts(Kind::Read, messages, times, open).await.map_err(|failed| {
-            match failed.failure.code {
-                Code::Unavailable => Interruption::Broken(failed.failure),
-                _ => Interruption::Refused(failed.failure),
-            }
+        quiet.call_within(Kind::Read, messages, times, open).await.map_err(|failure| match failure
+            .code
+        {
+            Code::Unavailable => Interruption::Broken(failure),
+            _ => Interruption::Refused(failure),
         })
     }
 
