@@ -83,6 +83,7 @@ use std::io::Write;
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches};
+use futures::future::{FutureExt, LocalBoxFuture};
 
 use self::arguments::{CommandLine, Verb};
 use self::context::Context;
@@ -263,67 +264,75 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
         .enable_all()
         .build()
         .map_err(|cause| CliError::no_threads(&cause))?;
-    let ended = runtime.block_on(run_async(context, verb));
+    let ended = runtime.block_on(start(context, verb));
     context.note_data_age();
     // A thread blocked by a disk or a terminal must not delay the exit.
     runtime.shutdown_background();
     ended
 }
 
-async fn run_async(context: &Context, verb: Verb) -> Result<(), CliError> {
+/// Each verb has its own boxed future. One future for all would be compiled as one huge function.
+fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliError>> {
     if context.global.dry_run {
-        return dry_run::run(context, verb).await;
+        return dry_run::run(context, verb).boxed_local();
     }
     match verb {
-        Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).await,
-        Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).await,
-        Verb::Recover(arguments) => context.run(NodeCommand::Recover(arguments)).await,
-        Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).await,
-        Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).await,
-        Verb::Status(arguments) => status::run(context, arguments).await,
-        Verb::Du(arguments) => du::run(context, arguments).await,
-        Verb::Console(arguments) => console::run(context, arguments).await,
-        Verb::Chaos(arguments) => chaos::run(&arguments),
-        Verb::Put(arguments) => put::run(context, arguments).await,
-        Verb::Get(arguments) => get::run(context, arguments).await,
-        Verb::Patch(arguments) => patch::run(context, arguments).await,
-        Verb::Increment(arguments) => increment::run(context, arguments).await,
-        Verb::Delete(arguments) => delete::run(context, arguments).await,
-        Verb::Scan(arguments) => scan::run(context, arguments).await,
-        Verb::History(arguments) => history::run(context, arguments).await,
-        Verb::Clone(arguments) => clone::run(context, arguments).await,
-        Verb::Expire(arguments) => clone::expire(context, arguments).await,
-        Verb::Import(arguments) => import::run(context, arguments).await,
-        Verb::Export(arguments) => export::run(context, arguments).await,
-        Verb::Watch(arguments) => watch::run(context, arguments).await,
-        Verb::Diff(arguments) => diff::run(context, arguments).await,
-        Verb::Merge(arguments) => diff::merge::merge(context, arguments.into_merge(context)?).await,
-        Verb::Update(arguments) => diff::merge::merge(context, arguments.into_merge()?).await,
-        Verb::Log(arguments) => log::run(context, arguments).await,
-        Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).await,
-        Verb::Push(arguments) => fetch::run_push(context, arguments).await,
-        Verb::Mirror(verb) => mirror::run(context, verb).await,
-        Verb::Remote(verb) => fetch::run_remote(context, verb).await,
-        Verb::Slot(verb) => watch::run_slot(context, verb).await,
-        Verb::File(verb) => file::run(context, verb).await,
-        Verb::Backup(verb) => backup::run(context, verb).await,
-        Verb::Scrub(arguments) => scrub::run(context, arguments).await,
-        Verb::Digest => digest::run(context).await,
-        Verb::Token(verb) => token::run(context, verb).await,
-        Verb::Node(verb) => node::run(context, verb).await,
-        Verb::Audit(arguments) => audit::run(context, arguments).await,
-        Verb::Client(verb) => client::run(context, verb).await,
-        Verb::Ca(verb) => ca::run(context, &verb).await,
-        Verb::Clock(verb) => clock::run(context, &verb).await,
-        Verb::Upgrade(verb) => upgrade::run(context, &verb).await,
-        Verb::Namespace(verb) => namespace::run(context, verb).await,
-        Verb::Collection(verb) => collection::run(context, verb).await,
-        Verb::Tag(verb) => tag::run(context, verb).await,
-        Verb::Lease(verb) => lease::run(context, verb).await,
-        Verb::Snapshot(verb) => snapshot::run(context, verb).await,
-        Verb::Transfer(verb) => transfer::run(context, verb).await,
-        Verb::Profile(verb) => profile::run(context, &verb).await,
-        Verb::Completions(arguments) => completions::run(context.output, &arguments),
+        Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).boxed_local(),
+        Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).boxed_local(),
+        Verb::Recover(arguments) => context.run(NodeCommand::Recover(arguments)).boxed_local(),
+        Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).boxed_local(),
+        Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).boxed_local(),
+        Verb::Status(arguments) => status::run(context, arguments).boxed_local(),
+        Verb::Du(arguments) => du::run(context, arguments).boxed_local(),
+        Verb::Console(arguments) => console::run(context, arguments).boxed_local(),
+        Verb::Chaos(arguments) => async move { chaos::run(&arguments) }.boxed_local(),
+        Verb::Put(arguments) => put::run(context, arguments).boxed_local(),
+        Verb::Get(arguments) => get::run(context, arguments).boxed_local(),
+        Verb::Patch(arguments) => patch::run(context, arguments).boxed_local(),
+        Verb::Increment(arguments) => increment::run(context, arguments).boxed_local(),
+        Verb::Delete(arguments) => delete::run(context, arguments).boxed_local(),
+        Verb::Scan(arguments) => scan::run(context, arguments).boxed_local(),
+        Verb::History(arguments) => history::run(context, arguments).boxed_local(),
+        Verb::Clone(arguments) => clone::run(context, arguments).boxed_local(),
+        Verb::Expire(arguments) => clone::expire(context, arguments).boxed_local(),
+        Verb::Import(arguments) => import::run(context, arguments).boxed_local(),
+        Verb::Export(arguments) => export::run(context, arguments).boxed_local(),
+        Verb::Watch(arguments) => watch::run(context, arguments).boxed_local(),
+        Verb::Diff(arguments) => diff::run(context, arguments).boxed_local(),
+        Verb::Merge(arguments) => {
+            async move { diff::merge::merge(context, arguments.into_merge(context)?).await }
+                .boxed_local()
+        }
+        Verb::Update(arguments) => {
+            async move { diff::merge::merge(context, arguments.into_merge()?).await }.boxed_local()
+        }
+        Verb::Log(arguments) => log::run(context, arguments).boxed_local(),
+        Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).boxed_local(),
+        Verb::Push(arguments) => fetch::run_push(context, arguments).boxed_local(),
+        Verb::Mirror(verb) => mirror::run(context, verb).boxed_local(),
+        Verb::Remote(verb) => fetch::run_remote(context, verb).boxed_local(),
+        Verb::Slot(verb) => watch::run_slot(context, verb).boxed_local(),
+        Verb::File(verb) => file::run(context, verb).boxed_local(),
+        Verb::Backup(verb) => backup::run(context, verb).boxed_local(),
+        Verb::Scrub(arguments) => scrub::run(context, arguments).boxed_local(),
+        Verb::Digest => digest::run(context).boxed_local(),
+        Verb::Token(verb) => token::run(context, verb).boxed_local(),
+        Verb::Node(verb) => node::run(context, verb).boxed_local(),
+        Verb::Audit(arguments) => audit::run(context, arguments).boxed_local(),
+        Verb::Client(verb) => client::run(context, verb).boxed_local(),
+        Verb::Ca(verb) => async move { ca::run(context, &verb).await }.boxed_local(),
+        Verb::Clock(verb) => async move { clock::run(context, &verb).await }.boxed_local(),
+        Verb::Upgrade(verb) => async move { upgrade::run(context, &verb).await }.boxed_local(),
+        Verb::Namespace(verb) => namespace::run(context, verb).boxed_local(),
+        Verb::Collection(verb) => collection::run(context, verb).boxed_local(),
+        Verb::Tag(verb) => tag::run(context, verb).boxed_local(),
+        Verb::Lease(verb) => lease::run(context, verb).boxed_local(),
+        Verb::Snapshot(verb) => snapshot::run(context, verb).boxed_local(),
+        Verb::Transfer(verb) => transfer::run(context, verb).boxed_local(),
+        Verb::Profile(verb) => async move { profile::run(context, &verb).await }.boxed_local(),
+        Verb::Completions(arguments) => {
+            async move { completions::run(context.output, &arguments) }.boxed_local()
+        }
     }
 }
 
