@@ -256,6 +256,7 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
             "run the command without it",
         ));
     }
+    #[cfg(target_os = "linux")]
     if matches!(verb, Verb::File(_) | Verb::Import(_) | Verb::Export(_)) {
         // Where the kernel uses huge pages unasked, they would add a fifth to the memory of a transfer.
         let _refused = nix::sys::prctl::set_thp_disable(true);

@@ -156,8 +156,7 @@ impl TreeWriter {
             self.check(directory)?;
         }
         let attempted = || format!("could not sync {}", self.root.display());
-        let root = File::open(&self.root).map_err(CliError::file(attempted()))?;
-        rustix::fs::syncfs(&root).map_err(|errno| CliError::file(attempted())(errno.into()))?;
+        sync_tree(&self.root).map_err(CliError::file(attempted()))?;
         if self.lost.count == 0 {
             return Ok(());
         }
@@ -278,6 +277,23 @@ fn exists(path: &Path) -> bool {
 
 pub fn has_size(path: &Path, bytes: u64) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() == bytes)
+}
+
+/// One call for the whole file system is much faster than one for each file.
+#[cfg(target_os = "linux")]
+fn sync_tree(root: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(root)?)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn sync_tree(root: &Path) -> io::Result<()> {
+    for entry in walkdir::WalkDir::new(root) {
+        let entry = entry?;
+        if entry.file_type().is_file() || entry.file_type().is_dir() {
+            File::open(entry.path())?.sync_all()?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
