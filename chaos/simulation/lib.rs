@@ -9,7 +9,6 @@ pub mod checks;
 mod cluster;
 mod figures;
 mod model;
-pub mod random;
 mod run;
 mod settings;
 mod trace;

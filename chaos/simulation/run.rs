@@ -11,10 +11,10 @@ use ratoon_core::types::Committed;
 
 use crate::cluster::Cluster;
 use crate::figures::Figures;
-use crate::random::Random;
 use crate::trace::Listener;
 use crate::workloads::{Features, TakeOver, Workloads};
 use crate::world::World;
+use ratoon_history::random::Random;
 
 /// Default number of events in the phase of faults.
 pub const STEPS_DEFAULT: u64 = 15_000;

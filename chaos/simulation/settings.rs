@@ -9,7 +9,7 @@ use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_core::snapshots::PinPolicy;
 use ratoon_core::state::StepSizes;
 
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Bytes of ballast, so that one part has several chunks.
 pub const BALLAST_BYTES: usize = 5 << 19;

@@ -12,7 +12,7 @@ pub mod storm;
 
 /// The bytes do not compress.
 fn random_bytes(seed: u64, length: usize) -> bytes::Bytes {
-    let mut random = ratoon_simulation::random::Random::new(seed);
+    let mut random = ratoon_history::random::Random::new(seed);
     let words = std::iter::repeat_with(|| random.next_u64().to_le_bytes());
     words.flatten().take(length).collect()
 }

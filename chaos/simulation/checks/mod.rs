@@ -11,7 +11,6 @@ pub mod disk_space;
 pub mod elections;
 pub mod history;
 pub mod leader_completeness;
-pub mod linearizable;
 pub mod log_matching;
 pub mod message;
 pub mod model;
@@ -35,8 +34,8 @@ use ratoon_core::state::{ContentDigest, read};
 use ratoon_core::storage::memory::MemoryLog;
 use ratoon_core::types::{Committed, Index, NodeId, Pin, Reply, Role, SnapshotId, Term};
 
-use history::{History, OperationId, Outcome};
 use message::Message;
+use ratoon_history::{History, OperationId, Outcome, linearizable};
 
 use crate::model::reference::Reference;
 
@@ -317,7 +316,7 @@ impl Checks {
         self.model.follow(entries)?;
         let replay = replay::Replay::run(founded, entries, &self.digests, &indexes, &self.model)?;
         self.snapshots.check_against(&replay)?;
-        self.history.check_against(&replay)?;
+        history::check(&self.history, &replay)?;
         linearizable::check(&self.history)
     }
 }

@@ -19,7 +19,7 @@ use crate::model::draw::is_about_collection;
 use crate::model::fields::{collection_in, decode_valid};
 use crate::model::reads;
 use crate::model::reference::{Answer, Reference, agree};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Number of random reads in each check of a final state.
 const READS: usize = 30;

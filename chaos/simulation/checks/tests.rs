@@ -21,7 +21,6 @@ use super::compaction;
 use super::digests::Digests;
 use super::disk_space::DiskSpace;
 use super::elections::Elections;
-use super::history::{Effect, History, Outcome};
 use super::log_matching::LogMatching;
 use super::message::{APPEND_RESPONSE, Message, VOTE_RESPONSE};
 use super::model::Model;
@@ -31,7 +30,8 @@ use super::promises::Promises;
 use super::replay::Replay;
 use super::resent::Resent;
 use super::snapshots::Snapshots;
-use super::{leader_completeness, linearizable, pins, transfers};
+use super::{history, leader_completeness, pins, transfers};
+use ratoon_history::{Effect, History, Outcome, linearizable};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -501,7 +501,7 @@ fn two_conflicting_conditional_writes_are_detected() {
 fn an_acknowledged_write_missing_in_the_log_is_detected() {
     let mut history = History::default();
     wrote(&mut history, 1, 2, put("a", Condition::Always), 5, false);
-    history.check_against(&Replay::default()).unwrap_err();
+    history::check(&history, &Replay::default()).unwrap_err();
 }
 
 #[test]
@@ -511,10 +511,10 @@ fn a_refused_write_that_was_executed_is_detected() {
     let Effect::Write(batch) = effect.clone() else { unreachable!() };
     let id = history.begin(1, effect);
     history.end(id, 2, Outcome::NotDone);
-    history.check_against(&Replay::default()).unwrap();
+    history::check(&history, &Replay::default()).unwrap();
     let mut replay = Replay::default();
     replay.executed.insert(5, (batch, Ok(Reply::Done)));
-    history.check_against(&replay).unwrap_err();
+    history::check(&history, &replay).unwrap_err();
 }
 
 #[test]
@@ -522,9 +522,9 @@ fn a_write_that_was_executed_twice_is_detected() {
     let Effect::Write(batch) = put("a", Condition::Always) else { unreachable!() };
     let mut replay = Replay::default();
     replay.executed.insert(5, (batch.clone(), Ok(Reply::Done)));
-    History::default().check_against(&replay).unwrap();
+    history::check(&History::default(), &replay).unwrap();
     replay.executed.insert(6, (batch, Ok(Reply::Done)));
-    History::default().check_against(&replay).unwrap_err();
+    history::check(&History::default(), &replay).unwrap_err();
 }
 
 #[test]
@@ -539,7 +539,7 @@ fn a_log_order_that_contradicts_client_times_is_detected() {
         replay.executed.insert(index, (batch, Ok(reply)));
         wrote(&mut history, called, ended, effect, index, false);
     }
-    history.check_against(&replay).unwrap_err();
+    history::check(&history, &replay).unwrap_err();
 }
 
 #[test]

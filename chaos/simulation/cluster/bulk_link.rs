@@ -13,7 +13,7 @@ use ratoon_core::types::{ByteRange, ChunkHeader, NodeId, PullRequest, PullRespon
 
 use super::network::Channel;
 use super::{Cluster, Event};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Interval at which a stalled stream is checked.
 const STALL_US: u64 = 150_000;

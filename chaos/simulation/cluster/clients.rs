@@ -13,7 +13,7 @@ use ratoon_core::types::{
 };
 
 use super::{Ask, Cluster, Event};
-use crate::checks::history::{Effect, OperationId, Outcome};
+use ratoon_history::{Effect, OperationId, Outcome};
 
 /// The origin of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -212,7 +212,7 @@ impl Cluster {
             return Doing { operation: None, ask, in_doubt: false, once: false };
         }
         let random = &mut self.random;
-        let key = |random: &mut crate::random::Random| {
+        let key = |random: &mut ratoon_history::random::Random| {
             format!("key{}", random.below(self.settings.load.keys)).into_bytes()
         };
         let reads = random.chance(self.settings.load.reads);

@@ -44,10 +44,10 @@ use slog::Logger;
 
 use crate::checks::Checks;
 use crate::figures::Figures;
-use crate::random::Random;
 use crate::settings::Settings;
 use crate::trace::{Listener, Trace};
 use crate::world::{Environment, Site};
+use ratoon_history::random::Random;
 
 use bulk_link::{BulkLink, LinkEvent};
 pub use clients::{Caller, Response, collection};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ratoon_core::types::NodeId;
 
-use crate::random::Random;
 use crate::settings::NetworkSettings;
+use ratoon_history::random::Random;
 
 /// A message between nodes.
 #[derive(Clone, Debug)]

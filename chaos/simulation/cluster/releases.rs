@@ -11,7 +11,7 @@ use ratoon_core::types::{FeatureLevel, FeatureLevels, NodeId, Release};
 
 use super::boot::FOUNDER;
 use super::{Cluster, Event};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 const RESTART_US_MAX: u64 = 300_000;
 /// How long a forgotten machine is down, in time limits of a request: long enough for one to finalize.

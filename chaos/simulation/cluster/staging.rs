@@ -17,7 +17,7 @@ use ratoon_core::types::{Digest, NodeId, PullRecord, SnapshotId, TransferState, 
 use super::Cluster;
 use super::machine::{Disk, Stored};
 use crate::checks::resent::ChunkId;
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// A power loss reverts whole blocks of this many bytes.
 const BLOCK_BYTES: usize = 64;

@@ -12,7 +12,7 @@ use ratoon_core::types::{
 
 use super::records::keys_of;
 use super::reference::{Era, Reference};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Keys with common prefixes, with trailing zeros, and with only 0xff bytes.
 pub const KEYS: [&[u8]; 9] =

@@ -19,7 +19,7 @@ use super::figures::Figures;
 use super::reads::{self, OpenScan};
 use super::reference::{Answer, Reference, agree};
 use super::replica::Replica;
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Creation time of the cluster.
 const FOUNDED_MS: u64 = 1_000_000;

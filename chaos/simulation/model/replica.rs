@@ -15,7 +15,7 @@ use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
 use super::reference::Answer;
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Maximum number of entries that a restarted replica writes in one batch.
 const BATCH_ENTRIES_MAX: u64 = 8;

@@ -6,9 +6,9 @@ use std::str::FromStr;
 use anyhow::Result;
 
 use crate::cluster::Damage;
-use crate::random::Random;
 use crate::settings::Settings;
 use crate::world::World;
+use ratoon_history::random::Random;
 
 /// Clients write records in every run, and nodes join and leave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -12,8 +12,8 @@ use ratoon_core::types::{Action, Command, Expiry, Index, Name};
 use super::{Stage, Workload};
 use crate::cluster::Entry;
 use crate::model::fields::collection_in;
-use crate::random::Random;
 use crate::world::{Site, World};
+use ratoon_history::random::Random;
 
 pub struct Loads {
     namespaces: &'static [&'static str],

@@ -11,7 +11,7 @@ use ratoon_core::types::NodeId;
 
 use super::NodeHost;
 use crate::figures::Figures;
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// The position of a cluster in the world.
 pub type Site = usize;

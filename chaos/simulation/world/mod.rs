@@ -13,9 +13,9 @@ use futures::FutureExt;
 
 use crate::cluster::Cluster;
 use crate::figures::Figures;
-use crate::random::Random;
 use crate::settings::Settings;
 use crate::trace::Listener;
+use ratoon_history::random::Random;
 
 pub use environment::{Environment, Owner, Site};
 pub use host::{Effect, NodeHost, NodeParts, Readings, Reply};

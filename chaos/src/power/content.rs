@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::SystemTime;
 
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// The unit that a power loss keeps or loses.
 pub const BLOCK_BYTES: u64 = 4096;

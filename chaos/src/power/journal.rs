@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// Not an inode, but a member of `Change::order` for every move of a directory to another parent.
 /// These moves therefore become durable in order. Otherwise, two directories could become each

@@ -5,7 +5,7 @@ use std::io;
 
 use super::Losses;
 use super::disk::{Body, Disk, ROOT, write};
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 impl Disk {
     /// Changes the file system to a state that a power loss may leave. That state is durable.

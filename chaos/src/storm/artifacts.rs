@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use ratoon_core::types::Action;
 use serde_json::{Value, json};
 
-use ratoon_simulation::checks::history::{Effect, History, Operation};
+use ratoon_history::{Effect, History, Operation};
 
 /// Writes `history.json` into a directory: one operation per line, in the order of their calls.
 /// Times are in microseconds since the start of the run.
@@ -66,7 +66,7 @@ pub fn digest_of(program: &Path) -> Result<String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use ratoon_simulation::checks::history::Outcome;
+    use ratoon_history::Outcome;
 
     #[test]
     fn every_operation_of_a_history_has_a_line() {

@@ -17,8 +17,8 @@ use super::load::{FinalValues, LoadResult};
 use super::monitor::{Peak, Transfer};
 use super::net::NodeNumber;
 use super::timeline::{Fault, seconds};
-use ratoon_simulation::checks::history::{Effect, History, Outcome};
-use ratoon_simulation::checks::linearizable;
+use ratoon_history::linearizable;
+use ratoon_history::{Effect, History, Outcome};
 
 /// Maximum number of bytes that a source may send again because of one fault.
 pub const RESENT_BYTES_MAX: u64 = CHUNK_BYTES_DEFAULT as u64 * PULL_STREAMS_DEFAULT as u64;
@@ -231,7 +231,7 @@ fn check_linearizable(history: &History) -> Check {
     }
 }
 
-fn keys_of(operation: &ratoon_simulation::checks::history::Operation) -> Vec<&[u8]> {
+fn keys_of(operation: &ratoon_history::Operation) -> Vec<&[u8]> {
     match &operation.effect {
         Effect::Get(key) => vec![key],
         Effect::Write(batch) => batch.writes.iter().map(|write| &write.key[..]).collect(),
@@ -518,7 +518,7 @@ fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Check {
         .map(|fault| (fault.began_us, fault.ended_us.unwrap_or(fault.began_us)))
         .filter(|(from, to)| to - from >= MAJORITY_LOST_US_MIN)
         .collect();
-    let is_unknown = |operation: &&ratoon_simulation::checks::history::Operation| {
+    let is_unknown = |operation: &&ratoon_history::Operation| {
         matches!(operation.effect, Effect::Write(_))
             && operation.ended.as_ref().is_none_or(|(_, it)| *it == Outcome::Unknown)
     };

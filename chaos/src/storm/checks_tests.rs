@@ -14,7 +14,7 @@ use crate::storm::monitor::Transfer;
 use crate::storm::timeline::Fault;
 use bytes::Bytes;
 use ratoon_core::types::Action;
-use ratoon_simulation::checks::history::{Effect, History, Outcome};
+use ratoon_history::{Effect, History, Outcome};
 
 const KEY: &[u8] = b"000000/01";
 

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::load::long_timeout;
 use super::timeline::Timeline;
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// Keys per collection.
 const KEYS: u64 = 20;

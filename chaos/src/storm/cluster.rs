@@ -21,7 +21,7 @@ use super::net::{Net, NodeNumber};
 use super::timeline::{FaultId, FaultTotals, Timeline};
 use crate::faults::{FAULT_VARIABLE, crashed_at};
 use crate::power::PowerFs;
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// Timeout for the cluster to become healthy after a fault.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);

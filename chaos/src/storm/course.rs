@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_simulation::checks::history::History;
+use ratoon_history::History;
 use serde::{Deserialize, Serialize};
 
 use super::timeline::seconds;
@@ -55,7 +55,7 @@ pub fn latencies_over_time(history: &History) -> Vec<Latency> {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_simulation::checks::history::{Effect, Outcome};
+    use ratoon_history::{Effect, Outcome};
 
     use super::*;
 

@@ -22,8 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::timeline::{Timeline, lock};
 use super::unary::{self, UnaryClient};
-use ratoon_simulation::checks::history::{Effect, History, Outcome};
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
+use ratoon_history::{Effect, History, Outcome};
 
 pub const COLLECTION: &str = "default/load";
 const CLIENTS: usize = 6;

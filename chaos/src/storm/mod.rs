@@ -33,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use ratoon_harness::measure::shown;
 use ratoon_harness::own_program;
-use ratoon_simulation::checks::history::Outcome;
+use ratoon_history::Outcome;
 
 use crate::power::PowerFs;
 

@@ -13,7 +13,7 @@ use super::course::Course;
 use super::monitor::Transfer;
 use super::timeline::{Event, Fault};
 use super::{demo, picture};
-use ratoon_simulation::checks::history::{Effect, History, Outcome};
+use ratoon_history::{Effect, History, Outcome};
 
 /// The row of operations during which there was no fault.
 const NO_FAULT: &str = "(no fault)";

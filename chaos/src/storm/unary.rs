@@ -10,7 +10,7 @@ use ratoon_client::status::failure_in_status;
 use ratoon_client::{Profile, v1};
 use ratoon_core::types::{CollectionName, Reply};
 use ratoon_harness::grpc::channel;
-use ratoon_simulation::checks::history::{History, Outcome};
+use ratoon_history::{History, Outcome};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 

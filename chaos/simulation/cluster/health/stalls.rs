@@ -11,10 +11,10 @@ use ratoon_core::state::{backups, links, read};
 use ratoon_core::types::{Command, Index, NodeId, Severity};
 
 use crate::cluster::{Cluster, Event};
-use crate::random::Random;
 use crate::trace::Listener;
 use crate::workloads::{Features, Workloads};
 use crate::world::{Site, World};
+use ratoon_history::random::Random;
 
 const SEEDS: u64 = 40;
 /// What was under way when the faults were frozen ends within this time.

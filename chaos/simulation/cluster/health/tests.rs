@@ -6,10 +6,10 @@ use ratoon_core::host::Priority;
 use ratoon_core::types::{Command, Severity};
 
 use super::*;
-use crate::random::Random;
 use crate::trace::Listener;
 use crate::workloads::{Features, Workloads};
 use crate::world::World;
+use ratoon_history::random::Random;
 
 const CLUSTERS: usize = 4;
 

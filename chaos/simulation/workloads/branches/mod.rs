@@ -17,8 +17,8 @@ use self::model::Model;
 use super::loads::Loads;
 use super::{Stage, Workload};
 use crate::cluster::Entry;
-use crate::random::Random;
 use crate::world::{Site, World};
+use ratoon_history::random::Random;
 
 const SOURCE: &str = "trunk";
 const CLONE: &str = "branch";

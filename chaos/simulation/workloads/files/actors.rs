@@ -15,9 +15,9 @@ use ratoon_core::types::{
 };
 
 use super::{Contents, Files, checks};
-use crate::random::Random;
 use crate::workloads::links;
 use crate::world::{Site, World};
+use ratoon_history::random::Random;
 
 const CHUNK_BYTES: usize = 256;
 const RUNNING_MAX: usize = 6;

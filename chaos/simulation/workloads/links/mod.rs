@@ -23,9 +23,9 @@ use ratoon_core::types::{Code, Command, Index, Scope};
 
 use super::{Stage, Workload};
 use crate::cluster::{Cluster, Entry};
-use crate::random::Random;
 use crate::world::{Site, World};
 use oracle::Oracle;
+use ratoon_history::random::Random;
 use watcher::Watcher;
 
 pub const NAMESPACE: &str = "data";

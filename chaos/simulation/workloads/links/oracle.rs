@@ -25,7 +25,7 @@ use crate::cluster::Entry;
 use crate::figures::Figures;
 use crate::model::draw::is_about_collection;
 use crate::model::fields::{collection_in, moment_in};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// Values by key, each with whether it expires.
 pub type Records = BTreeMap<Bytes, (Bytes, bool)>;

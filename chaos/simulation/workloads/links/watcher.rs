@@ -14,7 +14,7 @@ use super::oracle::{Oracle, Records, entry_of, is_similar};
 use super::{NAMESPACE, some_replica};
 use crate::cluster::Cluster;
 use crate::figures::Figures;
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 pub struct Watcher {
     at: usize,

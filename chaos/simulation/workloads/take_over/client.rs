@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::types::{Index, Keyring};
 
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 pub struct Client {
     /// The only authority that it trusts. The same one has issued its certificate.

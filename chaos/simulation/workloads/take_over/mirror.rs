@@ -13,7 +13,7 @@ use ratoon_core::types::{
 };
 
 use crate::cluster::{Cluster, Entry};
-use crate::random::Random;
+use ratoon_history::random::Random;
 
 /// The workload of files writes to it, too.
 pub const SOURCE: &str = "files";

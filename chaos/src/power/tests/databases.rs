@@ -14,7 +14,7 @@ use slog::{Discard, Logger, o};
 
 use super::child;
 use super::{mount, pattern, sync};
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// Number of kills and power losses.
 const LOSSES: u64 = 24;

@@ -84,6 +84,6 @@ pub fn write_at(path: &Path, offset: u64, bytes: &[u8]) {
 
 /// Random bytes, so that every block is different.
 pub fn pattern(seed: u64, length: usize) -> Vec<u8> {
-    let mut random = ratoon_simulation::random::Random::new(seed);
+    let mut random = ratoon_history::random::Random::new(seed);
     (0..length).map(|_| random.next_u64() as u8).collect()
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream;
 use ratoon_client::{Client, Code, CollectionName, Failure, Moment, Retry, Write};
 use ratoon_harness::files::directory_bytes;
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -8,7 +8,7 @@ use ratoon_harness::proxy::Link;
 use crate::storm::cluster::{ChaosCluster, INITIAL_NODES};
 use crate::storm::kind;
 use crate::storm::net::{Channel, NodeNumber};
-use ratoon_simulation::random::Random;
+use ratoon_history::random::Random;
 
 /// Each node of the ring and its two neighbours are a majority.
 const RING: usize = 5;

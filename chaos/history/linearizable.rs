@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, ensure};
 use ratoon_core::types::{Action, Condition, Reply};
 
-use super::history::{Effect, History, Operation, Outcome};
+use crate::{Effect, History, Operation, Outcome};
 
 /// A history with more possible states than this is undecided.
 const POSSIBILITIES_MAX: usize = 20_000;
