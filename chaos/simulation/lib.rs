@@ -8,7 +8,7 @@ pub mod campaign;
 pub mod checks;
 mod cluster;
 mod figures;
-mod model;
+pub mod model;
 mod run;
 mod settings;
 mod trace;

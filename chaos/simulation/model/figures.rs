@@ -17,12 +17,10 @@ impl Figures {
         *self.counts.entry(name.into()).or_default() += more;
     }
 
-    #[cfg(test)]
     pub fn of(&self, name: &str) -> u64 {
         self.counts.get(name).copied().unwrap_or(0)
     }
 
-    #[cfg(test)]
     pub fn take(&mut self, other: Figures) {
         other.counts.into_iter().for_each(|(name, count)| self.add(name, count));
     }

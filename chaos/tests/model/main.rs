@@ -1,8 +1,16 @@
 //! Compares the model with the state for a fixed number of commands, or as many as requested.
+//!
+//! Random commands run against the model, and against replicas on the in-memory fake of the storage and on
+//! RocksDB (`replica`). The replicas crash, lose unflushed writes, and are replaced by snapshots (`play`).
+//! Every answer and every read must match the model, and replicas must be equal. A failing sequence is
+//! minimized.
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
-use super::figures::Figures;
-use super::play::{Sequence, minimise, play};
+mod play;
+mod replica;
+
+use play::{Sequence, minimise, play};
+use ratoon_simulation::model::figures::Figures;
 
 /// Commands of a normal test run.
 const COMMANDS: u64 = 20_000;
@@ -35,7 +43,7 @@ fn the_state_behaves_like_the_model() {
                 }
                 panic!(
                     "seed {seed}: {}\n  reproduce: MODEL_SEED={seed} MODEL_COMMANDS=1 cargo test \
-                     --workspace --lib the_state_behaves_like_the_model",
+                     --test model -- --include-ignored",
                     smallest.what
                 );
             }

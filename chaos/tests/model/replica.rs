@@ -14,8 +14,8 @@ use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
-use super::reference::Answer;
 use ratoon_history::random::Random;
+use ratoon_simulation::model::reference::Answer;
 
 /// Maximum number of entries that a restarted replica writes in one batch.
 const BATCH_ENTRIES_MAX: u64 = 8;

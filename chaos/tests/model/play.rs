@@ -9,17 +9,16 @@ use ratoon_core::kv::View;
 use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
 use ratoon_core::types::{
     Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
-    RegisteredClient, Reply, Request, SessionSequence,
+    RegisteredClient, Reply, Request,
 };
 
-use super::draw::Draw;
-use super::draw::is_about_collection;
-use super::fields::decode_valid;
-use super::figures::Figures;
-use super::reads::{self, OpenScan};
-use super::reference::{Answer, Reference, agree};
 use super::replica::Replica;
 use ratoon_history::random::Random;
+use ratoon_simulation::model::draw::Draw;
+use ratoon_simulation::model::fields::decode_valid;
+use ratoon_simulation::model::figures::Figures;
+use ratoon_simulation::model::reads::{self, OpenScan};
+use ratoon_simulation::model::reference::{Answer, Reference, agree};
 
 /// Creation time of the cluster.
 const FOUNDED_MS: u64 = 1_000_000;
@@ -307,87 +306,6 @@ fn digest_in_steps(view: &dyn View, bytes: u64) -> Result<ContentDigest> {
     loop {
         if let Some(digest) = run.step(view, bytes)? {
             return Ok(digest);
-        }
-    }
-}
-
-impl Draw<'_> {
-    /// Time of the next proposal: usually a little later, and sometimes from a clock that lags
-    /// behind.
-    fn time(&mut self) -> u64 {
-        let now = self.model.time();
-        match self.random.below(100) {
-            0..40 => now,
-            40..85 => now + self.random.between(1, 20),
-            85..95 => now + self.random.between(100, 2_000),
-            95..97 => now + 3_600_000,
-            _ => now - self.random.below(30),
-        }
-    }
-
-    /// A step of the time of day, or a confirmation of earlier ones.
-    fn step_clock(&mut self) -> Command {
-        let by_ms = self.random.magnitude(1, 60 * 24 * 3_600_000).cast_signed();
-        let now = self.model.clock();
-        match self.random.below(8) {
-            0 => Command::step_clock(0, true),
-            1..4 => Command::step_clock(by_ms, false),
-            4..6 => Command::step_clock(-by_ms, self.random.chance(500)),
-            // The time of day is right again.
-            _ => {
-                let by_ms = now.running[0].wrapping_sub(now.unix_ms).cast_signed();
-                Command::step_clock(by_ms, false)
-            }
-        }
-    }
-
-    /// The request with an idempotency key that is usually new, or an earlier one unchanged.
-    fn keyed(&mut self, request: Request) -> Request {
-        let earlier: Vec<_> = self.model.keyed.values().map(|(bytes, _)| bytes).collect();
-        if !earlier.is_empty() && self.random.chance(300) {
-            let again = ratoon_core::codec::decode_request((*self.random.pick(&earlier)).clone());
-            return again.expect("the request was encoded before");
-        }
-        let key = self.random.below(100).to_be_bytes();
-        Request { session: Some(SessionSequence::keyed(&key)), ..request }
-    }
-
-    /// A command, with or without a session.
-    fn request(&mut self) -> Request {
-        if self.random.chance(10) {
-            return Request::from(self.step_clock());
-        }
-        let client = self.sender();
-        let command = self.command();
-        let may_repeat = matches!(command, Command::Write(_)) || is_about_collection(&command);
-        if may_repeat && client.is_some() && self.random.chance(400) {
-            return self.keyed(Request { session: None, client, command });
-        }
-        let sessions: Vec<u64> = self.model.sessions.keys().copied().collect();
-        if !may_repeat || sessions.is_empty() || !self.random.chance(200) {
-            return Request { session: None, client, command };
-        }
-        let session = *self.random.pick(&sessions);
-        let last = &self.model.sessions[&session];
-        match (&last.answer, self.random.below(10)) {
-            // Repeat the last request unchanged.
-            (Some((bytes, _)), 0..3) => {
-                let again = ratoon_core::codec::decode_request(bytes.clone());
-                again.expect("the request was encoded before")
-            }
-            (_, 3) => {
-                let sequence = last.sequence.saturating_sub(self.random.below(2)).max(1);
-                Request { session: Some(SessionSequence { session, sequence }), client, command }
-            }
-            (_, 4) => {
-                let session = self.random.between(1, self.model.index());
-                let position = SessionSequence { session, sequence: 1 };
-                Request { session: Some(position), client, command }
-            }
-            _ => {
-                let sequence = last.sequence + 1;
-                Request { session: Some(SessionSequence { session, sequence }), client, command }
-            }
         }
     }
 }
