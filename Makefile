@@ -97,9 +97,14 @@ verify: lint test ## Run all checks of the source: format, clippy, docs, licence
 .PHONY: lint
 lint: format features clippy docs deny bugs-apply ## Run `verify` without the tests.
 
+# The blocking Python API is derived from the one for asyncio.
+BLOCKING := src/python/ratoon/_api_blocking.py
+DERIVE_BLOCKING := sed -E -f src/python/blocking.sed src/python/ratoon/_api_async.py
+
 .PHONY: format
 format:
 	$(CARGO) fmt --all --check
+	$(DERIVE_BLOCKING) | diff -u $(BLOCKING) -
 
 .PHONY: features
 features:
@@ -134,6 +139,7 @@ bugs-apply:
 fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
 	$(CARGO) clippy $(FLAGS) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	$(DERIVE_BLOCKING) >$(BLOCKING)
 
 .PHONY: bench
 bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'.

@@ -1,0 +1,606 @@
+"""The blocking API. It is generated from `_api_async.py`: do not edit it."""
+
+from __future__ import annotations
+
+import os
+import random
+import secrets
+from collections import deque
+from collections.abc import Iterator, Callable, Mapping
+from contextlib import suppress
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+
+from . import _types
+from ._errors import AlreadyExists, ConditionFailed, NotFound, invalid
+from ._io_blocking import CollectionBase, run, sleep
+from ._location import Connection, Location
+from ._types import (
+    JSON,
+    NOW,
+    Codec,
+    Difference,
+    Duration,
+    Event,
+    Key,
+    LogEntry,
+    Merge,
+    Moment,
+    NativeMoment,
+    Record,
+    Side,
+    Tag,
+    V,
+    Version,
+    Write,
+    encode_key,
+    milliseconds,
+    native_moment,
+    optional_milliseconds,
+)
+
+if TYPE_CHECKING:
+    from . import _native
+
+D = TypeVar("D")
+
+_UPDATE_PAUSE_SECONDS_MAX = 0.2
+
+
+def connect(
+    profile: str | os.PathLike[str] | None = None,
+    *,
+    config_dir: str | os.PathLike[str] | None = None,
+    namespace: str | None = None,
+    timeout: Duration = 30,
+) -> Client:
+    """A client of a cluster. It connects on its first call. One is enough for all threads and forks.
+
+    Args:
+        profile: The name of a profile, or the path of its file. By default ``$RATOON_PROFILE``, or
+            ``default``, or else the cluster of a running ``ratoon dev``.
+        config_dir: Where the profiles are. By default ``$RATOON_CONFIG_DIR``, or ``~/.config/ratoon``.
+        namespace: What a collection name without a slash belongs to. By default ``$RATOON_NAMESPACE``, or ``default``.
+        timeout: The time for one call with all its retries and failovers. A write is executed once.
+
+    Raises:
+        InvalidArgument: The profile is missing or malformed.
+    """
+    chosen = os.fspath(profile or os.environ.get("RATOON_PROFILE") or "default")
+    if "://" in chosen:
+        raise invalid("connect takes a profile, not a URL", "`ratoon client create NAME` writes a profile")
+    namespace = namespace or os.environ.get("RATOON_NAMESPACE") or "default"
+    return Client(Connection(chosen, config_dir, milliseconds(timeout)), namespace)
+
+
+def _unique(name: str) -> str:
+    return f"{name[:40]}-{secrets.token_hex(6)}"
+
+
+def _each(opening: _native.Call[_native.Items]) -> Iterator[tuple[Any, ...]]:
+    items = run(opening)
+    while run(items.fetch(None)):
+        for fields in items.take():
+            yield fields
+
+
+class Scope(Generic[V]):
+    """What a collection and a namespace have in common. For a namespace, each call is atomic across collections."""
+
+    _connection: Connection
+    _codec: Codec[V]
+    _moment: NativeMoment
+
+    @property
+    def _scope(self) -> str:
+        raise NotImplementedError
+
+    def diff(
+        self, base: Scope[Any] | None = None, *, prefix: Key = "", update: bool = False, by_field: bool = False
+    ) -> Iterator[Difference[V]]:
+        """The records that differ from `base`, in key order.
+
+        Without `base`: what `merge` would change, or with `update`, what `update_from_source` would.
+        """
+        if base is not None and (update or by_field):
+            raise invalid("a diff against a base has no merge options", "omit the base")
+        other = None if base is None else (base._scope, base._moment)
+        options = self._merge(update, None, None, by_field)
+        for fields in _each(self._connection.native.diff(self._scope, other, options, encode_key(prefix))):
+            yield _types.difference_of(fields, self._codec)
+
+    def merge(
+        self,
+        on_conflict: Side | None = None,
+        *,
+        resolve: Mapping[str, Side] | None = None,
+        by_field: bool = False,
+        into: str | None = None,
+        if_unchanged_since: Moment | None = None,
+        message: str = "",
+        author: str = "",
+    ) -> int:
+        """Writes the changes of this clone to its source, all or none. Returns their number.
+
+        Args:
+            on_conflict: For the records that both have changed. Without a choice, they raise `MergeConflict`.
+            resolve: Choices for single keys; in a namespace, for ``COLLECTION/KEY``.
+            by_field: Merge JSON objects field by field. A choice then decides only fields that both have changed.
+            into: Raise `ConditionFailed` unless the source has this full name.
+            if_unchanged_since: Raise `ConditionFailed` if the source was written after this moment.
+            message: Why, for `log`.
+            author: Who, if the name of the client does not say it.
+        """
+        since = None if if_unchanged_since is None else native_moment(if_unchanged_since)
+        options = self._merge(False, on_conflict, resolve, by_field)
+        options = options._replace(into=into, if_unchanged_since=since, note=(message, author))
+        return run(self._connection.native.merge(self._scope, options))
+
+    def update_from_source(
+        self,
+        on_conflict: Side | None = None,
+        *,
+        resolve: Mapping[str, Side] | None = None,
+        by_field: bool = False,
+        message: str = "",
+        author: str = "",
+    ) -> int:
+        """Like `merge`, in the other direction: ``"ours"`` is this clone."""
+        options = self._merge(True, on_conflict, resolve, by_field)._replace(note=(message, author))
+        return run(self._connection.native.merge(self._scope, options))
+
+    def _merge(self, update: bool, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
+        resolutions: list[tuple[str, bytes, str]] = []
+        for name, take in (resolve or {}).items():
+            collection, _, key = ("", "", name) if "/" in self._scope else name.partition("/")
+            resolutions.append((collection, encode_key(key), take))
+        return Merge(self._moment, update, side, resolutions, by_field)
+
+    def log(self) -> Iterator[LogEntry]:
+        """The tags, merges, resets and imports, the newest first."""
+        for fields in _each(self._connection.native.log(self._scope)):
+            yield _types.log_entry_of(fields)
+
+    def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
+        """Names this moment. ``at(name)`` can read it until the tag is dropped."""
+        creating = self._connection.native.create_tag(self._scope, name, self._moment, (message, author))
+        return _types.tag_of(run(creating))
+
+    def tags(self) -> list[Tag]:
+        """The tags, by name."""
+        return [_types.tag_of(fields) for fields in run(self._connection.native.tags(self._scope))]
+
+    def drop_tag(self, name: str) -> None:
+        """Removes a tag; its moment then leaves with the history."""
+        run(self._connection.native.drop_tag(self._scope, name))
+
+
+class Client(Scope[Any]):
+    """A cluster, seen from one namespace. ``client["users"]`` is a collection of JSON values."""
+
+    def __init__(self, connection: Connection, namespace: str, moment: NativeMoment = NOW) -> None:
+        self._connection, self._codec, self._moment = connection, JSON, moment
+        self.namespace = namespace
+
+    @property
+    def _scope(self) -> str:
+        return self.namespace
+
+    def at(self, moment: Moment) -> Client:
+        """The namespace as it was: for its collections, and for clones, tags, diffs and merges."""
+        return Client(self._connection, self.namespace, native_moment(moment))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} in {self.namespace}>"
+
+    def __getitem__(self, name: str) -> Collection[Any]:
+        return self.collection(name)
+
+    @overload
+    def collection(self, name: str) -> Collection[Any]: ...
+
+    @overload
+    def collection(self, name: str, codec: Codec[V]) -> Collection[V]: ...
+
+    def collection(self, name: str, codec: Codec[Any] = JSON) -> Collection[Any]:
+        """The collection ``NAME`` or ``NAMESPACE/NAME``. This does not check that it exists."""
+        name = name if "/" in name else f"{self.namespace}/{name}"
+        return Collection(self._connection, name, codec, self._moment)
+
+    def collections(self) -> list[str]:
+        """The names of the collections in the namespace, without the namespace."""
+        names = run(self._connection.native.collections(self.namespace))
+        return [name.partition("/")[2] for name in names]
+
+    def using(self, namespace: str) -> Client:
+        """The same connection, seen from another namespace."""
+        return Client(self._connection, namespace)
+
+    def create_namespace(self, name: str) -> Client:
+        """Creates a namespace unless it exists, and returns `using` it."""
+        with suppress(AlreadyExists):
+            run(self._connection.native.create_namespace(name))
+        return self.using(name)
+
+    def drop_namespace(self, name: str, *, purge: bool = False) -> None:
+        """Drops a namespace with all its collections. Their clones in other namespaces remain.
+
+        With `purge`, they cannot be restored, and their space is freed at once.
+        """
+        run(self._connection.native.drop_namespace(name, purge))
+
+    def clone(
+        self,
+        name: str | None = None,
+        *,
+        at: Moment | None = None,
+        ttl: Duration | None = None,
+        grants: Mapping[str, Literal["read", "write", "own"]] | None = None,
+    ) -> NamespaceClone:
+        """Clones all collections of the namespace at one moment, without copying records.
+
+        As a context manager, the clone is purged at the end.
+
+        Args:
+            name: Random by default.
+            ttl: The cluster purges the clone after this time.
+            grants: Rights of other clients in the clone, by their names. They end with it.
+        """
+        name = name or _unique(self.namespace)
+        moment = self._moment if at is None else native_moment(at)
+        texts = [f"{client}={right}" for client, right in (grants or {}).items()]
+        native = self._connection.native
+        run(native.clone_namespace(self.namespace, name, moment, optional_milliseconds(ttl), texts))
+        return NamespaceClone(self._connection, name)
+
+    def expire(self, ttl: Duration | None) -> None:
+        """Lets this cloned namespace expire after `ttl` from now on; None: never."""
+        run(self._connection.native.set_ttl(self.namespace, optional_milliseconds(ttl)))
+
+    def batch(self, guard: Lock | EllipsisType = ...) -> Batch:
+        """Collects writes, and executes all or none when its context ends without an exception.
+
+        With `guard`, the batch raises `ConditionFailed` unless that lock is still held.
+        """
+        if guard is None:
+            raise invalid("the guard is None", "`try_lock` returns None if another process holds the lock")
+        return Batch(self._connection, [] if guard is ... else [guard._guard])
+
+
+class NamespaceClone(Client):
+    """A cloned namespace."""
+
+    def drop(self, *, purge: bool = False) -> None:
+        """See `drop_namespace`."""
+        self.drop_namespace(self.namespace, purge=purge)
+
+    def __enter__(self) -> NamespaceClone:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        with suppress(NotFound):
+            self.drop(purge=True)
+
+
+class Collection(CollectionBase[V], Scope[V]):
+    """Keys with their values, in key order. A read sees every write that was acknowledged before it.
+
+    A write returns when a majority of the nodes has it on disk. With ``if_version``, the record must have
+    that version; with ``if_exists``, it must exist or not. Otherwise the write raises `ConditionFailed`.
+    """
+
+    @property
+    def _scope(self) -> str:
+        return self.name
+
+    def create(self, *, history: Duration | None = None) -> Collection[V]:
+        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour."""
+        with suppress(AlreadyExists):
+            run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
+        return self
+
+    def drop(self, *, detach_clones: bool = False, purge: bool = False) -> None:
+        """Drops the collection. If it has clones, that needs `detach_clones`; they keep their records.
+
+        With `purge`, it cannot be restored, and its space is freed at once.
+        """
+        run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
+
+    def at(self, moment: Moment) -> Collection[V]:
+        """The collection as it was: for reads, clones, tags, diffs and merges. Those may raise `HistoryGone`."""
+        return Collection(self._connection, self.name, self._codec, native_moment(moment))
+
+    def record(self, key: Key) -> Record[V] | None:
+        """The value with its version and attributes; None if the key is absent."""
+        fields = run(self._native.get(self.name, encode_key(key), self._moment))
+        return None if fields is None else _types.record_of(fields, self._codec)
+
+    @overload
+    def get(self, key: Key) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: D) -> V | D: ...
+
+    def get(self, key: Key, default: Any = None) -> Any:
+        """The value, or the whole content of a file; `default` if the key is absent."""
+        fields = run(self._native.get(self.name, encode_key(key), self._moment))
+        if fields is None:
+            return default
+        _, data, *_, file_size = fields
+        if file_size is not None:
+            with self.open(key) as file:
+                data = file.read()
+        return self._codec.decode(data)
+
+    def put(
+        self,
+        key: Key,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
+    ) -> int:
+        """Stores a value of up to 4 MiB, which expires after `ttl`. Returns its version."""
+        version, _, _ = run(self._native.write([_put(self, key, value, ttl, if_version, if_exists)]))
+        return version
+
+    def patch(self, key: Key, patch: Any, *, if_version: int | None = None, if_exists: bool | None = None) -> int:
+        """Merges a JSON document into the value atomically (RFC 7396): None removes a field. Returns the version."""
+        write = self._write("patch", key, if_version, if_exists, value=JSON.encode(patch))
+        version, _, _ = run(self._native.write([write]))
+        return version
+
+    def increment(self, key: Key, by: int = 1) -> int:
+        """Adds to an integer of 64 bits atomically, and returns the sum. An absent value counts as 0."""
+        _, _, sums = run(self._native.write([self._write("increment", key, by=by)]))
+        return sums[0]
+
+    def delete(self, key: Key, *, if_version: int | None = None) -> bool:
+        """Deletes a value or a file. Returns whether it existed."""
+        _, existed, _ = run(self._native.write([self._write("delete", key, if_version)]))
+        return existed[0]
+
+    def update(self, key: Key, function: Callable[[Any], V]) -> V:
+        """Stores ``function(value)`` and returns it; the value is None if the key is absent.
+
+        If another writer changes the record meanwhile, `function` is called again, so no update is lost. The
+        record keeps its expiry.
+        """
+        pause = 0.002
+        while True:
+            old = self.record(key)
+            new = function(None if old is None else old.value)
+            if old is None:
+                write = _put(self, key, new, None, None, False)
+            else:
+                expires = None if old.expires is None else round(old.expires.timestamp() * 1000)
+                write = _put(self, key, new, None, old.version, None)
+                write = write._replace(content_type=old.content_type, expires_unix_ms=expires)
+            with suppress(ConditionFailed):
+                run(self._native.write([write]))
+                return new
+            sleep(random.uniform(0, pause))
+            pause = min(2 * pause, _UPDATE_PAUSE_SECONDS_MAX)
+
+    def scan(
+        self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False
+    ) -> Iterator[Record[V]]:
+        """The records with a prefix, from `start` up to but without `end`. All show the same moment."""
+        if limit == 0:
+            return
+        bounds = (encode_key(prefix), encode_key(start), encode_key(end))
+        for fields in _each(self._native.scan(self.name, self._moment, bounds, limit or 0, reverse, False)):
+            yield _types.record_of(fields, self._codec)
+
+    def keys(self, prefix: Key = "") -> Iterator[str]:
+        """Like `scan`, without transferring the values."""
+        bounds = (encode_key(prefix), b"", b"")
+        for key, *_ in _each(self._native.scan(self.name, self._moment, bounds, 0, False, True)):
+            yield _types.decode_key(key)
+
+    def items(self, prefix: Key = "") -> Iterator[tuple[str, V]]:
+        """Like `scan`, as pairs of key and value."""
+        for record in self.scan(prefix):
+            yield record.key, record.value
+
+    def values(self, prefix: Key = "") -> Iterator[V]:
+        """Like `scan`, only the values."""
+        for record in self.scan(prefix):
+            yield record.value
+
+    def count(self, prefix: Key = "") -> int:
+        """The number of records with a prefix. A node reads all of them."""
+        return run(self._native.count(self.name, self._moment, (encode_key(prefix), b"", b"")))
+
+    def history(self, key: Key) -> Iterator[Version[V]]:
+        """The versions of a key that the collection still keeps, the newest first."""
+        for fields in _each(self._native.history(self.name, encode_key(key), self._moment)):
+            yield _types.version_of(fields, self._codec)
+
+    def watch(
+        self, prefix: Key = "", *, after: Moment | None = None, content: bool = False, previous: bool = False
+    ) -> Watch[V]:
+        """Every change from now on, once and in order, through all failures of nodes.
+
+        Args:
+            prefix: Only keys that begin with this.
+            after: Begin after this moment instead, such as the index of the last batch that was handled.
+            content: Begin with all records, as puts.
+            previous: Add the replaced record to each put and deletion.
+        """
+        moment = self._moment if after is None else native_moment(after)
+        items = run(self._native.watch(self.name, moment, encode_key(prefix), content, previous))
+        return Watch(items, self._codec)
+
+    def lock(self, key: Key, *, ttl: Duration = 10) -> Lock:
+        """Waits for a lock, which uses the keys `key` and ``key/alive``. It is renewed in the background.
+
+        A holder that dies is replaced a few seconds after `ttl`. A running one keeps the lock through a change
+        of leader. The lock is released when it is no longer referenced, so keep it, or use ``with``.
+        """
+        lock = self._lock(key, ttl, waits=True)
+        assert lock is not None
+        return lock
+
+    def try_lock(self, key: Key, *, ttl: Duration = 10) -> Lock | None:
+        """Like `lock`, but returns None if another process holds it."""
+        return self._lock(key, ttl, waits=False)
+
+    def _lock(self, key: Key, ttl: Duration, waits: bool) -> Lock | None:
+        found = run(self._native.lock(self._changeable_name(), encode_key(key), milliseconds(ttl), waits))
+        if found is None:
+            return None
+        lock, fence = found
+        return Lock(lock, fence, self._write("check", key, fence))
+
+    def clone(self, name: str | None = None, *, ttl: Duration | None = None) -> Clone[V]:
+        """A new collection with the same records, in constant time. `name` is random by default.
+
+        The clone is purged after `ttl`, and as a context manager at the end.
+        """
+        namespace, _, own_name = self.name.partition("/")
+        name = name or _unique(own_name)
+        target = name if "/" in name else f"{namespace}/{name}"
+        run(self._native.clone_collection(self.name, target, self._moment, optional_milliseconds(ttl)))
+        return Clone(self._connection, target, self._codec)
+
+    def expire(self, ttl: Duration | None) -> None:
+        """Lets this clone expire after `ttl` from now on; None: never."""
+        run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
+
+    def reset(self, moment: Moment, prefix: Key = "", *, message: str = "", author: str = "") -> int:
+        """Gives the keys with a prefix the records that they had at a moment, all or none. Returns their number."""
+        name, note = self._changeable_name(), (message, author)
+        return run(self._native.reset(name, native_moment(moment), encode_key(prefix), note))
+
+
+def _put(
+    collection: Location[V], key: Key, value: V, ttl: Duration | None, if_version: int | None, if_exists: bool | None
+) -> Write:
+    codec, ttl_ms = collection._codec, optional_milliseconds(ttl)
+    data, content_type = codec.encode(value), codec.content_type
+    return collection._write("put", key, if_version, if_exists, value=data, content_type=content_type, ttl_ms=ttl_ms)
+
+
+class Clone(Collection[V]):
+    """A collection that is purged when its context ends."""
+
+    def __enter__(self) -> Clone[V]:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        with suppress(NotFound):
+            self.drop(detach_clones=True, purge=True)
+
+
+class Batch:
+    """Up to 10,000 writes with 8 MiB, in any collections. Each key may appear once.
+
+    Attributes:
+        version: After the batch: the version of all its records.
+        sums: After the batch: the result of each increment.
+    """
+
+    def __init__(self, connection: Connection, writes: list[Write]) -> None:
+        self._connection = connection
+        self._writes: list[Write] | None = writes
+        self.version: int | None = None
+        self.sums: tuple[int, ...] = ()
+
+    def _add(self, write: Write) -> None:
+        if self._writes is None:
+            raise invalid("the batch has ended", "add all writes within its `with`")
+        self._writes.append(write)
+
+    def put(
+        self,
+        collection: Location[V],
+        key: Key,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
+    ) -> None:
+        """See the collection's `put`."""
+        self._add(_put(collection, key, value, ttl, if_version, if_exists))
+
+    def patch(self, collection: Location[Any], key: Key, patch: Any, *, if_version: int | None = None) -> None:
+        """See the collection's `patch`."""
+        self._add(collection._write("patch", key, if_version, value=JSON.encode(patch)))
+
+    def increment(self, collection: Location[Any], key: Key, by: int = 1) -> None:
+        """See the collection's `increment`."""
+        self._add(collection._write("increment", key, by=by))
+
+    def delete(self, collection: Location[Any], key: Key, *, if_version: int | None = None) -> None:
+        """See the collection's `delete`."""
+        self._add(collection._write("delete", key, if_version))
+
+    def check(
+        self, collection: Location[Any], key: Key, *, if_version: int | None = None, if_exists: bool | None = None
+    ) -> None:
+        """Writes nothing, but fails the batch unless the condition holds."""
+        self._add(collection._write("check", key, if_version, if_exists))
+
+    def __enter__(self) -> Batch:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
+        writes, self._writes = self._writes, None
+        if kind is None and writes:
+            self.version, _, self.sums = run(self._connection.native.write(writes))
+
+
+class Watch(Generic[V]):
+    """An endless iterator of events. It raises `HistoryGone` rather than skip a change.
+
+    A wait that is cancelled or interrupted loses no event. The watch ends when it is no longer referenced.
+    """
+
+    def __init__(self, items: _native.Items, codec: Codec[V]) -> None:
+        self._items, self._codec = items, codec
+        self._fetched: deque[tuple[Any, ...]] = deque()
+
+    def poll(self, timeout: Duration | None) -> Event[V] | None:
+        """The next event; None if there is none within `timeout`."""
+        if not self._fetched and run(self._items.fetch(optional_milliseconds(timeout))):
+            self._fetched.extend(self._items.take())
+        return _types.event_of(self._fetched.popleft(), self._codec) if self._fetched else None
+
+    def __iter__(self) -> Watch[V]:
+        return self
+
+    def __next__(self) -> Event[V]:
+        while (event := self.poll(None)) is None:
+            pass
+        return event
+
+
+class Lock:
+    """A lock that this process has acquired. As a context manager, it is released at the end.
+
+    A process can be paused for any time, so pass the lock as `guard` to each batch that needs it.
+
+    Attributes:
+        fence: The fencing version, for other systems. Every later holder has a higher one.
+    """
+
+    def __init__(self, lock: _native.Lock, fence: int, guard: Write) -> None:
+        self._lock, self.fence, self._guard = lock, fence, guard
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether this process has learned that it no longer holds the lock."""
+        return self._lock.is_lost()
+
+    def release(self) -> bool:
+        """Lets the next process acquire the lock at once. Returns False if it was already lost or released."""
+        return run(self._lock.release())
+
+    def __enter__(self) -> Lock:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.release()
