@@ -5,21 +5,25 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/ratoon
-# All targets share one target directory outside the clone and one profile (release), so that the dependencies are
-# compiled only once.
-export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CACHE)/target)
-# .ci/rocksdb compiles RocksDB here. Cargo links it instead of compiling it again.
-export ROCKSDB_LIB_DIR := $(or $(ROCKSDB_LIB_DIR),$(CACHE)/rocksdb)
-export ROCKSDB_STATIC := 1
-
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 CARGO := cargo
-# Always build the whole workspace. The packages that cargo builds determine the features of their
-# dependencies, so with other packages it would compile the dependencies again.
-FLAGS := --locked --release --workspace
-BUILD := $(CARGO) build $(FLAGS)
-BIN := $(CARGO_TARGET_DIR)/release
-WHEELS := $(CARGO_TARGET_DIR)/wheels
-WITH_WHEEL := RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(WHEELS)"/*.whl
+
+# The demo, tests and edits share the quick profile `dev`. PROFILE=release runs any target against the build that
+# people install, which packages and benchmarks always use. See docs/decisions/0001-two-profiles.md.
+PROFILE := dev
+ifneq ($(filter build package% deploy-test test-release bad-links bench%,$(MAKECMDGOALS)),)
+  override PROFILE := release
+endif
+
+DIRECTORY = $(if $(filter dev,$(PROFILE)),debug,release)
+FLAGS = --locked --profile $(PROFILE)
+BUILD = $(CARGO) build $(FLAGS)
+BIN = $(TARGET)/$(DIRECTORY)
+# The simulation computes, so it is always optimised. An explicit RUSTFLAGS turns .cargo/workspace-hack off, and with
+# it all dependencies of the server.
+SIMULATION = RUSTFLAGS="$(RUSTFLAGS)" $(CARGO) $(1) --locked --release --package ratoon-simulation
+WHEELS = $(BIN)/wheels
+WITH_WHEEL = RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(WHEELS)"/*.whl
 # SEEDS and STORM configure `make chaos`. ARGS are passed to the program that a target runs, for example
 # ARGS='--report out.json'.
 SEEDS ?= 100
@@ -30,17 +34,25 @@ PICTURE ?= $(CACHE)/demo.svg
 # Duration of `make fuzz` for each parser.
 SECONDS ?= 60
 
-# Use nextest if it is installed.
-TEST := $(shell $(CARGO) nextest --version >/dev/null 2>&1 && echo 'nextest run' || echo test)
-FOR_TESTS := OUTER_RUSTC_WRAPPER="$(RUSTC_WRAPPER)" RUSTC_WRAPPER="$(CURDIR)/.ci/rustc-for-tests"
+# Use nextest if it is installed. Slow tests are marked `#[ignore]`.
+ifeq ($(shell $(CARGO) nextest --version >/dev/null 2>&1 && echo yes),yes)
+  TEST := nextest run --no-fail-fast
+  SLOW := --no-tests pass --run-ignored only
+else
+  TEST := test --no-fail-fast --tests
+  SLOW := -- --ignored
+endif
+TEST_FLAGS = --locked $(if $(filter release,$(PROFILE)),--release)
+export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
 
 .PHONY: help
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: prepare
-prepare:
+prepare: ## Install what a build needs. Then plain cargo and rust-analyzer work.
 	@.ci/prepare
+	@[ -n "$(ROCKSDB_LIB_DIR)" ] || src/storage/prepare-rocksdb $(DIRECTORY) >/dev/null
 
 .PHONY: build
 build: prepare ## Build the binary `ratoon` for production.
@@ -53,17 +65,18 @@ dev: prepare ## Run a temporary cluster until Ctrl-C. Arguments: ARGS='--nodes 3
 	"$(BIN)/ratoon" dev $(ARGS)
 
 .PHONY: wheel
-wheel: prepare ## Build the wheel of the Python package.
+wheel: prepare ## Build the wheel of the Python package. For production: PROFILE=release.
 	@.ci/prepare --python
-	$(BUILD) --bin ratoon --lib
+	$(BUILD) --package ratoon --package ratoon-python
 	@wheel=$$(src/python/build-wheel "$(BIN)/libratoon_python.so" "$(WHEELS)"); echo "built: $$wheel"
 
-PACKAGING := "$(BIN)/ratoon" "$(BIN)/libratoon_python.so" "$(CARGO_TARGET_DIR)/packages"
+PACKAGING = "$(BIN)/ratoon" "$(BIN)/libratoon_python.so" "$(TARGET)/packages"
 
+# Packages always contain RocksDB compiled from source.
 .PHONY: package
 package: prepare ## Build a tarball, a Debian package, a wheel with the program, and a container image.
 	@.ci/prepare --package
-	$(BUILD) --bin ratoon --lib
+	env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC $(BUILD) --package ratoon --package ratoon-python
 	src/packaging/build $(PACKAGING)
 
 .PHONY: package-test
@@ -81,14 +94,24 @@ demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='
 	$(BUILD) --bin ratoon --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" --scenario demo --picture "$(PICTURE)" $(ARGS)
 
-.PHONY: test-programs
-test-programs: prepare
-	$(FOR_TESTS) $(CARGO) test $(FLAGS) --tests --no-run
-
 .PHONY: test
-test: prepare ## Run all tests, or some: ARGS='transfer::receiver'.
-	PROPTEST_DISABLE_FAILURE_PERSISTENCE=true $(FOR_TESTS) $(CARGO) $(TEST) $(FLAGS) --no-fail-fast $(ARGS)
+test: prepare ## Run the unit tests, and each feature on real nodes. Only some: ARGS='transfer::receiver'.
+	$(CARGO) $(TEST) $(TEST_FLAGS) $(ARGS)
 	$(CARGO) test $(FLAGS) --doc $(ARGS)
+
+.PHONY: test-all
+test-all: test test-slow test-simulation ## Run all tests, including the slow ones.
+
+.PHONY: test-slow
+test-slow: prepare
+	$(CARGO) $(TEST) $(TEST_FLAGS) --workspace --exclude ratoon-simulation $(ARGS) $(SLOW)
+
+.PHONY: test-simulation
+test-simulation: prepare
+	$(call SIMULATION,$(TEST)) $(ARGS) $(SLOW)
+
+.PHONY: test-release
+test-release: test-all ## Run all tests against the release build.
 
 # `verify` never writes to the tree; `fix` does.
 .PHONY: verify
@@ -143,7 +166,7 @@ fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
 
 .PHONY: bench
 bench: prepare ## Run the benchmarks. Arguments: ARGS='--json out.json --runs 5'.
-	$(CARGO) bench --locked --workspace -- $(ARGS)
+	$(CARGO) bench --locked --package ratoon -- $(ARGS)
 
 .PHONY: bench-python
 bench-python: wheel ## Compare the Python package with grpcio.
@@ -165,16 +188,19 @@ bench-minio: wheel ## Compare the S3 endpoint with MinIO. Arguments: ARGS=PATH/T
 
 .PHONY: bad-links
 bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. Needs root or user namespaces.
-	$(CARGO) bench --locked --workspace --bench bad_links -- --links all --runs 1 $(ARGS)
+	$(CARGO) bench --locked --package ratoon --bench bad_links -- --links all --runs 1 $(ARGS)
 
 .PHONY: chaos
-chaos: simulation storm ## Simulate SEEDS=100 worlds with mixed features and faults, then run short storms.
+chaos: simulation storm pair ## Simulate SEEDS=100 worlds with mixed features and faults, then run short storms.
+
+.PHONY: pair
+pair: prepare
+	$(BUILD) --bin ratoon --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" pair --megabytes 80 --rounds 3
 
 .PHONY: simulation
-simulation: prepare
-	$(BUILD) --bin ratoon-sim
-	"$(BIN)/ratoon-sim" --seeds $(SEEDS)
+simulation: prepare ## Simulate SEEDS=100 worlds. Arguments: ARGS='--seed 7 --trace'.
+	$(call SIMULATION,run) -- --seeds $(SEEDS) $(ARGS)
 
 # A separate build, so that only this program has the feature `faults`.
 .PHONY: faulty
@@ -197,17 +223,17 @@ bugs: prepare ## Check that the tests find known bugs. Arguments: ARGS='--seeds 
 	chaos/bugs/run $(ARGS)
 
 # Fuzz targets are unit tests in modules named `fuzz`; see docs/testing.md.
-FUZZ := $(CARGO) test $(FLAGS) --lib -- fuzz::
+FUZZ = $(CARGO) test $(FLAGS) --lib -- fuzz::
 
 .PHONY: fuzz
 fuzz: prepare ## Fuzz every parser, SECONDS=60 each.
-	FUZZ_SECONDS=$(SECONDS) FUZZ_KEEP="$(CARGO_TARGET_DIR)/fuzz" $(FUZZ) --nocapture --test-threads="$$(nproc)"
+	FUZZ_SECONDS=$(SECONDS) FUZZ_KEEP="$(TARGET)/fuzz" $(FUZZ) --nocapture --test-threads="$$(nproc)"
 
 .PHONY: fuzz-corpus
 fuzz-corpus: prepare ## Update the valid examples of every parser in the corpus.
 	FUZZ_WRITE_CORPUS=1 $(FUZZ)
 
-RECORDS := "tests/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
+RECORDS = "tests/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
 
 .PHONY: record
 record: prepare ## Record the formats of this release, for the tests of later ones. Writes to the tree.
@@ -217,8 +243,8 @@ record: prepare ## Record the formats of this release, for the tests of later on
 	tests/fixtures/record-data "$(BIN)/ratoon" $(RECORDS)
 
 # Python with pytest, for scripts that need the program but not the wheel.
-PYTHON := RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv tests/health/requirements.txt)/bin/python"
-WITH_PREVIOUS := RATOON_PREVIOUS="$(BIN)/ratoon-previous"
+PYTHON = RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv tests/health/requirements.txt)/bin/python"
+WITH_PREVIOUS = RATOON_PREVIOUS="$(BIN)/ratoon-previous"
 
 .PHONY: recorded-data
 recorded-data: prepare ## Start, upgrade and restore the recorded data directories and backups of all releases.
@@ -226,7 +252,6 @@ recorded-data: prepare ## Start, upgrade and restore the recorded data directori
 	$(BUILD) --bin ratoon
 	$(PYTHON) -m pytest -q -p no:cacheprovider tests/fixtures $(ARGS)
 
-# The previous release is built in the same target directory. Then .ci/prepare makes cargo forget its packages.
 # FROM selects an earlier release.
 .PHONY: previous
 previous: prepare

@@ -51,9 +51,11 @@ fails then, because it prints the only copy of the token.
 
 A variable without a value counts as not set.";
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("VERSION_REMARK"));
+
 /// A replicated store of collections that grows by resumable snapshots.
 #[derive(Debug, Parser)]
-#[command(name = "ratoon", bin_name = "ratoon", version, after_help = EXAMPLES)]
+#[command(name = "ratoon", bin_name = "ratoon", version = VERSION, after_help = EXAMPLES)]
 #[command(subcommand_required = true, arg_required_else_help = true, max_term_width = 100)]
 pub struct CommandLine {
     #[command(flatten)]

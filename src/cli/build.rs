@@ -1,8 +1,12 @@
-//! Generates the server side of the API's services, for the fake node of this crate's tests.
+//! Generates the server side of the API's services, for the fake node of this crate's tests, and
+//! lets `--version` name a quick build.
 
 include!("../../proto/compile.rs");
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let is_release = std::env::var("PROFILE")? == "release";
+    let remark = if is_release { "" } else { " (quick build: not optimised, not for production)" };
+    println!("cargo:rustc-env=VERSION_REMARK={remark}");
     tonic_prost_build::configure()
         .extern_path(".ratoon.v1", "::ratoon_api::v1")
         .build_client(false)
