@@ -86,7 +86,8 @@ fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
             cluster.ok(&["ca", "rotate", "--endpoint", &app.endpoints[number - 1]]);
         }
         let missed = cluster.status_of(1)["applied_index"].as_u64();
-        for number in [1, 2].into_iter().filter(|_| needs_snapshot) {
+        let compacting = if needs_snapshot { vec![1, 2] } else { Vec::new() };
+        for number in compacting {
             cluster.wait_for("a compacted log", |cluster| {
                 cluster.ok(&["snapshot", "create", "--node", &number.to_string()]);
                 cluster.compact_log(number);

@@ -57,8 +57,10 @@ pub fn committed_logs(seed: u64) -> Result<Vec<(Genesis, Vec<Committed>)>> {
     if let Some(violation) = report.violation {
         bail!("seed {seed} fails: {violation}");
     }
-    let clusters = world.clusters.iter().filter(|_| !report.features.take_over);
-    Ok(clusters.map(Cluster::committed_log).collect())
+    if report.features.take_over {
+        return Ok(Vec::new());
+    }
+    Ok(world.clusters.iter().map(Cluster::committed_log).collect())
 }
 
 fn run_world(options: &Options) -> (Report, World) {

@@ -6,6 +6,7 @@ pub mod diff;
 pub mod documents;
 pub mod fault;
 pub mod files;
+pub mod in_flight;
 pub mod limits;
 pub mod objects;
 pub mod parse;

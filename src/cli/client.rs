@@ -248,7 +248,9 @@ impl NewProfile {
         })?;
         let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
         let is_printed = output.as_deref() == Some(Path::new("-"));
-        let path = match output.or(profile.file.take().filter(|_| own == subject)) {
+        let loaded_from = profile.file.take();
+        let replaced = if own == subject { loaded_from } else { None };
+        let path = match output.or(replaced) {
             Some(_) if is_printed => Profile::path_in(&directory, name.as_str())?
                 .with_extension(format!("unprinted-{:08x}", rand::random::<u32>())),
             Some(path) => path,

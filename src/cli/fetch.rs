@@ -191,7 +191,9 @@ impl Display<'_> {
     fn show(&mut self, link: &v1::Link) {
         let output = self.context.output;
         let code = link.failure.as_ref().map(|failure| failure.code.clone());
-        if let Some(failure) = link.failure.as_ref().filter(|_| code != self.waits_for) {
+        if code != self.waits_for
+            && let Some(failure) = &link.failure
+        {
             output.note(&format!("waiting: {}", failure.message));
         }
         self.waits_for = code;

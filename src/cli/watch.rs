@@ -112,14 +112,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         context.output.line(&lines.join("\n"))?;
         let is_last = no_follow && response.caught_up;
-        if let Some((slot, placeholder)) =
-            slot.as_ref().zip(placeholder.take_if(|_| response.index > 0))
-        {
+        let replaced = if response.index > 0 { placeholder.take() } else { None };
+        if let Some((slot, placeholder)) = slot.as_ref().zip(replaced) {
             client.set_slot(scope, slot, response.index, 0).await?;
             client.drop_slot(&scope.namespace, &placeholder).await?;
         }
         let is_due = response.index > 0 && (is_last || moved_at.elapsed() >= interval);
-        if let Some(slot) = slot.as_ref().filter(|_| is_due) {
+        if is_due && let Some(slot) = &slot {
             match client.set_slot(scope, slot, response.index, 0).await {
                 Ok(_) => {
                     moved_at = Instant::now();

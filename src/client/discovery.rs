@@ -58,8 +58,11 @@ impl Advertised<'_> {
 impl Client {
     /// Takes the headers of a response from `choice`.
     pub(super) async fn follow_cluster(&self, choice: &Choice, headers: &MetadataMap) {
+        if !self.options.follows_cluster {
+            return;
+        }
         let list = headers.get(ENDPOINTS_HEADER).and_then(|list| list.to_str().ok());
-        let Some(list) = list.filter(|_| self.options.follows_cluster) else { return };
+        let Some(list) = list else { return };
         if !self.endpoints.follow(Advertised { list, sender: &choice.address }) {
             return;
         }

@@ -44,7 +44,10 @@ impl Download {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let next = self.reader.next(&self.chunks).await;
         let is_hidden = next.as_ref().is_err_and(|failure| failure.code == Code::ChunkMissing);
-        let Some((client, request)) = self.share.take_if(|_| is_hidden) else { return next };
+        if !is_hidden {
+            return next;
+        }
+        let Some((client, request)) = self.share.take() else { return next };
         client.call(Kind::Read, request, rpc::files::share_file).await?;
         self.reader.next(&self.chunks).await
     }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_api::in_flight::InFlight;
 use ratoon_api::limits::{GROUPED_PUT_BYTES_MAX, MULTIPLEXED_BYTES_MAX};
 use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Write};
 use ratoon_api::v1;
@@ -38,8 +39,7 @@ const ANSWER_GRACE: Duration = Duration::from_secs(1);
 pub(super) struct PutGroups {
     /// At most one group of each collection takes further puts. It belongs to the task that will send it.
     open: Mutex<BTreeMap<CollectionName, Weak<Mutex<Group>>>>,
-    /// Each put in progress has a clone.
-    in_progress: Arc<()>,
+    in_flight: InFlight,
 }
 
 struct Group {
@@ -68,9 +68,8 @@ impl Client {
         if !self.may_group(write, &message) {
             return self.send_batch(vec![message]).await;
         }
-        let in_progress = self.put_groups.in_progress.clone();
-        let is_alone = Arc::strong_count(&in_progress) == 2;
-        if is_alone {
+        let in_flight = self.put_groups.in_flight.enter();
+        if in_flight.is_alone() {
             return self.send_batch(vec![message]).await;
         }
         let began = Instant::now();
@@ -247,7 +246,7 @@ mod tests {
     ) -> (Vec<Result<u64, Code>>, Vec<usize>) {
         let (client, node) = scripted_client(turns).await;
         // Otherwise the first put would be alone.
-        let _other_put = client.put_groups.in_progress.clone();
+        let _other_put = client.put_groups.in_flight.enter();
         let answers = join_all(writes.into_iter().map(|write| client.write([write]))).await;
         let versions = answers.into_iter().map(|answer| match answer {
             Ok(written) => Ok(written.version),
@@ -323,7 +322,7 @@ mod tests {
         ];
         for (first_attempt, sizes) in cases {
             let (client, node) = scripted_client(&[first_attempt]).await;
-            let _other_put = client.put_groups.in_progress.clone();
+            let _other_put = client.put_groups.in_flight.enter();
             let given_up = client.join_group(&put("a").collection, (&put("a")).into());
             let give_up_at_arrival = async {
                 while node.batch_sizes().is_empty() {

@@ -4,20 +4,19 @@
 //! send every answer alone, even while dozens of others are ready.
 
 use std::pin::pin;
-use std::sync::Arc;
 
 use futures::FutureExt;
+use ratoon_api::in_flight::InFlight;
 
 /// Counts the requests of one connection that have no answer yet.
 #[derive(Default)]
 pub(super) struct Coalescer {
-    /// Each of them has a clone.
-    unanswered: Arc<()>,
+    unanswered: InFlight,
 }
 
 impl Coalescer {
     pub fn count<F: Future>(&self, answering: F) -> impl Future<Output = F::Output> + use<F> {
-        let counted = self.unanswered.clone();
+        let counted = self.unanswered.enter();
         answering.inspect(move |_| drop(counted))
     }
 
@@ -29,7 +28,7 @@ impl Coalescer {
                 return ended;
             }
             futures::pending!();
-            if Arc::strong_count(&self.unanswered) > 1 {
+            if !self.unanswered.is_empty() {
                 tokio::task::yield_now().await;
             }
         }

@@ -213,7 +213,9 @@ impl Middleware {
                 None
             }
         };
-        if let Some(budget) = budget.as_ref().filter(|_| method.streams_requests) {
+        if method.streams_requests
+            && let Some(budget) = &budget
+        {
             budget.reserve_window()?;
         }
         let mut request = request.map(|body| Metered { body, budget: budget.clone() });
@@ -239,7 +241,9 @@ impl Middleware {
         if validity == Some(Validity::RenewalDue) {
             response.headers_mut().insert(RENEW_HEADER, 1.into());
         }
-        if let Some(budget) = budget.as_ref().filter(|_| !method.streams_requests) {
+        if !method.streams_requests
+            && let Some(budget) = &budget
+        {
             budget.release_request();
         }
         Ok((response, budget))
@@ -259,7 +263,9 @@ impl Middleware {
         }
         let done = tokio::time::timeout(Duration::from_millis(method.limit_ms), work).await;
         let done = done.map_err(|_| out_of_time(method))?;
-        if let Some(client) = client.filter(|_| is_denied(&done)) {
+        if let Some(client) = client
+            && is_denied(&done)
+        {
             (self.authorization.confirm_denial)(client).await?;
         }
         Ok(done)
@@ -279,8 +285,11 @@ impl Middleware {
                 || (failure.code == Code::Unauthenticated
                     && failure.message.ends_with(" is disabled"))
         });
-        let client = connection.client.as_ref().map(|(name, _)| name);
-        let client = client.or_else(|| claimed_name(connection).filter(|_| is_registered));
+        let client = match &connection.client {
+            Some((name, _)) => Some(name),
+            None if is_registered => claimed_name(connection),
+            None => None,
+        };
         self.log_request(connection.address, client, path, effect, failure);
     }
 

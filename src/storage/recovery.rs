@@ -73,8 +73,11 @@ fn copy_tree(
     let create = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     let copy = || -> io::Result<()> {
         create(to)?;
+        if !from.exists() {
+            return fs::File::open(to)?.sync_all();
+        }
         let mut directories = vec![to.to_owned()];
-        for entry in WalkDir::new(from).min_depth(1).into_iter().filter(|_| from.exists()) {
+        for entry in WalkDir::new(from).min_depth(1) {
             let entry = entry?;
             let target = to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?);
             if entry.file_type().is_dir() {

@@ -36,9 +36,10 @@ fn failed(url: &str, error: &Error) -> Failure {
     };
     // The query of a URL may contain a signature.
     let text = causes(error);
-    let words = text
-        .split_whitespace()
-        .map(|word| word.split_once('?').filter(|_| word.contains("://")).map_or(word, |it| it.0));
+    let words = text.split_whitespace().map(|word| match word.split_once('?') {
+        Some((address, _query)) if word.contains("://") => address,
+        _ => word,
+    });
     let failure = Failure::new(code, format!("{url}: {}", words.collect::<Vec<_>>().join(" ")));
     if FULL.iter().any(|sign| text.contains(sign)) {
         return failure.hint(
@@ -164,7 +165,7 @@ impl Objects for Store {
         // Unlike `list`, this request also finds the objects of subdirectories.
         let names = self.store.list(Some(&directory)).try_filter_map(move |object| {
             let is_in_directory = object.location.parts().count() == depth;
-            let name = object.location.filename().filter(|_| is_in_directory);
+            let name = if is_in_directory { object.location.filename() } else { None };
             std::future::ready(Ok(name.map(str::to_owned)))
         });
         Ok(names.map_err(move |error| failed(&url, &error)).boxed())

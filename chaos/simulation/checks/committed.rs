@@ -75,7 +75,10 @@ impl CommittedLog {
 
     /// A node in `term` knows that the entry at `index`, of `entry_term`, is committed.
     pub fn note_commit(&mut self, term: Term, index: Index, entry_term: Option<Term>) {
-        let Some(entry_term) = entry_term.filter(|_| index > 0) else { return };
+        if index == 0 {
+            return;
+        }
+        let Some(entry_term) = entry_term else { return };
         let known = self.commits.entry(term).or_insert((index, entry_term));
         *known = (*known).max((index, entry_term));
     }

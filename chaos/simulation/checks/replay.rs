@@ -68,8 +68,8 @@ impl Replay {
                 );
                 replay.record(entry.index, writes, outcome.reply);
             }
-            let known =
-                digests.at(entry.index).filter(|_| entry.index.is_multiple_of(DIGEST_EVERY));
+            let is_due = entry.index.is_multiple_of(DIGEST_EVERY);
+            let known = if is_due { digests.at(entry.index) } else { None };
             let is_wanted = indexes.contains(&entry.index);
             if known.is_none() && !is_wanted {
                 continue;

@@ -143,7 +143,7 @@ impl Cluster {
         self.figures.parts_suspected += 1;
         let fails = self.reading_fails();
         let disk = &self.machine(node).disk;
-        let stored = disk.snapshots.get(&snapshot).filter(|_| !fails);
+        let stored = if fails { None } else { disk.snapshots.get(&snapshot) };
         let result = stored.zip(disk.read_stored(snapshot, part)).map(|(stored, content)| {
             Digest::of(&content) == stored.manifest.parts[part as usize].digest
         });

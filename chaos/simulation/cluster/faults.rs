@@ -370,8 +370,10 @@ impl Cluster {
         let successor = NodeId(*self.random.pick(voters));
         // After ten election timeouts, the successor would notice it and step down.
         let until_us = self.now_us + 9 * self.election_us();
-        let machine = self.machines.get_mut(&successor).filter(|_| successor != leader);
-        if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+        if successor != leader
+            && let Some(machine) = self.machines.get_mut(&successor)
+            && let Some(process) = &mut machine.process
+        {
             process.workers.applies_from_us = until_us;
             self.send_operator_request(leader, ClientRequest::TransferLeader(successor));
         }

@@ -53,9 +53,10 @@ impl Cluster {
     /// node that was not removed, and accept nothing that is made with the disk of a removed node.
     pub(super) fn check_keys(&self, node: NodeId) -> Result<()> {
         let Some(process) = &self.machine(node).process else { return Ok(()) };
-        let Some((_, db)) =
-            process.live.current().filter(|_| !self.machine(node).disk.taint.differs)
-        else {
+        if self.machine(node).disk.taint.differs {
+            return Ok(());
+        }
+        let Some((_, db)) = process.live.current() else {
             return Ok(());
         };
         let keyring = &process.live.register().keyring;

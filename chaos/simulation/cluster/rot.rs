@@ -210,14 +210,12 @@ impl Cluster {
         let node = *self.random.pick(&nodes);
         let is_shrinking = self.is_shrinking();
         let is_installing = self.machine(node).disk.data.directory().install_plan()?.is_some();
-        let Some(db) = self
-            .machine(node)
-            .disk
-            .state()
-            .filter(|_| voters >= 3 && !is_shrinking && !is_installing)
-        else {
+        let Some(db) = self.machine(node).disk.state() else {
             return Ok(());
         };
+        if voters < 3 || is_shrinking || is_installing {
+            return Ok(());
+        }
         let others = nodes
             .iter()
             .filter(|it| **it != node && self.machine(**it).disk.taint.is_spreading)

@@ -75,7 +75,9 @@ impl Cluster {
             self.push_machine(node, delay, MachineEvent::Wake);
         }
         let timeout_ms = self.machine_mut(node).alive().core.timeout_ms();
-        if let Some(due_ms) = timeout_ms.filter(|_| timeout_ms != scheduled_ms) {
+        if timeout_ms != scheduled_ms
+            && let Some(due_ms) = timeout_ms
+        {
             // The server's timer rounds up to the next millisecond.
             let delay_us = (due_ms + 1 - now.monotonic_ms) * 1000;
             self.push_machine(node, delay_us, MachineEvent::Timeout(due_ms));

@@ -43,7 +43,9 @@ impl Reference {
         let Some(SessionSequence { session: id, sequence }) = request.session else {
             return (index, self.execute(client, &request.command));
         };
-        if let Some(client) = client.filter(|_| id == u64::MAX) {
+        if id == u64::MAX
+            && let Some(client) = client
+        {
             return self.apply_keyed(client, sequence, request);
         }
         let own = self.sessions.get_mut(&id).filter(|session| session.client.as_ref() == client);

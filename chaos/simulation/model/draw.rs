@@ -274,10 +274,10 @@ impl<'a> Draw<'a> {
     fn copy_up(&mut self) -> Option<Write> {
         let mut found = Vec::new();
         for (collection_id, collection) in &self.model.collections {
-            let Some(name) = collection.name().filter(|_| !collection.era().through.is_empty())
-            else {
+            let Some(name) = collection.name() else { continue };
+            if collection.era().through.is_empty() {
                 continue;
-            };
+            }
             for shown in self.model.now(*collection_id).all() {
                 let is_inherited = shown.record.version <= collection.created.0;
                 if is_inherited && shown.record.expires_unix_ms.is_some() {
@@ -285,7 +285,10 @@ impl<'a> Draw<'a> {
                 }
             }
         }
-        let (collection, key) = (!found.is_empty()).then(|| self.random.pick(&found).clone())?;
+        if found.is_empty() {
+            return None;
+        }
+        let (collection, key) = self.random.pick(&found).clone();
         let action = Action::Patch { patch: self.json(self.model.index()) };
         Some(Write { collection: collection.clone(), key, condition: Condition::Always, action })
     }

@@ -70,7 +70,8 @@ impl Loads {
 
 impl Workload for Loads {
     fn check_entry(&mut self, world: &mut World, site: Site, entry: &Entry) -> Result<()> {
-        match entry.command.as_ref().filter(|_| entry.reply.is_ok()) {
+        let executed = if entry.reply.is_ok() { entry.command.as_ref() } else { None };
+        match executed {
             Some(Command::BeginLoad(begin)) => {
                 let namespace = collection_in(&begin.collection).namespace;
                 if self.namespaces.contains(&namespace.as_str()) {

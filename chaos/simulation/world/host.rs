@@ -239,9 +239,11 @@ impl Host for NodeHost {
     ) -> Result<Vec<String>, Failure> {
         let environment = &self.environment;
         environment.delay(1, 2_000).await;
-        let receiver = environment.old_node_at(endpoint).filter(|_| !environment.has_fault());
+        let receiver = environment.old_node_at(endpoint);
         let (reply, answer) = oneshot::channel();
-        if let Some(receiver) = receiver {
+        if let Some(receiver) = receiver
+            && !environment.has_fault()
+        {
             let host = receiver.as_host();
             let notices = notices.to_vec();
             // The sender may have gone.

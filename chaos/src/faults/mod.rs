@@ -98,8 +98,9 @@ async fn run_scenario(
     scenario: CrashScenario,
     failpoint: &str,
 ) -> Result<String> {
-    let Some(test) = test.filter(|_| scenario != CrashScenario::Init) else {
-        return membership::init(options, failpoint).await;
+    let test = match test {
+        Some(test) if scenario != CrashScenario::Init => test,
+        _ => return membership::init(options, failpoint).await,
     };
     match scenario {
         CrashScenario::Init => membership::init(options, failpoint).await,

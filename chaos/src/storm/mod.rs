@@ -131,10 +131,13 @@ async fn run_scenario(
     let program_digest = artifacts::digest_of(&program)?;
     own_sibling(&options.program, scenario::FAULTY, directory)?;
     let previous = own_sibling(&options.program, scenario::PREVIOUS, directory)?;
-    let first_program = previous.filter(|_| scenario.upgrades).unwrap_or_else(|| program.clone());
+    let first_program = match previous {
+        Some(previous) if scenario.upgrades => previous,
+        _ => program.clone(),
+    };
     let timeline = Arc::new(Timeline::new(on_progress));
     timeline.note(format!("{}, seed {}: {}", scenario.name, options.seed, scenario.about));
-    let power_unsupported = PowerFs::is_available().err().filter(|_| scenario.loses_power);
+    let power_unsupported = if scenario.loses_power { PowerFs::is_available().err() } else { None };
     let duration = options.duration.unwrap_or(scenario.duration);
     let cluster_options = ClusterOptions {
         can_lose_power: scenario.loses_power && power_unsupported.is_none(),

@@ -199,8 +199,10 @@ fn one_line(value: &RawValue) -> String {
 }
 
 fn line(style: Style, whole: &str) -> Line {
-    let excess = whole.char_indices().nth(CONTEXT_CHARACTERS_MAX).filter(|_| style == Style::Plain);
-    let end = excess.map_or(whole.len(), |(at, _)| at);
+    let end = match whole.char_indices().nth(CONTEXT_CHARACTERS_MAX) {
+        Some((at, _)) if style == Style::Plain => at,
+        _ => whole.len(),
+    };
     let (start, rest) = whole.split_at(end);
     let cells: Vec<String> = start.split('\t').map(|cell| printable(cell.as_bytes())).collect();
     let more = match rest.chars().count() {

@@ -44,7 +44,11 @@ fn collect<'a>(
         return;
     }
     let may_descend = path.matches('/').count() < DEPTH_MAX;
-    match from.zip(to).filter(|_| may_descend).and_then(|(from, to)| children(from, to)) {
+    let below = match (from, to) {
+        (Some(from), Some(to)) if may_descend => children(from, to),
+        _ => None,
+    };
+    match below {
         Some(children) => {
             for Child { name, from, to } in children {
                 collect(format!("{path}/{name}"), from, to, changes);

@@ -51,7 +51,10 @@ impl Assembly {
         self.bytes.extend_from_slice(&piece.bytes);
         // Without the copy, the sender only repeats more after a cut.
         let _copied = store.add(owner, piece, now_ms);
-        Ok((self.bytes.len() == size).then(|| std::mem::take(self).bytes.into()))
+        if self.bytes.len() != size {
+            return Ok(None);
+        }
+        Ok(Some(std::mem::take(self).bytes.into()))
     }
 }
 

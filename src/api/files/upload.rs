@@ -127,11 +127,12 @@ impl Upload {
         let mut seen = BTreeSet::new();
         for chunks in chunks.chunks(CHUNKS_PER_CALL_MAX) {
             let answers = chunks.iter().zip(self.sink.missing(chunks).await?);
-            missing.extend(
-                answers
-                    .filter(|(it, lacks)| *lacks && seen.insert(&it.digest))
-                    .map(|it| it.0.clone()),
-            );
+            for (chunk, _) in answers.filter(|(_, is_missing)| *is_missing) {
+                let is_first = seen.insert(&chunk.digest);
+                if is_first {
+                    missing.push(chunk.clone());
+                }
+            }
         }
         Ok(missing)
     }

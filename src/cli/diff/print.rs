@@ -92,7 +92,7 @@ impl Printer {
             }
             let is_first_page = collection != collection_of(&page);
             collection_of(&page).clone_into(&mut collection);
-            if let Some(line) = self.lone_collection(&page).filter(|_| is_first_page) {
+            if is_first_page && let Some(line) = self.lone_collection(&page) {
                 printed.count += 1;
                 self.print(&mut screen, &[line])?;
             }

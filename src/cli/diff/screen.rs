@@ -62,9 +62,9 @@ fn painted(Line(style, text): &Line, has_colour: bool) -> String {
         Style::Added => Some(32),
         Style::Heading => Some(1),
     };
-    match code.filter(|_| has_colour) {
-        Some(code) => format!("\x1b[{code}m{text}\x1b[0m\n"),
-        None => format!("{text}\n"),
+    match code {
+        Some(code) if has_colour => format!("\x1b[{code}m{text}\x1b[0m\n"),
+        _ => format!("{text}\n"),
     }
 }
 

@@ -114,10 +114,12 @@ pub async fn drop_collection(
             note += &format!("; it has {}", text::counted(described.tags, "tag"));
         }
         losses.push(Loss::of_content("drop", "collection", &found).note(note));
-        for clone in described.clones.into_iter().filter(|_| dependants == Dependants::Cascade) {
-            let clone = collection_from(Some(clone))?;
-            if seen.insert(clone.clone()) {
-                waiting.push(clone);
+        if dependants == Dependants::Cascade {
+            for clone in described.clones {
+                let clone = collection_from(Some(clone))?;
+                if seen.insert(clone.clone()) {
+                    waiting.push(clone);
+                }
             }
         }
     }

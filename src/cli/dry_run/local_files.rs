@@ -64,7 +64,10 @@ pub async fn export(context: &Context, arguments: export::Arguments) -> Result<P
 }
 
 fn replaced_file(path: &Path) -> Option<Loss> {
-    let bytes = size_of_file(path).filter(|_| path != Path::new("-"))?;
+    if path == Path::new("-") {
+        return None;
+    }
+    let bytes = size_of_file(path)?;
     Some(Loss { bytes: Some(bytes), ..Loss::new("overwrite", "file", path.display()) })
 }
 

@@ -251,11 +251,15 @@ async fn copy(
                     }
                     record.key = record.key.slice_ref(strip(&record.key, &prefix)?);
                 }
-                counts.unchanged += u64::from(
-                    !sink.write(&record, file.map(|it| RemoteFile(it, stopped.clone())))?,
-                );
+                let was_written =
+                    sink.write(&record, file.map(|file| RemoteFile(file, stopped.clone())))?;
+                if !was_written {
+                    counts.unchanged += 1;
+                }
                 counts.records += 1;
-                counts.expiring += u64::from(record.expires_unix_ms.is_some());
+                if record.expires_unix_ms.is_some() {
+                    counts.expiring += 1;
+                }
                 counts.bytes += bytes;
                 progress.add(bytes);
             }

@@ -271,7 +271,8 @@ async fn list(
     while let Some(page) = pages.next(limit).await? {
         let mut last = None;
         for record in &page.records {
-            let end = memchr::memchr(b'/', &record.key[prefix.len()..]).filter(|_| !is_recursive);
+            let relative = &record.key[prefix.len()..];
+            let end = if is_recursive { None } else { memchr::memchr(b'/', relative) };
             let directory = end.map(|end| record.key.slice(..=prefix.len() + end));
             match &directory {
                 Some(_) if directory == last => {}

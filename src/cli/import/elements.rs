@@ -220,7 +220,9 @@ impl<R: BufRead> ElementReader<R> {
                 Ok(available) => {
                     let Some(&byte) = available.first() else { return Ok(None) };
                     self.input.consume(1);
-                    self.line += u64::from(byte == b'\n');
+                    if byte == b'\n' {
+                        self.line += 1;
+                    }
                     return Ok(Some(byte));
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -377,7 +377,9 @@ async fn write_in_steps(
     let (mut counts, ended) = importer.write(checked).await;
     // The input may have changed since the comparison. Then its new content decides.
     let found = ended?;
-    if let Some(prefix) = removed.filter(|_| found.unread.count == 0) {
+    if found.unread.count == 0
+        && let Some(prefix) = removed
+    {
         let replaced = Replaced { importer, prefix, keys: &found.keys };
         counts.removed_records = importer.unless_interrupted(replaced.delete_in_steps()).await?;
     }
@@ -448,7 +450,10 @@ async fn check(
             planned => planned?,
         };
         let is_usable = load::is_worth_sorting(&input, &plan) && input.has_same_documents(&plan);
-        let sorted = sorter.filter(|_| is_usable).and_then(|sorter| sorter.finish().ok());
+        let sorted = match sorter {
+            Some(sorter) if is_usable => sorter.finish().ok(),
+            _ => None,
+        };
         let input = Arc::new(input);
         let plan = Arc::new(plan);
         let sorted = sorted.map(Arc::new);
@@ -485,7 +490,15 @@ fn plan_and_sort(
             progress.set(bytes);
         }
         if let Some(record) = record {
-            sorter.take_if(|sorter| bytes > IMPORT_LOADED_BYTES_MAX || sorter.add(record).is_err());
+            if bytes > IMPORT_LOADED_BYTES_MAX {
+                sorter = None;
+            }
+            if let Some(sorting) = &mut sorter {
+                let added = sorting.add(record);
+                if added.is_err() {
+                    sorter = None;
+                }
+            }
         }
     })?;
     Ok((plan, sorter))

@@ -79,8 +79,11 @@ fn divide(sorted: &Sorted, mut each: impl FnMut(CountedRun) -> bool) -> io::Resu
     sorted.read(|RecordRef { key, value, content_type, .. }| {
         let bytes = key.len() + value.len();
         let is_full = next.records == IMPORT_RUN_RECORDS || next.bytes + bytes > IMPORT_BATCH_BYTES;
-        if is_full && next.records > 0 && !each(std::mem::take(&mut next)) {
-            return false;
+        if is_full && next.records > 0 {
+            let wants_more = each(std::mem::take(&mut next));
+            if !wants_more {
+                return false;
+            }
         }
         next.run.put(key, value, content_type, Expiry::Never);
         next.records += 1;

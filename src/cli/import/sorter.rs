@@ -235,7 +235,10 @@ impl Run<'_> {
     /// Reads until the buffer has this number of bytes of the current record, or the run ends.
     fn fill(&mut self, bytes: usize) -> io::Result<()> {
         let kept = self.buffer.len() - self.current.start;
-        let Some((file, unread)) = self.unread.as_mut().filter(|_| kept < bytes) else {
+        if kept >= bytes {
+            return Ok(());
+        }
+        let Some((file, unread)) = &mut self.unread else {
             return Ok(());
         };
         let more = (unread.end - unread.start).min((bytes.max(READ_BYTES) - kept) as u64);

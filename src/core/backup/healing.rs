@@ -80,7 +80,10 @@ impl Writer {
         self.unread.drain(..read_count);
         // An object that the store refuses to read must not keep the others from being healed.
         self.unread.extend(failures.iter().map(|(object, _)| object.clone()));
-        if let Some((_, failure)) = failures.pop().filter(|_| lost.is_empty()) {
+        let last_failure = failures.pop();
+        if lost.is_empty()
+            && let Some((_, failure)) = last_failure
+        {
             return Err(failure.into());
         }
         let names: Vec<_> = lost.iter().map(|object| data_name(object.id())).collect();

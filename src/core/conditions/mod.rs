@@ -90,7 +90,7 @@ impl Conditions {
         let now_ms = observation.local_time.monotonic_ms;
         let is_current =
             observation.status.data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX);
-        let state = observation.state.filter(|_| is_current);
+        let state = if is_current { observation.state } else { None };
         // A row that cannot be read is damage, which the status reports.
         let of_cluster = state.and_then(|view| cluster::findings(view, observation).ok());
         let of_node = node::findings(observation.status, observation.local_time);

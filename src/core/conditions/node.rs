@@ -164,7 +164,7 @@ impl Node<'_> {
             );
             self.found.push(stalled.unless_changing(status.commit_index));
         }
-        if let Some(commit_ms @ SLOW_COMMIT_MS..) = status.commit_ms.filter(|_| leads) {
+        if leads && let Some(commit_ms @ SLOW_COMMIT_MS..) = status.commit_ms {
             self.add(
                 Code::CommitsSlow,
                 format!("leads, and waits {commit_ms} ms until a majority has an entry"),

@@ -172,7 +172,7 @@ impl Packs {
 
     /// Reads the index of a pack. The id has its digest.
     async fn fetch_index(&self, id: PackId, row: &PackRow) -> Result<Vec<Extent>, Failure> {
-        let verify = |index: Bytes| parse_index(&index).filter(|_| Digest::of(&index) == id.digest);
+        let verify = |index: Bytes| verified_index(id, &index);
         self.read_range(id, row, 0..row.index_bytes(), verify).await
     }
 
@@ -237,7 +237,7 @@ impl Packs {
         // None: some part is unreadable, missing or wrong.
         let verify_all = async {
             let index = own.get(&name, Some(0..row.index_bytes())).await.ok().flatten()?;
-            let entries = parse_index(&index).filter(|_| Digest::of(&index) == id.digest)?;
+            let entries = verified_index(id, &index)?;
             for extent in entries {
                 extent.unpack(own.get(&name, Some(extent.range())).await.ok().flatten()?)?;
             }
@@ -273,4 +273,12 @@ impl ChunkSource for Packs {
         }
         Ok(chunks)
     }
+}
+
+/// None if the bytes are not the index of that pack.
+fn verified_index(id: PackId, index: &Bytes) -> Option<Vec<Extent>> {
+    if Digest::of(index) != id.digest {
+        return None;
+    }
+    parse_index(index)
 }

@@ -77,7 +77,9 @@ impl Findings {
 
     pub fn keep_view(&mut self, key: (Index, bool), view: Arc<dyn View>) {
         let oldest = self.views.iter().rev().max_by_key(|(_, (_, idle_ms))| *idle_ms);
-        if let Some((&oldest, _)) = oldest.filter(|_| self.views.len() >= VIEWS_MAX) {
+        if self.views.len() >= VIEWS_MAX
+            && let Some((&oldest, _)) = oldest
+        {
             self.views.remove(&oldest);
         }
         self.views.entry(key).or_insert((view, 0));
@@ -86,9 +88,10 @@ impl Findings {
     /// Fails with `not_ready` if the node may still get there.
     pub fn view(&mut self, index: Index, is_stale: bool) -> Result<Arc<dyn View>, Failure> {
         // Overruled nodes must not outvote the trusted one.
-        let may_vote = is_stale || self.trusted().is_none();
-        let Some((view, idle_ms)) = self.views.get_mut(&(index, is_stale)).filter(|_| may_vote)
-        else {
+        if !is_stale && self.trusted().is_some() {
+            return Err(self.not_at(index));
+        }
+        let Some((view, idle_ms)) = self.views.get_mut(&(index, is_stale)) else {
             return Err(self.not_at(if is_stale { 0 } else { index }));
         };
         *idle_ms = 0;
@@ -178,7 +181,10 @@ impl Health {
     /// For raft messages. None: this node has no state, or a damaged one.
     pub fn mark(&self) -> Option<ChainMark> {
         let findings = self.lock();
-        findings.chain.mark().filter(|_| findings.damage.is_none())
+        if findings.damage.is_some() {
+            return None;
+        }
+        findings.chain.mark()
     }
 
     /// Whether a mark of another node has differed, and is not judged yet.

@@ -191,11 +191,10 @@ impl Line {
             state: state.into(),
             state_ms: now_ms.saturating_sub(since_ms),
             failures: self.failures,
-            failure: self
-                .failure
-                .as_ref()
-                .filter(|_| state != State::Working)
-                .map(failure_to_proto),
+            failure: match state {
+                State::Working => None,
+                _ => self.failure.as_ref().map(failure_to_proto),
+            },
         }
     }
 }

@@ -60,7 +60,9 @@ impl HealthReport {
     /// Logs new damage, and stores it so that it is still known after a restart.
     fn save(&mut self, damage: Option<Damage>) -> Result<(), Failure> {
         let is_new = std::mem::replace(&mut self.logged, damage.clone()) != damage;
-        if let Some(new) = damage.as_ref().filter(|_| self.saved != damage) {
+        if self.saved != damage
+            && let Some(new) = &damage
+        {
             if is_new {
                 error!(self.host.logger(), "the state of this node is damaged"; "damage" => &new.reason);
             }
@@ -197,7 +199,7 @@ impl ChainVote {
             }
             // A snapshot may have replaced the state meanwhile.
             let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
-            if let Some(difference) = difference.filter(|_| is_current) {
+            if is_current && let Some(difference) = difference {
                 let last = health.lock().chain.last;
                 health
                     .note_damage(Cause::Outvoted, format!("{difference} (found at index {last})"));

@@ -85,7 +85,8 @@ impl Copies<'_> {
         let may_blame = verdict.is_some_and(|right| self.is_independent(&sums, right));
         let right = match goal {
             Goal::Repair => verdict.or(self.own_sum_if_trusted(&sums)),
-            Goal::Scrub => verdict.filter(|_| may_blame),
+            Goal::Scrub if may_blame => verdict,
+            Goal::Scrub => None,
         };
         let Some(right) = right else {
             return self.split_undecided(&range, &sums, goal).await;

@@ -38,9 +38,12 @@ pub struct Pacer {
 impl Pacer {
     /// At least `step.took_ms`.
     pub fn pause_ms(&mut self, step: StepReport) -> u64 {
-        let Some(previous) = self.previous.replace(step).filter(|_| step.is_busy) else {
+        let Some(previous) = self.previous.replace(step) else {
             return step.took_ms;
         };
+        if !step.is_busy {
+            return step.took_ms;
+        }
         let written = step.written_versions - previous.written_versions;
         // The time in which clients write as much as this step makes up for.
         let cycle_ms = (step.deleted_rows * (step.now_ms - previous.now_ms))

@@ -107,7 +107,7 @@ impl Core {
             // The last entry of the predecessor may have taken long to commit, and reads go by the time of the
             // newest entry.
             let is_due = !has_time || entry_ms >= cx.clock.newest_ms + TIME_STEP_MS_MAX;
-            is_due.then(|| cx.propose(&[]))
+            if is_due { Some(cx.propose(&[])) } else { None }
         };
         let Some(term) = &mut cx.leadership else { return };
         match proposed {

@@ -76,7 +76,8 @@ impl Compaction {
     }
 
     fn flush(&mut self, cx: &mut Context) {
-        if cx.condition != Condition::Frozen && !std::mem::replace(&mut self.is_flushing, true) {
+        if cx.condition != Condition::Frozen && !self.is_flushing {
+            self.is_flushing = true;
             cx.outputs.push_back(Output::FlushState { beyond: self.flushed });
         }
     }

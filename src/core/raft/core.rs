@@ -253,7 +253,9 @@ impl Core {
     fn take_fetched(&mut self, ticket: u64, entries: &[LogEntry]) {
         let raw = &mut self.cx.raw;
         let context = raw.store().finish_cold_read(ticket);
-        if let Some(context) = context.filter(|_| self.install.is_idle()) {
+        if self.install.is_idle()
+            && let Some(context) = context
+        {
             raw.store().put_fetched(entries);
             raw.on_entries_fetched(context);
         }

@@ -60,7 +60,10 @@ impl DiskSpeed {
     /// The longest time that the writes of a successor may take. None: this node need not hand over.
     pub fn successor_sync_ms_max(&self, now_ms: u64) -> Option<u64> {
         let is_due = self.slow_since_ms? + PATIENCE_MS <= now_ms && self.next_handover_ms <= now_ms;
-        self.median_ms.filter(|_| is_due).map(|median_ms| median_ms / SUCCESSOR_FACTOR)
+        if !is_due {
+            return None;
+        }
+        Some(self.median_ms? / SUCCESSOR_FACTOR)
     }
 
     pub fn note_handover(&mut self, now_ms: u64) {

@@ -90,7 +90,7 @@ impl FlowControl {
         let from = NodeId(response.from);
         let kind = response.get_msg_type();
         let term = response.term;
-        let accepted = Some(response.index).filter(|_| !response.reject);
+        let accepted = if response.reject { None } else { Some(response.index) };
         cx.step(response);
         if !cx.leads() || term != cx.raw.raft.term {
             return;

@@ -85,7 +85,7 @@ impl Core {
         if role == Role::Leader && (previous.role != Role::Leader || is_new_term) {
             self.begin_to_lead();
         }
-        if let Some(leader) = leader.filter(|_| is_new_term) {
+        if is_new_term && let Some(leader) = leader {
             self.proposals.note_leader(&mut self.cx, leader);
             self.retry_parked();
             self.reads.reissue();

@@ -70,7 +70,9 @@ impl SnapshotBuild {
     /// A snapshot of a wrong state would give that state another vote.
     pub fn note_doubt(&mut self, cx: &mut Context, is_doubted: bool) {
         self.is_doubted = is_doubted;
-        cx.raw.mut_store().offering.offer.take_if(|_| is_doubted);
+        if is_doubted {
+            cx.raw.mut_store().offering.offer = None;
+        }
     }
 
     pub fn note_built(&mut self, cx: &mut Context, offer: Offer) {

@@ -201,7 +201,10 @@ fn take_group(
 ) -> Vec<Committed> {
     let mut bytes: usize = entries.iter().map(command_bytes).sum();
     for _ in 1..GROUP_MAX {
-        let Some(ApplyJob::Apply(_, more)) = jobs.front_mut().filter(|_| bytes < bytes_max) else {
+        if bytes >= bytes_max {
+            break;
+        }
+        let Some(ApplyJob::Apply(_, more)) = jobs.front_mut() else {
             break;
         };
         bytes += more.iter().map(command_bytes).sum::<usize>();

@@ -37,7 +37,7 @@ impl Execution<'_> {
         let changed = match plan.effect {
             Effect::Membership(MembershipChange::AddLearner(node)) => {
                 let has_packs = super::files::storage(&self.transaction)?.packs > 0;
-                if let Some(joining) = self.state.nodes.get(&node).filter(|_| has_packs) {
+                if has_packs && let Some(joining) = self.state.nodes.get(&node) {
                     self.put_node(Node { lacks_packs: true, ..joining.clone() });
                 }
                 self.note_uncompared(node)?;

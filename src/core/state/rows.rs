@@ -81,7 +81,10 @@ impl KeyRange {
         let mut has_failed = false;
         iter::from_fn(move || {
             let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end.as_slice()) else {
-                let error = cursor.status().err().filter(|_| !has_failed)?;
+                if has_failed {
+                    return None;
+                }
+                let error = cursor.status().err()?;
                 has_failed = true;
                 return Some(Err(error.into()));
             };

@@ -35,7 +35,9 @@ impl Execution<'_> {
                 let last = status.repairs.iter().rfind(|it| it.node == repair.node);
                 let is_new = last.is_none_or(|it| Repair { unix_ms: 0, ..it.clone() } != *repair);
                 if is_new {
-                    status.completed_repairs += u64::from(repair.event == REPAIR_COMPLETED);
+                    if repair.event == REPAIR_COMPLETED {
+                        status.completed_repairs += 1;
+                    }
                     push(
                         &mut status.repairs,
                         Repair { unix_ms: self.time().unix_ms, ..repair.clone() },

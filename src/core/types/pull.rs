@@ -141,7 +141,9 @@ impl ChunkSet {
         assert!(position < self.len, "chunk {position} outside a set of {}", self.len);
         let new = !self.contains(position);
         self.words[position as usize / 64] |= 1 << (position % 64);
-        self.count += u32::from(new);
+        if new {
+            self.count += 1;
+        }
         new
     }
 

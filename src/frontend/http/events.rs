@@ -87,7 +87,7 @@ impl Event {
             index: event.index,
             collection: format!("{namespace}/{}", event.collection),
             key: event.record.as_ref().map(|record| Key::of(&record.key)),
-            stored: event.record.filter(|_| kind == Kind::Put).map(Stored::of),
+            stored: if kind == Kind::Put { event.record.map(Stored::of) } else { None },
             previous: event.previous.map(Stored::of),
             end,
             end_base64,

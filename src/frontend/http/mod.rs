@@ -242,7 +242,7 @@ fn token_of(head: &Parts, may_be_in_query: bool) -> Result<BearerToken, Failure>
     if let Some((_, token)) = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) {
         return token.trim().parse();
     }
-    let query = head.uri.query().filter(|_| may_be_in_query).unwrap_or_default();
+    let query = if may_be_in_query { head.uri.query().unwrap_or_default() } else { "" };
     match url::form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "access_token") {
         Some((_, token)) => token.parse(),
         None => Err(Failure::new(Code::Unauthenticated, "the request has no access token").hint(

@@ -191,7 +191,7 @@ impl Page {
             (None, Some(Entry::Object(object))) => (&*object.key, object.id),
             (None, None) => return None,
         };
-        Some(marker).filter(|_| self.is_truncated)
+        self.is_truncated.then_some(marker)
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &ListedObject> {

@@ -124,7 +124,7 @@ impl VersionListing<'_> {
         }
         let is_full = entries.len() > count || bytes >= PAGE_BYTES_MAX;
         entries.truncate(count);
-        let omitted_to = current.omitted_to.filter(|_| !is_full);
+        let omitted_to = if is_full { None } else { current.omitted_to };
         Ok(Page { entries, is_truncated: current.is_truncated || is_full, omitted_to })
     }
 

@@ -172,8 +172,9 @@ impl Bucket {
             match self.deletion(&key, version_id.as_deref(), e_tag.map(ETagCondition::ETag)) {
                 Ok(deletion) => {
                     if let Some(deletion) = deletion
-                        && batched_keys.insert(key.clone())
+                        && !batched_keys.contains(&key)
                     {
+                        batched_keys.insert(key.clone());
                         batch.push(deletion);
                     }
                     let key = Some(key);

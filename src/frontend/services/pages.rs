@@ -192,7 +192,7 @@ impl Source {
                 let bytes = pack(&pages)?;
                 let roots = chunks_of_pages(&pages)?;
                 // The receiver fetches files before it reads on, and they need the link first.
-                let following = answers_ahead.checked_sub(1).filter(|_| roots.is_empty());
+                let following = if roots.is_empty() { answers_ahead.checked_sub(1) } else { None };
                 let following = following.and_then(|answers_ahead| {
                     Some(Asked { request: links::request_after(request, &pages)?, answers_ahead })
                 });

@@ -80,9 +80,8 @@ impl Transport {
     pub fn maintain(&self) {
         let others = self.others();
         self.pool.keep(&others);
-        self.peers
-            .lock()
-            .retain(|node, peer| others.contains_key(node) || Arc::strong_count(peer) > 1);
+        let is_in_use = |peer: &Arc<Peer>| Arc::strong_count(peer) > 1;
+        self.peers.lock().retain(|node, peer| others.contains_key(node) || is_in_use(peer));
         self.partials.lock().expire(self.clock.now().monotonic_ms);
     }
 

@@ -43,13 +43,14 @@ impl<T> ProcessLocal<T> {
     }
 
     pub fn get(&self) -> Result<&T, Failure> {
-        self.value.as_ref().filter(|_| ptr::eq(self.runtime, runtime())).ok_or_else(|| {
-            Failure::new(
+        match &self.value {
+            Some(value) if ptr::eq(self.runtime, runtime()) => Ok(value),
+            _ => Err(Failure::new(
                 Code::InvalidArgument,
                 "this scan, watch, lock or file belongs to the parent process",
             )
-            .hint("open it again after the fork; clients and collections need nothing")
-        })
+            .hint("open it again after the fork; clients and collections need nothing")),
+        }
     }
 }
 

@@ -28,7 +28,8 @@ pub async fn run(context: &Context, arguments: StartArguments) -> Result<(), Cli
     warn_of_unknown_environment(&logger);
     let shutdown = CancellationToken::new();
     // The file of the token need not exist any more after the node has joined.
-    let file = arguments.join_file.filter(|_| !config.data.join("identity").exists());
+    let has_joined = config.data.join("identity").exists();
+    let file = if has_joined { None } else { arguments.join_file };
     // Reading may block, so it comes before a signal waits for an orderly shutdown.
     let token = read_token(arguments.join.as_deref(), file.as_deref())?;
     let stopping = stop_on_signal(first_signal(), shutdown.clone(), logger.clone());

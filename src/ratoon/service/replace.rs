@@ -65,7 +65,7 @@ pub async fn replace(
 ) -> Result<Replaced, Failure> {
     require_owner(&config.data)?;
     // A refusal must not leave a new directory behind, and no node runs without this file.
-    let locked = config.data.join("LOCK").exists().then(|| lock(config)).transpose()?;
+    let locked = if config.data.join("LOCK").exists() { Some(lock(config)?) } else { None };
     let found = Found::read(&config.data, named)?;
     let work = found.decide(named)?;
     let status = client.status(false).await.map_err(with_recovery_hint)?;

@@ -125,7 +125,7 @@ impl Staging {
         let manifest = encoded.as_ref().and_then(|bytes| decode_manifest(id, bytes).ok());
         let parts = directory.join(PARTS_DIRECTORY);
         let durable = manifest.as_ref().is_some_and(|manifest| check_parts(&parts, manifest));
-        let manifest = encoded.filter(|_| manifest.is_some()).map(Bytes::from);
+        let manifest = if manifest.is_some() { encoded.map(Bytes::from) } else { None };
         Some(StagedSnapshot { record, manifest, durable })
     }
 

@@ -152,10 +152,12 @@ impl Workload for Branches {
         if self.model.is_merging() {
             return Ok(Some("a merge of namespaces does not end".to_owned()));
         }
+        if stage != Stage::Delete {
+            return Ok(None);
+        }
         let remaining = [CLONE, SOURCE].into_iter().find(|namespace| exists(&*view, namespace));
-        Ok(remaining.filter(|_| stage == Stage::Delete).map(|namespace| {
-            world.clusters[0].propose(Command::purge_namespace(name(namespace)));
-            format!("the namespace {namespace} is not purged")
-        }))
+        let Some(namespace) = remaining else { return Ok(None) };
+        world.clusters[0].propose(Command::purge_namespace(name(namespace)));
+        Ok(Some(format!("the namespace {namespace} is not purged")))
     }
 }

@@ -54,7 +54,10 @@ impl Files {
             cluster.propose(Command::create_collection_with(collection("a"), settings));
             return Ok(());
         }
-        let host = cluster.some_host().filter(|_| self.running.len() < RUNNING_MAX);
+        let mut host = cluster.some_host();
+        if self.running.len() >= RUNNING_MAX {
+            host = None;
+        }
         let contents = self.contents.clone();
         match (random.below(12), host) {
             (0..=4, Some(host)) => {
@@ -98,7 +101,9 @@ impl Files {
         let name = random.pick(&packs).0.to_string();
         let disk = world.environment.packs(site, NodeId(*random.pick(&voters)));
         let intact = disk.content().remove(&name);
-        if let Some(mut bytes) = intact.map(Vec::from).filter(|_| random.chance(700)) {
+        if let Some(mut bytes) = intact.map(Vec::from)
+            && random.chance(700)
+        {
             let at = random.below(bytes.len() as u64) as usize;
             bytes[at] ^= 1;
             disk.content().insert(name.clone(), bytes.into());

@@ -25,7 +25,10 @@ pub fn name(text: &str) -> Name {
 
 impl Links {
     pub(super) fn act_at(&mut self, world: &mut World, at: usize) {
-        self.pushes[at].take_if(|push| push.now_or_never().is_some());
+        let ended = self.pushes[at].as_mut().and_then(|push| push.now_or_never());
+        if ended.is_some() {
+            self.pushes[at] = None;
+        }
         let is_operating =
             self.random.chance(if self.is_calm() { 100 } else { self.plan.operating });
         // Only a few clients write to a cluster that is not meant to accept writes.
@@ -70,7 +73,8 @@ impl Links {
     }
 
     fn set_up(&mut self, at: usize) -> Option<Command> {
-        let (has_remote, has_namespace) = self.oracle.is_set_up(at);
+        let has_remote = self.oracle.has_remote(at);
+        let has_namespace = self.oracle.has_namespace(at);
         if !self.random.chance(200) {
             return None;
         }
@@ -262,7 +266,7 @@ impl Links {
             source: scope.to_string(),
             mirror: self.plan.is_mirror,
             moment: if is_earlier { (&Moment::Index(self.indexes[1 - at])).into() } else { None },
-            overwrite: id.filter(|_| overwrites).unwrap_or(0),
+            overwrite: if overwrites { id.unwrap_or(0) } else { 0 },
             lag_ms_max: if self.plan.is_mirror && self.random.chance(150) { 5_000 } else { 0 },
             ..Default::default()
         };

@@ -230,7 +230,7 @@ impl Workload for Links {
 
     fn finish(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>> {
         let ends = *self.calm_since.get_or_insert(self.indexes);
-        let missing = self.unfinished(ends).filter(|_| stage == Stage::Converge);
+        let missing = if stage == Stage::Converge { self.unfinished(ends) } else { None };
         if missing.is_some() {
             self.tick(world)?;
         } else if stage == Stage::Leave {

@@ -90,7 +90,8 @@ struct Cluster {
     has_published: bool,
     /// The last own index that a promoted mirror has.
     promoted_at: Option<Index>,
-    set_up: (bool, bool),
+    has_remote: bool,
+    has_namespace: bool,
     /// By the id of a clone.
     bases: BTreeMap<u64, Records>,
     /// By the name of the target.
@@ -120,9 +121,12 @@ impl Oracle {
         self.clusters[at].is_primary
     }
 
-    /// Whether the remote and the namespace exist.
-    pub fn is_set_up(&self, at: usize) -> (bool, bool) {
-        self.clusters[at].set_up
+    pub fn has_remote(&self, at: usize) -> bool {
+        self.clusters[at].has_remote
+    }
+
+    pub fn has_namespace(&self, at: usize) -> bool {
+        self.clusters[at].has_namespace
     }
 
     pub fn is_merging(&self) -> bool {
@@ -197,11 +201,11 @@ impl Oracle {
         cluster.clock_lag_ms =
             cluster.clock_lag_ms.max(time.assumed_ms.saturating_sub(time.monotonic_ms));
         let old_link = std::mem::replace(&mut cluster.link, link.unwrap_or_default());
-        let done = own_command(entry).filter(|_| entry.reply.is_ok());
+        let done = if entry.reply.is_ok() { own_command(entry) } else { None };
         match done {
-            Some(Command::SetRemote(_)) => cluster.set_up.0 = true,
+            Some(Command::SetRemote(_)) => cluster.has_remote = true,
             Some(Command::CreateNamespace(create)) if create.name == NAMESPACE => {
-                cluster.set_up.1 = true;
+                cluster.has_namespace = true;
             }
             Some(Command::CloneCollection(clone)) => {
                 let clone = &now[collection_in(&clone.target).name.as_str()];
@@ -329,7 +333,9 @@ impl Oracle {
         let cluster = &mut self.clusters[at];
         (cluster.is_primary, cluster.is_read_only) = match command {
             Command::StartLink(options) => {
-                cluster.promoted_at.take_if(|_| options.overwrite > 0 || !cluster.is_read_only);
+                if options.overwrite > 0 || !cluster.is_read_only {
+                    cluster.promoted_at = None;
+                }
                 (false, true)
             }
             _ if matches!(command, Command::Fence(_)) || is_action(command, LinkAction::Fence) => {
@@ -412,7 +418,7 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
-        let done = own_command(entry).filter(|_| entry.reply.is_ok());
+        let done = if entry.reply.is_ok() { own_command(entry) } else { None };
         let mut published = BTreeSet::new();
         let running = std::mem::take(&mut self.clusters[at].merges);
         for (target, mut merge) in
@@ -461,7 +467,7 @@ impl Oracle {
             let (name, Shown { id, .. }) = random.pick(&current);
             let name = collection(name);
             let tags = read::list_tags(view, &name)?;
-            let tag = tags.last().filter(|_| random.chance(300));
+            let tag = if !tags.is_empty() && random.chance(300) { tags.last() } else { None };
             let index =
                 tag.map_or((applied + 1).saturating_sub(random.magnitude(1, 100)), |tag| tag.index);
             let Some(then) = self.at(at, index).values().find(|it| it.id == *id) else {

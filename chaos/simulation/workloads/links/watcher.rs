@@ -133,8 +133,12 @@ impl Watcher {
 
     /// There were no further events up to an index, so the content must be that of all indexes until then.
     fn reach(&mut self, to: Index, oracle: &Oracle) -> Result<()> {
+        if self.index == 0 {
+            self.index = to;
+            return Ok(());
+        }
         let watched = self.cursor.as_ref().map_or(0, |cursor| cursor.scope_id);
-        for index in (self.index..=to).filter(|_| self.index > 0) {
+        for index in self.index..=to {
             let all = oracle.at(self.at, index).iter();
             let expected: Vec<_> = all.filter(|(_, it)| [0, it.id].contains(&watched)).collect();
             let is_equal = expected.len() == self.content.len()

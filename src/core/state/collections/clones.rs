@@ -92,7 +92,8 @@ impl Execution<'_> {
         is_now: bool,
     ) -> Result<Vec<Source>, RequestError> {
         let mut ids = BTreeSet::new();
-        for row in rows::collections(Some(namespace).filter(|_| is_now)).rows(&self.transaction) {
+        let within = if is_now { Some(namespace) } else { None };
+        for row in rows::collections(within).rows(&self.transaction) {
             ids.insert(row?.1.collection_id);
         }
         if !is_now {

@@ -52,7 +52,7 @@ impl Execution<'_> {
         let unix_ms = self.time().unix_ms;
         let after = self.current_read_view(collection_id)?;
         let undo_ms = self.layer(after.layers[0].layer)?.settings.undo_ms;
-        let before = before.filter(|_| undo_ms > 0);
+        let before = if undo_ms > 0 { before } else { None };
         let undo_index = before.as_ref().map(|before| before.index);
         let mut retained = Vec::new();
         if let Some(before) = before {

@@ -160,7 +160,9 @@ impl Execution<'_> {
     /// From now on, the names in its namespace no longer tell what an earlier moment consisted of.
     fn mark_rearranged(&mut self, name: &CollectionName) -> Result<(), StateError> {
         let key = Key::Namespace(name.namespace.clone());
-        if let Some(row) = self.find::<Namespace>(&key)?.filter(|_| !name.name.is_temporary()) {
+        if let Some(row) = self.find::<Namespace>(&key)?
+            && !name.name.is_temporary()
+        {
             self.transaction.put(&key, &Namespace { rearranged_index: self.index(), ..row });
         }
         Ok(())

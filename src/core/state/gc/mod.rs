@@ -167,7 +167,10 @@ impl Execution<'_> {
     /// Moves the GC horizon to the start of the collection's history; never back, and not while a
     /// merge stages rows.
     fn advance_horizon(&self, layer: &mut Layer) -> Result<(), StateError> {
-        let horizon = self.horizon(layer.settings.history_ms)?.filter(|_| layer.staging.is_none());
+        if layer.staging.is_some() {
+            return Ok(());
+        }
+        let horizon = self.horizon(layer.settings.history_ms)?;
         layer.gc_horizon = layer.gc_horizon.max(horizon.unwrap_or_default());
         Ok(())
     }

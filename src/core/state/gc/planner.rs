@@ -646,7 +646,10 @@ impl Inspector<'_> {
         let versions = change_log::version_floor(layer)..=to;
         let groups = change_log::oldest_groups(self.view, id, versions, self.sizes.rows)?;
         let is_full = groups.iter().map(|group| group.changes).sum::<usize>() >= self.sizes.rows;
-        let to = groups.last().filter(|_| is_full).map_or(to, |last| last.version);
+        let to = match groups.last() {
+            Some(last) if is_full => last.version,
+            _ => to,
+        };
         Ok(Command::TrimChanges(TrimChanges { layer: id, to }))
     }
 

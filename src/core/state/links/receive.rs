@@ -78,8 +78,12 @@ fn has_unique_collections(catalog: &[SourceCollection]) -> Result<bool, Failure>
     let mut is_unique = true;
     for collection in catalog {
         settings_from(collection.settings.clone())?;
-        is_unique &= ids.insert(collection.collection_id)
-            && names.insert(Name::parse("collection", &collection.name)?);
+        let is_new_id = ids.insert(collection.collection_id);
+        if !is_new_id {
+            is_unique = false;
+            continue;
+        }
+        is_unique &= names.insert(Name::parse("collection", &collection.name)?);
     }
     Ok(is_unique)
 }

@@ -196,7 +196,10 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         // The next changes wait until the earlier ones are fetched, so the list of ranges stays short.
         let is_due = link.wanted.iter().all(WantedRange::is_proof);
-        let Some(cursor) = link.tail.take_if(|_| is_due) else { return Ok(()) };
+        if !is_due {
+            return Ok(());
+        }
+        let Some(cursor) = link.tail.take() else { return Ok(()) };
         let is_latest = true;
         let page = match feed(&self.transaction, scope, &cursor, is_latest, TAIL_SIZE) {
             Ok(page) => page,

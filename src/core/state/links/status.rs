@@ -198,7 +198,7 @@ pub fn list_links(view: &dyn View, now: CommitTime) -> Result<Vec<(Scope, v1::Li
 impl Link {
     /// The last publication, unless its content is from an earlier epoch.
     fn published_in_epoch(&self) -> Option<Published> {
-        self.published.filter(|_| self.is_current)
+        if self.is_current { self.published } else { None }
     }
 }
 
@@ -293,7 +293,7 @@ fn describe(
         is_mirror: link.phase().is_mirror(),
         age_ms: link.published.map_or(0, |published| published.age_at(now)),
         lag_ms_max: options.lag_ms_max,
-        awaited: link.awaited.filter(|_| link.phase().is_receiving()),
+        awaited: if link.phase().is_receiving() { link.awaited } else { None },
     })
 }
 

@@ -67,7 +67,9 @@ impl Execution<'_> {
         let mut load = self.receiving_load(namespace, began_index)?;
         load.received += run.len() as u64;
         // An empty run must keep the load alive even while writers have to wait for a mirror.
-        if let Some(part) = load.parts.first_mut().filter(|_| !run.is_empty()) {
+        if !run.is_empty()
+            && let Some(part) = load.parts.first_mut()
+        {
             self.stage_run(part, run, content_type)?;
         }
         self.await_run(&load)?;

@@ -62,8 +62,9 @@ impl Execution<'_> {
         let mut layer = self.layer(id)?;
         // Nothing is lost by an import that only adds records, so it retains nothing. Only exact counts
         // can show that.
-        let added = layer.staging.filter(|_| !layer.counts.inexact).map(|staging| staging.records);
-        let only_adds = merge.is_load() && added == Some(part.changed.cast_signed());
+        let added = layer.staging.map(|staging| staging.records);
+        let only_adds =
+            merge.is_load() && !layer.counts.inexact && added == Some(part.changed.cast_signed());
         // This entry has not replaced that row yet.
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
         let before = ReadView::of_layer(id, &layer, previous.index, previous.time);

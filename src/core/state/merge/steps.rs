@@ -331,7 +331,10 @@ impl Execution<'_> {
                 self.fail_load(merge, "the cluster was recovered during the load")?;
                 continue;
             }
-            let Some(part) = merge.parts.first().filter(|_| merge.phase() == Phase::Staging) else {
+            if merge.phase() != Phase::Staging {
+                continue;
+            }
+            let Some(part) = merge.parts.first() else {
                 continue;
             };
             if self

@@ -169,7 +169,8 @@ impl Branch {
             let base = stored_base(view, member.id)?;
             let is_new = created.index > namespace.created_index && base.is_none();
             let related = source_id(view, member.id)?.and_then(|id| by_id.get(&id));
-            if let Some(source) = related.or(by_name.get(&member.name.name).filter(|_| is_new)) {
+            let namesake = if is_new { by_name.get(&member.name.name) } else { None };
+            if let Some(source) = related.or(namesake) {
                 let source = (*source).clone();
                 let is_related = related.is_some();
                 branch.pairs.push(Pair { clone: member, source, is_related });

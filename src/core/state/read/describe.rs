@@ -128,7 +128,9 @@ pub fn details(
     let id = collection.collection_id;
     let mut lineage = Vec::new();
     let mut next = collection.origin.clone();
-    while let Some(source) = next.filter(|_| lineage.len() < LINEAGE_LISTED_MAX) {
+    while lineage.len() < LINEAGE_LISTED_MAX
+        && let Some(source) = next
+    {
         let first = catalog::oldest_descriptor(view, source.collection_id)?;
         next =
             first.and_then(|(_, first)| first.origin).map(|from| origin(view, from)).transpose()?;
@@ -251,7 +253,7 @@ fn collection(
     let layer = catalog::layer(view, descriptor.layer)?;
     let gc_horizon = catalog::gc_horizon(view, collection_id)?;
     let Counts { records, bytes, inexact } = layer.published_counts();
-    let copies = Some(&layer.copies).filter(|_| layer.is_copying());
+    let copies = layer.is_copying().then_some(&layer.copies);
     Ok(v1::Collection {
         name: Some(name.into()),
         collection_id,

@@ -71,8 +71,12 @@ impl Versions {
     fn seen_by_only_one(sides: Sides<'_>) -> Versions {
         let [one, other] = sides.map(|side| side.map_or(0, |side| side.max_version));
         let hidden = sides.map(|side| side.and_then(|side| side.hidden));
-        let staged = hidden.into_iter().flatten().filter(|_| hidden[0] != hidden[1]);
-        let after = staged.map(|version| version - 1).fold(one.min(other), Index::min);
+        let mut after = one.min(other);
+        if hidden[0] != hidden[1] {
+            for staged in hidden.into_iter().flatten() {
+                after = after.min(staged - 1);
+            }
+        }
         Versions { after, up_to: one.max(other) }
     }
 

@@ -61,8 +61,11 @@ fn by_name<'a, 'v>(members: &'a [Member<'v>]) -> BTreeMap<&'a str, &'v RawValue>
 impl Merger<'_> {
     /// None: the value counts as a whole.
     fn members<'v>(&self, value: &'v RawValue, depth: usize) -> Option<Vec<Member<'v>>> {
+        if depth > JSON_DEPTH_MAX {
+            return None;
+        }
         // A name with half of a surrogate pair is valid JSON, but no string.
-        let members = json::members(value).unwrap_or(None).filter(|_| depth <= JSON_DEPTH_MAX)?;
+        let members = json::members(value).unwrap_or(None)?;
         self.work_bytes
             .update(|bytes| bytes + value.get().len() + members.len() * MEMBER_WORK_BYTES);
         Some(members)

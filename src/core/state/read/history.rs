@@ -283,7 +283,7 @@ impl HistoryReader<'_> {
                     cursor.next();
                     continue;
                 }
-                next = Some((version, value)).filter(|_| version >= lowest);
+                next = (version >= lowest).then_some((version, value));
             }
             let newest = next.map_or(0, |(version, _)| version);
             let (index, change) = match range_deletions.next_if(|index| *index > newest) {

@@ -249,7 +249,7 @@ proptest! {
         let mut index = 0;
         let mut versions: Vec<Version> = kinds.iter().zip(gaps).map(|((is_value, expires), gap)| {
             index += gap;
-            let expires = expires.filter(|_| *is_value);
+            let expires = if *is_value { *expires } else { None };
             let expires = expires.map(|ms| RunningTime { ms, assumed_ahead_ms: 0 });
             Version { index, bytes: 1, is_tombstone: !is_value, expires, chunks: Vec::new() }
         }).collect();

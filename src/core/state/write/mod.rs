@@ -327,7 +327,9 @@ impl Execution<'_> {
             checked.push(NewVersion { key, record, old });
         }
         drop(lookup);
-        if let Some(frozen) = layer.frozen.as_mut().filter(|_| written.rows > 0) {
+        if written.rows > 0
+            && let Some(frozen) = &mut layer.frozen
+        {
             frozen.published_counts.get_or_insert(layer.counts);
         }
         let version = layer.staging.map_or(self.index(), |staging| staging.version);
@@ -342,10 +344,10 @@ impl Execution<'_> {
         read_view: &ReadView,
         records: &SortedRecords<'_>,
     ) -> Result<bool, StateError> {
-        let bounds = records.first().zip(records.last());
-        let Some(((first, _), (last, _))) =
-            bounds.filter(|_| records.len() >= KEYS_SOUGHT_TOGETHER_MIN)
-        else {
+        if records.len() < KEYS_SOUGHT_TOGETHER_MIN {
+            return Ok(false);
+        }
+        let Some(((first, _), (last, _))) = records.first().zip(records.last()) else {
             return Ok(false);
         };
         for layer in read_view.layers.iter().map(|reference| reference.layer) {

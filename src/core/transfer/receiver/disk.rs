@@ -82,7 +82,7 @@ impl DiskWork {
     }
 
     pub(super) fn next_timer_ms(&self) -> Option<u64> {
-        let persist = self.persist_due_ms.filter(|_| !self.is_busy_with(Purpose::Persist));
+        let persist = if self.is_busy_with(Purpose::Persist) { None } else { self.persist_due_ms };
         let retry = self.is_full().then_some(self.retry_due_ms);
         persist.into_iter().chain(retry).min()
     }

@@ -97,7 +97,10 @@ impl Pull {
         let is_pulling = self.state == TransferState::Pulling && self.embedded.is_none();
         // Under the receiver's own rate limit, more sources gain nothing.
         let is_held = context.paused || self.disk.is_full() || context.throttle.is_limited();
-        let Some(tracker) = self.tracker.as_mut().filter(|_| is_pulling && !is_held) else {
+        if !is_pulling || is_held {
+            return;
+        }
+        let Some(tracker) = &mut self.tracker else {
             return;
         };
         while helpers.requests.len() < context.options.streams

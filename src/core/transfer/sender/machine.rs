@@ -301,7 +301,8 @@ impl Sender {
             Work::CheckPart { part, is_started } => {
                 let part = *part;
                 let is_inside = (part as usize) < manifest.parts.len();
-                if is_inside && !std::mem::replace(is_started, true) {
+                if is_inside && !*is_started {
+                    *is_started = true;
                     self.outputs.push_back(Output::CheckPart { snapshot, part });
                 }
                 (!is_inside).then_some("a part")
@@ -387,9 +388,10 @@ impl Sender {
             let Some(open) = self.snapshots.get(stream.snapshot) else { continue };
             let has_slot = self.sessions.get(stream.connection).is_some_and(|s| s.has_slot);
             let Work::Ranges { left, is_answered, .. } = &mut stream.work else { continue };
-            if !has_slot || std::mem::replace(is_answered, true) {
+            if !has_slot || *is_answered {
                 continue;
             }
+            *is_answered = true;
             let frames_of = |range: &ByteRange| {
                 let first = open.manifest.chunk_at(range.offset);
                 u64::from(open.manifest.chunk_at(range.offset + range.bytes - 1) - first) + 1

@@ -189,7 +189,7 @@ impl Driver {
             let may_read = reads_at_ms.is_some_and(|at| at <= now.monotonic_ms);
             let timers = [
                 self.receiver.next_timer_ms(now),
-                reads_at_ms.filter(|_| !may_read),
+                if may_read { None } else { reads_at_ms },
                 self.is_status_old.then_some(self.status_due_ms),
             ];
             let due_ms = timers.into_iter().flatten().min();

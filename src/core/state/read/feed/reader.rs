@@ -270,9 +270,9 @@ impl Reader<'_> {
                 return Ok(Progress::PageFull);
             }
             self.reads_left.rows -= 1;
-            if let Some(event) = self.event_of(span, layer, &newest, changed)?
-                && self.push(event) == Progress::PageFull
-            {
+            let Some(event) = self.event_of(span, layer, &newest, changed)? else { continue };
+            let progress = self.push(event);
+            if progress == Progress::PageFull {
                 return Ok(Progress::PageFull);
             }
         }

@@ -151,7 +151,10 @@ impl<'a> Content<'a> {
     fn count(&mut self, roots: &[ChunkRef]) -> Result<Found, StateError> {
         let mut found = Found::default();
         let mut waiting = roots.to_vec();
-        while let Some(chunk) = waiting.pop().filter(|_| self.spend(ITEM_BYTES)) {
+        while let Some(chunk) = waiting.pop() {
+            if !self.spend(ITEM_BYTES) {
+                break;
+            }
             let start = chunk.digest.first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
             if !self.seen.insert(start) {
                 found.seen_before = found.seen_before.saturating_add(chunk.size);
