@@ -1,4 +1,9 @@
 //! Starts a node from its data directory, and shuts it down in order.
+//!
+//! A start completes an install that a crash has interrupted, opens the log and the state, builds the raft
+//! core from them, and then starts threads and tasks. A shutdown hands the leadership over, stops the raft,
+//! log and apply threads in that order, because each feeds the later ones, and flushes the state. Safety
+//! never depends on a shutdown: it only spares the cluster an election, and the next start a replay.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

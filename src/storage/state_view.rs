@@ -1,4 +1,8 @@
 //! Reads of the state database: point-in-time views, the latest data, and cursors over both.
+//!
+//! Readers get a RocksDB snapshot, so they see whole batches of the applier and never block it. The applier
+//! is the only writer, and needs no snapshot. A view's `Purpose` selects how it uses the block cache: a
+//! scrub must not evict what clients read, and an async task must not wait for the disk.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! A job works in steps. `Supervised` adds what every job needs: pauses, backoff, a log, and a status.
+//!
+//! A job is cancelled by being dropped, for example when its node loses the leadership, so it may stop at
+//! any `await`. Whatever its successor needs must therefore be in the replicated state. A failed step is
+//! never final: it is logged, shown in the status, and retried with backoff.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,13 @@
 //! Membership changes, promotion of learners, and leadership transfers.
+//!
+//! ```text
+//! enrolled ──► learner ──(caught up)──► voter
+//! ```
+//!
+//! raft-rs makes a change safe, but not wise: it would promote a node that is down, or hand the leadership to
+//! one that lags. So this module keeps a `Contact` for each member, from the report that comes with its
+//! messages, and the leader checks a change against these before it proposes it. The same contacts tell
+//! whether quorum is lost, which voter has the least disk space, and the time of day.
 
 use std::collections::BTreeMap;
 use std::iter;

@@ -1,4 +1,12 @@
 //! Applies committed entries to the state, and switches the state when a snapshot is installed.
+//!
+//! ```text
+//! committed entries ──► State::apply ──► batch ──► state database ──► report to the raft core
+//! ```
+//!
+//! Entries and installs share one queue, so an install never overtakes the entries before it. A step applies
+//! a group of entries, and reports their replies only after it has written them. These writes are not synced:
+//! the raft log is the write-ahead log, and a node that has crashed applies its tail again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Content that clients send or fetch in pieces, and what this node keeps of it for an interrupted call.
+//!
+//! On a bad link, even one chunk may take several connections. So the node keeps incomplete content for a
+//! while, under its digest, and the next call continues at that offset. Kept content belongs to one client
+//! and one purpose: knowing a digest gives nobody else access to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,13 @@
 //! The disk operations of a pull: planning, writes, records, verification, publication.
+//!
+//! ```text
+//! open staging ──► plan ──► write chunks ──► verify each part's digest ──► publish
+//!                               └──► sync, then replace the pull record
+//! ```
+//!
+//! The *pull record* lists the staged chunks. It is replaced only after they are synced, so it never claims
+//! more than a power loss leaves. Without a usable record, planning compares the staged bytes with the CRCs
+//! of the manifest. An operation that finds the disk full is kept and retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 

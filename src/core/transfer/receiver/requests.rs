@@ -1,4 +1,8 @@
 //! Requests to the source of a pull, and their answers.
+//!
+//! The receiver asks for the manifest, and then for byte ranges on several streams. A request shrinks as its
+//! bytes arrive, so a cut queues only the rest again. A chunk with a wrong CRC is requested again. If it is
+//! wrong twice, the source must check its own copy, which tells a corrupt snapshot from a faulty path.
 
 use std::collections::{BTreeMap, VecDeque};
 

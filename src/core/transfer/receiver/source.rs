@@ -1,4 +1,9 @@
 //! Chooses the source of a pull, and manages the connection to it.
+//!
+//! A broken connection costs no progress: unfinished requests are queued again, and the pull reconnects with
+//! backoff. A source is dropped only if it lacks the snapshot or sends wrong bytes. If it stays unreachable
+//! for a grace period, the pull switches to another offer, or asks for one. Time in which this node cannot
+//! read, because it is paused or its disk is full, does not count against the source.
 
 use std::collections::BTreeMap;
 

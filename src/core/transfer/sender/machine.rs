@@ -1,4 +1,12 @@
 //! [`Sender`]: admits receivers, and schedules reads and sends for their requests.
+//!
+//! ```text
+//! request ──► wait for a slot ──► read a chunk, check its CRC ──► send it in pieces
+//!             (per receiver)      (one memory limit)              (one rate limit)
+//! ```
+//!
+//! Streams take turns at both limits, so a fast receiver cannot starve a slow one. The sender remembers
+//! nothing of a closed connection: resuming is the receiver's job.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
