@@ -8,13 +8,6 @@ import sys
 from html import escape
 from pathlib import Path
 
-LOADS = [
-    "put, 64 clients, the leader",
-    "put, 512 clients, the leader",
-    "put, 512 clients, all nodes",
-    "get, 64 clients, the leader",
-    "get, 512 clients, the leader",
-]
 # The start of a store's name, its colour, and what the legend adds. Colour-blind readers can tell them apart.
 STORES = [
     ("etcd", "#999999", ""),
@@ -63,7 +56,8 @@ def bars(top, load, stores, pixels_per_operation):
 
 
 def chart(rows):
-    groups = {load: rates_of(rows, load) for load in LOADS}
+    loads = [row["load"] for row in rows if row["store"] == "ratoon, multiplexed"]
+    groups = {load: rates_of(rows, load) for load in loads}
     highest = max(rates["max"] for stores in groups.values() for _, rates in stores)
     group_height = len(STORES) * BAR + GAP
     height = TOP + len(groups) * group_height
@@ -72,8 +66,8 @@ def chart(rows):
         'font-family="sans-serif" font-size="13" fill="#222222">'
     )
     yield box(0, 0, WIDTH, height, "#ffffff")
-    yield text(16, 22, "Operations a second: three nodes with TLS and their clients on one machine", ' font-weight="bold"')
-    yield from legend(name for name, _ in groups[LOADS[0]])
+    yield text(16, 22, "Operations/s: three nodes with TLS and their clients on one machine", ' font-weight="bold"')
+    yield from legend(name for name, _ in groups[loads[0]])
     for number, (load, stores) in enumerate(groups.items()):
         yield from bars(TOP + number * group_height, load, stores, (WIDTH - LEFT - RIGHT) / highest)
     yield "</svg>"

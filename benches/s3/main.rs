@@ -41,6 +41,9 @@ struct Flags {
     /// The program `garage`; without it, Garage is omitted.
     #[arg(long)]
     garage: Option<PathBuf>,
+    /// Another build of ratoon to compare with.
+    #[arg(long, value_name = "PROGRAM")]
+    before: Option<PathBuf>,
     /// Concurrent requests.
     #[arg(long, default_value_t = 8)]
     clients: usize,
@@ -58,8 +61,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(flags: Flags) -> Result<(), Failed> {
-    let directories =
-        [flags.common.directory()?, flags.common.directory()?, flags.common.directory()?];
+    let directories = (0..4).map(|_| flags.common.directory()).collect::<Result<Vec<_>, _>>()?;
     let machine = Machine::inspect(directories[0].path());
     let mut servers = vec![servers::ratoon(&flags.common.program, directories[0].path()).await?];
     if let Some(program) = &flags.minio {
@@ -67,6 +69,11 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     }
     if let Some(program) = &flags.garage {
         servers.push(servers::garage(program, directories[2].path()).await?);
+    }
+    if let Some(program) = &flags.before {
+        let mut before = servers::ratoon(program, directories[3].path()).await?;
+        before.name = "before";
+        servers.push(before);
     }
     let mut rates = Rates::new();
     let mut floors = Vec::new();

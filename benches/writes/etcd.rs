@@ -12,6 +12,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{POLL_INTERVAL, Ports, watchdog};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -21,13 +24,21 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use super::load::value;
 use super::support::Failed;
+use super::support::cluster::key;
 
 /// Timeout of the first election.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_BYTES_MAX: u64 = 4 << 20;
 const HOST: &str = "127.0.0.1";
+/// The largest that etcd recommends. A million records of 1 KiB can exceed its default of 2 GiB.
+const QUOTA_BYTES: u64 = 8 << 30;
+/// etcd's limits for one transaction.
+const TRANSACTION_PUTS_MAX: usize = 128;
+const TRANSACTION_BYTES_MAX: usize = 1 << 20;
+const CONCURRENT_TRANSACTIONS: usize = 8;
 
 /// A running cluster. Dropping it kills its nodes, as does the end of this process.
 pub struct Etcd {
@@ -76,12 +87,12 @@ struct NodeConfig {
 
 impl Etcd {
     /// Starts a cluster with its files in `directory`. Returns None if the program is not installed.
-    /// Without a `history`, it keeps all versions.
+    /// It compacts versions that are older than `history`.
     pub async fn start(
         program: &str,
         directory: &Path,
         nodes: usize,
-        history: Option<Duration>,
+        history: Duration,
     ) -> Result<Option<Etcd>, Failed> {
         let output = match Command::new(program).arg("--version").output() {
             Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -144,6 +155,24 @@ impl Etcd {
         Err("there is no leader".into())
     }
 
+    /// Writes random values to the first `keys` keys.
+    pub async fn fill(&self, keys: u64, value_bytes: usize) -> Result<(), Failed> {
+        let client = self.connect(self.leader().await?)?;
+        let puts = (TRANSACTION_BYTES_MAX / value_bytes).clamp(1, TRANSACTION_PUTS_MAX);
+        let mut random = StdRng::seed_from_u64(0);
+        let transactions = (0..keys).step_by(puts).map(|first| {
+            let put = |number| RequestOp {
+                put: Some(PutRequest { key: key(number), value: value(&mut random, value_bytes) }),
+            };
+            let success = (first..keys).take(puts).map(put).collect();
+            client.call::<_, ()>("/etcdserverpb.KV/Txn", TxnRequest { success })
+        });
+        Ok(stream::iter(transactions)
+            .buffer_unordered(CONCURRENT_TRANSACTIONS)
+            .try_collect()
+            .await?)
+    }
+
     /// Number of WAL fsyncs of a node since it started.
     pub async fn syncs(&self, index: usize) -> Result<f64, Failed> {
         metric(self.nodes[index].metrics, "etcd_disk_wal_fsync_duration_seconds_count").await
@@ -188,7 +217,7 @@ impl NodeConfig {
         program: &str,
         directory: &Path,
         members: &str,
-        history: Option<Duration>,
+        history: Duration,
     ) -> Result<Node, Failed> {
         let NodeConfig { name, client, peer, metrics, certificate, key } = self;
         let ca = directory.join("ca.pem");
@@ -205,9 +234,8 @@ impl NodeConfig {
         flag("initial-advertise-peer-urls", &format!("https://{peer}"));
         flag("initial-cluster", members);
         flag("listen-metrics-urls", &format!("http://{metrics}"));
-        if let Some(history) = history {
-            flag("auto-compaction-retention", &format!("{}s", history.as_secs()));
-        }
+        flag("auto-compaction-retention", &format!("{}s", history.as_secs()));
+        flag("quota-backend-bytes", &QUOTA_BYTES.to_string());
         for prefix in ["", "peer-"] {
             flag(&format!("{prefix}cert-file"), &certificate.display().to_string());
             flag(&format!("{prefix}key-file"), &key.display().to_string());
@@ -304,6 +332,18 @@ struct PutRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "2")]
+    put: Option<PutRequest>,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {

@@ -9,8 +9,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ratoon_harness::Node;
-
 use super::figures::Figures;
 use super::load::{self, Timing};
 use super::store::{Calls, Store};
@@ -29,8 +27,6 @@ const KEEPING: Timing =
 /// Reads follow each turn, while the versions of its last seconds are collected.
 const READING: Timing =
     Timing { warm_up: Duration::from_secs(1), duration: Duration::from_secs(4) };
-/// Nodes that were paused may elect another leader.
-const ELECTION: Duration = Duration::from_secs(3);
 /// The interval of passes with this history.
 const IDLE_WINDOW: Duration = Duration::from_secs(5);
 
@@ -43,8 +39,8 @@ pub async fn run(
 ) -> Result<Vec<String>, Failed> {
     let start = async |name: &str, directory: &Path| {
         let cluster = cluster::start(&flags.common.program, directory, NODES).await?;
-        let mut store = Store::ratoon(name, cluster, calls);
-        load::fill(&mut store, flags.keys, flags.value_bytes).await?;
+        let store = Store::ratoon(name, cluster, calls);
+        store.fill(flags.keys, flags.value_bytes).await?;
         Ok::<_, Failed>(store)
     };
     let mut measure = async |store: &mut Store, timing| {
@@ -63,11 +59,10 @@ pub async fn run(
     collecting.keep_history(HISTORY).await?;
     for _ in 0..flags.garbage_turns {
         measure(&mut collecting, COLLECTING).await?;
-        collecting.nodes().iter().try_for_each(Node::pause)?;
+        collecting.pause()?;
         let directory = tempfile::tempdir_in(parent)?;
         measure(&mut start(name, directory.path()).await?, KEEPING).await?;
-        collecting.nodes().iter().try_for_each(Node::resume)?;
-        tokio::time::sleep(ELECTION).await;
+        collecting.resume().await?;
     }
     let mut notes = figures.comparisons(collecting.name(), |other| other == name);
     // This shows a backlog of rows that are too small to be noticed in the size of the state.

@@ -19,10 +19,8 @@ use super::Flags;
 use super::store::{Session, Store};
 use super::support::cluster::key;
 use super::support::{Failed, report};
-use super::workload::{Keys, Load, Mix, Operation, Pace, Targets};
+use super::workload::{Keys, Load, Mix, Operation, Pace};
 
-/// Number of clients that write all keys before the measurements.
-const FILLERS: usize = 64;
 /// Operations in progress in an open loop. Further ones are late, which counts as their latency.
 const OPEN_LOOP_CLIENTS: usize = 512;
 /// A long measurement reports the size of the state at this interval.
@@ -71,29 +69,10 @@ impl Measured {
     }
 }
 
-fn value(random: &mut StdRng, length: usize) -> Bytes {
+pub fn value(random: &mut StdRng, length: usize) -> Bytes {
     let mut value = vec![0; length];
     random.fill(&mut value[..]);
     Bytes::from(value)
-}
-
-/// Writes every key once, so that every read finds a value.
-pub async fn fill(store: &mut Store, keys: usize, value_bytes: usize) -> Result<(), Failed> {
-    let sessions = store.connect(FILLERS, Targets::Leader).await?;
-    let mut writers = JoinSet::new();
-    for (first, session) in sessions.into_iter().enumerate() {
-        writers.spawn(async move {
-            let mut random = StdRng::seed_from_u64(first as u64);
-            for number in (first..keys).step_by(FILLERS) {
-                session.put(key(number as u64), value(&mut random, value_bytes)).await?;
-            }
-            Ok::<(), Failed>(())
-        });
-    }
-    while let Some(ended) = writers.join_next().await {
-        ended??;
-    }
-    Ok(())
 }
 
 struct Counters {

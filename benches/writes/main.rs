@@ -1,5 +1,6 @@
 //! Measures writes and linearizable reads of small records on a cluster of three nodes: rate, latency and cost.
 //!
+//! By default, the data is far larger than the caches of a node, and garbage collection runs.
 //! Each run also measures etcd on the same machine, and fdatasync as the baseline of the disk. All stores use
 //! mutual TLS and sync every write on a majority. docs/benches.md explains the results.
 
@@ -37,8 +38,7 @@ const NODES: usize = 3;
 /// Number of clients that share a connection. With more, a single HTTP/2 connection would limit the rate.
 const CLIENTS_PER_CONNECTION: usize = 64;
 const CHURN_VALUE_BYTES: usize = 4096;
-const LOADS: &str = "empty:64,put:1,put:64,put:512,put:64:all,put:512:all,get:1,get:64,get:512,get:64:all,\
-    put:2000/s,ycsb-a:64,ycsb-b:64,ycsb-e:64";
+const LOADS: &str = "put:64,get:64";
 const UNARY: &str = "ratoon";
 const MULTIPLEXED: &str = "ratoon, multiplexed";
 
@@ -54,22 +54,22 @@ struct Flags {
     #[arg(long, value_delimiter = ',', default_value = LOADS)]
     loads: Vec<Load>,
     /// Collect versions after this many seconds, so that garbage collection runs during the measurements.
-    #[arg(long, value_name = "SECONDS")]
-    history: Option<u64>,
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    history: u64,
     /// Measure only the store with this name.
     #[arg(long, value_name = "STORE")]
     only: Option<String>,
     /// Duration of one measurement.
-    #[arg(long, default_value_t = 3.0)]
+    #[arg(long, default_value_t = 30.0)]
     seconds: f64,
     /// Seconds of load before each measurement.
-    #[arg(long, default_value_t = 1.0)]
+    #[arg(long, default_value_t = 2.0)]
     warm_up: f64,
     /// Number of keys.
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
     /// Length of the random values, bytes.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 1024)]
     value_bytes: usize,
     /// Measure only garbage collection, with this many MiB of writes. 0: run the other measurements.
     #[arg(long, default_value_t = 0)]
@@ -116,7 +116,8 @@ enum Variant {
 }
 
 impl Variant {
-    async fn start(self, program: &Path, parent: &Path) -> Result<Store, Failed> {
+    async fn start(self, flags: &Flags, parent: &Path) -> Result<Store, Failed> {
+        let program = &flags.common.program;
         let directory = parent.join(format!("{self:?}"));
         std::fs::create_dir(&directory)?;
         let (name, interest) = match self {
@@ -126,6 +127,9 @@ impl Variant {
             }
             Variant::Http1 => return http_store(program, &directory, http::Version::Http1).await,
             Variant::Http2 => return http_store(program, &directory, http::Version::Http2).await,
+            Variant::Watches if flags.keys != 10_000 => {
+                return Err("the watches cover 10,000 keys: add --keys 10000".into());
+            }
             Variant::Watches => ("ratoon with watches", Interest::Every),
             Variant::IdleWatches => ("ratoon with idle watches", Interest::None),
         };
@@ -177,10 +181,9 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     }
     for store in &mut stores {
         report::progress(format!("{}: writing {} keys", store.name(), flags.keys));
-        if let Some(seconds) = flags.history {
-            store.keep_history(Duration::from_secs(seconds)).await?;
-        }
-        load::fill(store, flags.keys, flags.value_bytes).await?;
+        store.keep_history(Duration::from_secs(flags.history)).await?;
+        store.fill(flags.keys, flags.value_bytes).await?;
+        store.pause()?;
     }
     let timing = Timing {
         warm_up: Duration::from_secs_f64(flags.warm_up),
@@ -194,13 +197,16 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         );
         for load in &flags.loads {
             // Alternate between the stores, so that other load on the machine affects them equally.
+            // Only one runs at a time, so each pays for its own compactions and garbage collection.
             for store in stores.iter_mut().filter(|store| store.runs(load.mix)) {
+                store.resume().await?;
                 let measured = load::measure(store, load, timing, &flags).await?;
+                store.pause()?;
                 report::progress(format!("run {run}: {}, {load}: {measured}", store.name()));
                 figures.add(store.name(), load, measured);
             }
         }
-        // A measurement inherits the background work of the one before, so each store goes first in turn.
+        // A measurement inherits the dirty pages of the one before, so each store goes first in turn.
         stores.rotate_left(1);
     }
     notes.extend(figures.comparisons(UNARY, |other| other != MULTIPLEXED));
@@ -257,9 +263,9 @@ async fn start_others(
         stores.push(Store::ratoon(&name, cluster::start(program, &directory, NODES).await?, calls));
     }
     for variant in &flags.variants {
-        stores.push(variant.start(&flags.common.program, directory).await?);
+        stores.push(variant.start(flags, directory).await?);
     }
-    let history = flags.history.map(Duration::from_secs);
+    let history = Duration::from_secs(flags.history);
     let Some(etcd) = Etcd::start(&flags.etcd, directory, NODES, history).await? else {
         let note = "etcd is not installed, so there is no comparison; on Debian: apt-get install etcd-server";
         return Ok(vec![note.to_owned()]);

@@ -8,6 +8,7 @@ use ratoon_core::types::CollectionName;
 use ratoon_harness::Node;
 use ratoon_harness::files::directory_bytes;
 use reqwest::Method;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
@@ -16,9 +17,12 @@ use super::CLIENTS_PER_CONNECTION;
 use super::etcd::{self, Etcd};
 use super::http;
 use super::support::Failed;
-use super::support::cluster::{Cluster, collection};
+use super::support::cluster::{Cluster, collection, fill};
 use super::unary;
 use super::workload::{Mix, Targets};
+
+/// Nodes that were paused may elect another leader.
+const ELECTION: Duration = Duration::from_secs(3);
 
 pub struct Store {
     name: String,
@@ -109,12 +113,32 @@ impl Store {
         }
     }
 
-    /// Empty for etcd.
-    pub fn nodes(&self) -> &[Node] {
+    /// Writes every key once, in large batches, so that every read finds a value.
+    pub async fn fill(&self, keys: usize, value_bytes: usize) -> Result<(), Failed> {
         match &self.kind {
-            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => &cluster.nodes,
-            Kind::Etcd(_) => &[],
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => {
+                fill(cluster, &collection("records"), keys as u64, value_bytes, 0).await
+            }
+            Kind::Etcd(etcd) => etcd.fill(keys as u64, value_bytes).await,
         }
+    }
+
+    /// Stops all nodes, with their background work, until `resume`.
+    pub fn pause(&self) -> Result<(), Failed> {
+        self.signal(Signal::STOP)
+    }
+
+    pub async fn resume(&self) -> Result<(), Failed> {
+        self.signal(Signal::CONT)?;
+        tokio::time::sleep(ELECTION).await;
+        Ok(())
+    }
+
+    fn signal(&self, signal: Signal) -> Result<(), Failed> {
+        for pid in self.pids() {
+            kill_process(Pid::from_raw(pid.try_into()?).ok_or("a node has no pid")?, signal)?;
+        }
+        Ok(())
     }
 
     /// Process ids of all nodes.
