@@ -34,6 +34,7 @@ fn wait_until_listed(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn nodes_that_all_moved_at_once_find_each_other() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.ok(&["collection", "create", "default/t"]);
@@ -49,6 +50,7 @@ fn nodes_that_all_moved_at_once_find_each_other() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);
@@ -68,6 +70,7 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
     let mut cluster = Cluster::of_three(&[]);
     let stayed = cluster.leader();
@@ -82,6 +85,7 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_copy_of_a_running_node_is_refused_and_takes_over_once_the_original_is_gone() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
@@ -178,6 +182,7 @@ fn a_profile_follows_the_cluster_unless_its_client_must_stay_at_its_endpoint() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
     let mut cluster = Cluster::of_three(&[]);
     join_as_leader(&mut cluster);
@@ -195,6 +200,7 @@ fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_that_ends_its_own_access_gets_the_answer() {
     let cluster = Cluster::of_three(&[]);
     for (name, command) in [
@@ -223,11 +229,13 @@ fn run_on_lan(script: &str, argument: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn nodes_find_their_addresses_on_a_network_without_a_default_route() {
     run_on_lan("run", "4");
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn nodes_find_their_addresses_on_an_ipv6_network() {
     run_on_lan("run", "6");
 }

@@ -36,6 +36,7 @@ fn wait_until_healthy(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::of_one(&[]);
@@ -81,6 +82,7 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::of_one_behind_relay(&[]);

@@ -84,6 +84,7 @@ fn only_the_chunk_that_was_damaged_in_transit_is_fetched_again() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn staged_parts_that_were_damaged_while_the_node_was_stopped_are_fetched_again() {
     let mut cluster = source(&[]);
     let second = join_and_kill(&mut cluster);
@@ -106,6 +107,7 @@ fn staged_parts_that_were_damaged_while_the_node_was_stopped_are_fetched_again()
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_damaged_staged_manifest_is_fetched_again_and_its_parts_are_kept() {
     let mut cluster = source(&[]);
     let second = join_and_kill(&mut cluster);
@@ -119,6 +121,7 @@ fn a_damaged_staged_manifest_is_fetched_again_and_its_parts_are_kept() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_snapshot_with_a_damaged_part_is_replaced_and_never_served() {
     // Limit the source, so that it has not read all parts before one is damaged.
     let mut cluster = source(&[THROTTLE]);
@@ -150,6 +153,7 @@ fn a_snapshot_with_a_damaged_part_is_replaced_and_never_served() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_snapshot_with_a_damaged_manifest_is_replaced() {
     let mut cluster = source(&[]);
     let created = cluster.ok(&["snapshot", "create"]);
@@ -163,6 +167,7 @@ fn a_snapshot_with_a_damaged_manifest_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_node_with_a_damaged_raft_log_does_not_start_and_can_join_with_a_new_id() {
     let mut cluster = Cluster::of_three(&[]);
     let third = 3;

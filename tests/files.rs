@@ -60,6 +60,7 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_node_fetches_missed_packs_repairs_damaged_ones_and_deletes_unreferenced_ones() {
     let mut cluster = Cluster::of_three(&["files.grace_ms=500"]);
     cluster.kill(3);
@@ -85,6 +86,7 @@ fn a_node_fetches_missed_packs_repairs_damaged_ones_and_deletes_unreferenced_one
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_new_node_has_all_packs_before_it_votes() {
     let mut cluster = Cluster::of_one(&[]);
     run(&cluster, &format!("{PUT_BIG}; ratoon transfer limit 4MiB"));
@@ -94,6 +96,7 @@ fn a_new_node_has_all_packs_before_it_votes() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
     let mut cluster = Cluster::of_one(&["files.grace_ms=500", "files.cache_bytes=5000000"]);
     run(
@@ -132,6 +135,7 @@ fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn knowing_the_digests_of_a_file_gives_no_access_to_it() {
     let cluster = Cluster::of_one(&[]);
     run(&cluster, &format!("{PUT_BIG}; ratoon namespace create b; ratoon collection create b/c
@@ -167,6 +171,7 @@ async fn with_cut(proxy: &TcpProxy, work: impl Future<Output = ()>) -> usize {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);
@@ -205,6 +210,7 @@ fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_paused_upload_keeps_the_chunks_that_it_shares_with_a_deleted_file() {
     let cluster = Cluster::of_one(&["files.grace_ms=9000"]);
     run(&cluster, "random big 20M; ratoon collection create default/c --history 0s

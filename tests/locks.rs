@@ -21,6 +21,7 @@ fn connect(cluster: &Cluster, runtime: &Runtime) -> Client {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
     let mut cluster = Cluster::of_three(&[]);
     let runtime = Runtime::new().unwrap();

@@ -10,6 +10,7 @@ use crate::run::{Options, run};
 const SEEDS: u64 = 400;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn clusters_survive_their_faults_and_recover_by_themselves() {
     let mut total = Figures::default();
     let mut violations = Vec::new();
@@ -58,12 +59,14 @@ fn passed(features: &str, seeds: u64) -> Figures {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn damaged_states_are_found_and_repaired() {
     let Figures { repairs, freezes, all_damaged, .. } = passed("damage", 60);
     assert!(repairs > 30 && freezes > 0 && all_damaged > 0, "{repairs} {freezes} {all_damaged}");
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn files_and_backups_survive_faults_of_nodes_and_stores() {
     let total = passed("files,backups", 60);
     let Figures { files, repacks, restores, wrong_answers, unmounts, .. } = total;
@@ -74,6 +77,7 @@ fn files_and_backups_survive_faults_of_nodes_and_stores() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn pairs_of_clusters_show_only_what_their_source_had() {
     const SEEDS: u64 = 80;
     let total = passed("links", SEEDS);
@@ -94,6 +98,7 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_survivor_takes_over_while_the_old_nodes_return() {
     let total = passed("files,backups,take-over", 30);
     let Figures { take_overs, nodes_replaced, lost_clones, restores, .. } = total;
@@ -102,6 +107,7 @@ fn a_survivor_takes_over_while_the_old_nodes_return() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn one_seed_mirrors_files_restores_backups_repairs_rows_and_adds_a_node() {
     let has_all = |seed| {
         let report = run(&Options { seed, features: Some(Features::ALL), ..Options::default() });
@@ -114,6 +120,7 @@ fn one_seed_mirrors_files_restores_backups_repairs_rows_and_adds_a_node() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_report_does_not_depend_on_the_number_of_threads() {
     let cases: Vec<Case> = (50..58).map(|seed| Case { seed, steps: 2_000 }).collect();
     let reports = |threads| {
@@ -128,6 +135,7 @@ fn the_report_does_not_depend_on_the_number_of_threads() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_seed_reproduces_its_run() {
     for seed in 1_000..1_010 {
         let options = Options { seed, steps: 6_000, ..Options::default() };

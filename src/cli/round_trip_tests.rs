@@ -137,6 +137,7 @@ async fn a_replacement_writes_exactly_the_changes_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_replacement_over_the_limits_is_written_in_steps_only_with_a_flag() {
     let stage = Stage::new().await;
     let lines = |from: u32| -> String {

@@ -25,6 +25,7 @@ fn wanted(name: &str) -> Option<u64> {
 
 /// `MODEL_COMMANDS` and `MODEL_SEED` set the number of commands and the first seed.
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_state_behaves_like_the_model() {
     let commands = wanted("MODEL_COMMANDS").unwrap_or(COMMANDS);
     let first = wanted("MODEL_SEED").unwrap_or(1);

@@ -77,6 +77,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_inserted_byte_changes_at_most_two_chunks() {
     let memory = Arc::<Memory>::default();
     let mut content = noise(0, 8 << 20).to_vec();

@@ -170,6 +170,7 @@ fn pruning_leaves_exactly_what_the_remaining_points_need() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_schedule_deletes_an_expired_object_no_sooner_than_an_hour_later() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.edit("a=1");

@@ -63,6 +63,7 @@ fn a_run_depends_only_on_its_seed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn random_loss_costs_little_more_than_the_lost_packets() {
     for (loss, share_min) in [(0.0, 0.9), (0.01, 0.88), (0.05, 0.83), (0.1, 0.77), (0.2, 0.5)] {
         assert_pull(Link { loss, ..usual() }, share_min);
@@ -93,6 +94,7 @@ fn long_and_narrow_links_are_filled() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_short_queue_and_a_policer_are_not_overrun() {
     let queue = Bottleneck::Queue;
     let policer = Bottleneck::Policer;
@@ -103,6 +105,7 @@ fn a_short_queue_and_a_policer_are_not_overrun() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn bursts_of_loss_and_reordering_are_no_congestion() {
     assert_pull(Link { loss: 0.02, loss_burst: 5.0, ..usual() }, 0.8);
     assert_pull(Link { jitter: ms(10), ..usual() }, 0.85);
@@ -172,6 +175,7 @@ fn the_rate_returns_at_once_after_an_outage() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn cubic_and_a_pull_each_keep_a_quarter_whichever_came_first() {
     let orders: [[fn(&mut Network); 2]; 2] = [[add_pull, add_cubic], [add_cubic, add_pull]];
     for [first, second] in orders {
@@ -185,6 +189,7 @@ fn cubic_and_a_pull_each_keep_a_quarter_whichever_came_first() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn three_sources_share_a_link_without_flooding_it() {
     let queue = Bottleneck::Queue;
     let policer = Bottleneck::Policer;

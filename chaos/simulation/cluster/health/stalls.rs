@@ -207,6 +207,7 @@ fn is_unreachable_node(condition: &HealthCondition) -> bool {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn whatever_faults_stall_for_a_minute_is_named_by_a_condition() {
     let mut seen = BTreeSet::new();
     let mut unnamed = Vec::new();

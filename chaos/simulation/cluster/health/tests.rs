@@ -129,6 +129,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_fault_of_a_minute_is_named_until_it_ends_and_a_cluster_without_faults_has_no_condition() {
     use Outage::*;
     for (seed, mut run) in

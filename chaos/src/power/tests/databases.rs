@@ -20,6 +20,7 @@ use ratoon_history::random::Random;
 const LOSSES: u64 = 24;
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn durable_writes_of_the_databases_survive_kills_and_power_losses() {
     if let Some(directory) = child::directory() {
         return write_until_killed(&directory);

@@ -82,6 +82,7 @@ fn a_watch_of_the_namespace_survives_a_purge() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn dropped_clones_never_use_up_the_clones_of_their_source() {
     let mut replica = Replica::with_records();
     for _ in 0..=RETENTIONS_PER_LAYER_MAX {

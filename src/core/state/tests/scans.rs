@@ -152,6 +152,7 @@ fn the_number_of_records_in_a_page_is_limited() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_scan_pauses_in_a_long_range_of_deleted_records() {
     let mut replica = Replica::with_collection();
     let per_batch = 10_000;
@@ -233,6 +234,7 @@ fn clone_before_a_range(records: usize) -> Replica {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_scan_gets_past_a_long_range_in_a_lower_layer() {
     let replica = clone_before_a_range(SCAN_PAGE_ROWS_MAX * 2);
     for reverse in [false, true] {
