@@ -55,6 +55,10 @@ fn sum_of_terms(text: &str) -> Result<Duration, humantime::DurationError> {
     let mut rest = text;
     loop {
         let from_unit = rest.trim_start_matches(|c: char| !c.is_alphabetic());
+        if from_unit.is_empty() && rest != text {
+            // humantime accepts a lone `0`, but after another term it needs a unit, too.
+            return Err(humantime::DurationError::InvalidCharacter(text.len() - rest.len()));
+        }
         let following = from_unit.trim_start_matches(|c: char| !c.is_ascii_digit());
         let term = humantime::parse_duration(&rest[..rest.len() - following.len()])?;
         sum = sum.checked_add(term).ok_or(humantime::DurationError::NumberOverflow)?;
@@ -154,7 +158,7 @@ mod tests {
             let text = format!("{}s{carry}", u64::MAX);
             assert!(duration(&text).is_err() && duration_or_none(&text).is_err(), "{text}");
         }
-        for text in ["", "s", "5", "2m 30", "2m-30s", "2m.5s"] {
+        for text in ["", "s", "5", "2m 30", "2m0", "2m-30s", "2m.5s"] {
             assert!(duration_or_none(text).is_err(), "{text:?} was accepted");
         }
     }
