@@ -18,7 +18,7 @@ pub fn directory() -> Option<PathBuf> {
 /// the last index for each name.
 pub fn kill_after(test: &str, directory: &Path, reports: u64) -> BTreeMap<String, u64> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", test, "--nocapture", "--include-ignored"])
         .env(DIRECTORY, directory)
         .stdout(Stdio::piped())
         .spawn()
