@@ -7,7 +7,7 @@ use ratoon_core::types::{Code, Failure};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-use ratoon_storage::objects::ended;
+use ratoon_storage::objects::{AnyResult, downcast, ended};
 
 /// Such threads get about a tenth of a processor for which they compete.
 const NICENESS: i32 = 10;
@@ -73,6 +73,7 @@ fn build(builder: &mut Builder) -> Runtime {
 pub fn spawn<T: Send + 'static>(
     work: impl Future<Output = Result<T, Failure>> + Send + 'static,
 ) -> BoxFuture<'static, Result<T, Failure>> {
+    let work: BoxFuture<AnyResult> = Box::pin(async { Ok(Box::new(work.await?) as _) });
     let task = AbortOnDropHandle::new(NORMAL.spawn(work));
-    Box::pin(async { task.await.map_err(ended)? })
+    Box::pin(async { downcast(task.await.map_err(ended)?) })
 }
