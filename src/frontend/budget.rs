@@ -11,11 +11,10 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming};
 use parking_lot::{Mutex, MutexGuard};
-use tonic::Status;
 
+use super::grpc::framing::trailers;
 use super::listener::{ConnectionInfo, STREAM_WINDOW_BYTES};
 use super::shares::{Resource, Share, Units};
 use ratoon_client::status::failure_to_status;
@@ -54,7 +53,7 @@ struct Unsent {
     _reserved: Option<Units>,
 }
 
-type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
+type Polled = Poll<Option<Result<Frame<Bytes>, Failure>>>;
 
 impl Budget {
     pub fn new(share: &Arc<Share>, connection: Arc<ConnectionInfo>) -> Result<Arc<Self>, Failure> {
@@ -68,6 +67,10 @@ impl Budget {
             request_bytes: Default::default(),
             answer_bytes: Default::default(),
         }))
+    }
+
+    pub fn connection(&self) -> &Arc<ConnectionInfo> {
+        &self.connection
     }
 
     /// Waits until there is memory for the result of a read.
@@ -193,12 +196,12 @@ impl Drop for Unsent {
 
 impl Body for Metered<Incoming> {
     type Data = Bytes;
-    type Error = Status;
+    type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame.map(|frame| {
-            let frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
+            let frame = frame.map_err(interrupted)?;
             if let (Some(budget), Some(data)) = (&self.budget, frame.data_ref()) {
                 budget.receive(data.len()).ok_or_else(exhausted)?;
             }
@@ -209,17 +212,15 @@ impl Body for Metered<Incoming> {
 
 impl Body for Metered<axum::body::Body> {
     type Data = Bytes;
-    type Error = Status;
+    type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame.map(|frame| {
-            let mut frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
+            let mut frame = frame.map_err(interrupted)?;
             if let (Some(budget), Some(data)) = (&self.budget, frame.data_mut()) {
                 let Some(counted) = budget.send(std::mem::take(data)) else {
-                    let mut trailers = HeaderMap::new();
-                    exhausted().add_header(&mut trailers)?;
-                    return Ok(Frame::trailers(trailers));
+                    return Ok(Frame::trailers(trailers(&failure_to_status(&exhausted()))));
                 };
                 *data = counted;
             }
@@ -232,10 +233,14 @@ impl Body for Metered<axum::body::Body> {
     }
 }
 
-pub(super) fn exhausted() -> Status {
+pub(super) fn exhausted() -> Failure {
     let message = "the memory budget for requests and responses is exhausted";
     let hint = "retry in a moment, with fewer or smaller concurrent requests";
-    failure_to_status(&Failure::new(Code::Overloaded, message).hint(hint))
+    Failure::new(Code::Overloaded, message).hint(hint)
+}
+
+fn interrupted(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Unavailable, format!("the stream was interrupted: {error}"))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -6,9 +6,7 @@
 mod authorization;
 mod budget;
 mod coalescing;
-mod codec;
-mod endpoints;
-mod health;
+pub mod grpc;
 mod http;
 mod listener;
 mod methods;
@@ -17,7 +15,6 @@ pub mod s3;
 mod server;
 mod services;
 mod shares;
-mod unknown_fields;
 
 #[cfg(test)]
 mod tests;
@@ -30,14 +27,6 @@ use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
 use ratoon_node::Handle;
-
-pub mod grpc {
-    #![allow(clippy::all, clippy::too_many_lines)]
-    tonic::include_proto!("ratoon.v1");
-
-    pub const FILE_DESCRIPTOR_SET: &[u8] =
-        include_bytes!(concat!(env!("OUT_DIR"), "/api_descriptors.bin"));
-}
 
 pub use http::{HttpOptions, openapi};
 pub use server::Server;
@@ -83,11 +72,11 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<Servers, ApiError> {
     let cluster = handle.cluster();
-    let (routes, services) = services::routes(&handle, &logger, shutdown.clone());
+
     let aged = handle.clone();
     let headers = middleware::NodeHeaders {
         data_age_ms: Box::new(move || aged.data_age_ms()),
-        endpoints: endpoints::EndpointsHeader::new(handle.watch_nodes()),
+        endpoints: grpc::endpoints::EndpointsHeader::new(handle.watch_nodes()),
     };
     let probed = handle.clone();
     let probe = move || probed.health();
@@ -102,16 +91,18 @@ pub async fn serve(
         Box::pin(async move { handle.client(certificate).await })
     });
     let authorization = authorization::Authorization { cluster, find_client, confirm_denial };
-    let serving = server::serve_routes(
+    let middleware =
+        Arc::new(middleware::Middleware::new(authorization, headers, &options, logger.clone()));
+    let (routes, services) = services::routes(&handle, middleware.clone(), shutdown.clone());
+    let grpc = server::serve_routes(
         options,
         routes,
-        authorization,
-        headers,
+        middleware.clone(),
         probe,
         logger.clone(),
         shutdown.clone(),
-    );
-    let (grpc, middleware) = serving.await?;
+    )
+    .await?;
     let http = http::serve(http_options, handle, services, middleware, &logger, shutdown).await?;
     Ok(Servers { grpc, http })
 }

@@ -24,6 +24,7 @@ use super::budget::Deadlines;
 use super::coalescing::Coalescer;
 use super::methods::Access;
 use super::middleware::Middleware;
+use super::server::Routes;
 use super::shares::{Resource, Units};
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure, Name};
@@ -70,19 +71,17 @@ impl ConnectionInfo {
     }
 }
 
-pub(super) fn connection_of(request: &axum::http::Extensions) -> &Arc<ConnectionInfo> {
-    request.get().expect("the server adds the connection to every request")
-}
-
 /// Serves connections until `shutdown`, then gives their requests a few seconds.
 pub(super) async fn serve(
     tcp: TcpListener,
     tls: TlsAcceptor,
+    routes: Arc<Routes>,
     middleware: Arc<Middleware>,
     shutdown: CancellationToken,
 ) {
     let listener = Arc::new(Listener {
         tls,
+        routes,
         middleware,
         handshakes: Slots::new(limits::API_HANDSHAKES_MAX, limits::API_HANDSHAKE_MS_MAX),
         anonymous: Slots::new(
@@ -106,6 +105,7 @@ type Stream = Box<tokio_rustls::server::TlsStream<IdleStream>>;
 
 struct Listener {
     tls: TlsAcceptor,
+    routes: Arc<Routes>,
     middleware: Arc<Middleware>,
     handshakes: Slots,
     anonymous: Slots,
@@ -190,7 +190,11 @@ impl Listener {
         let coalescer = Coalescer::default();
         let service = service_fn(|request| {
             // The HTTP library and the runtime move this large future several times.
-            let answering = Box::pin(self.middleware.clone().answer(info.clone(), request));
+            let answering = Box::pin(self.middleware.clone().answer(
+                self.routes.clone(),
+                info.clone(),
+                request,
+            ));
             coalescer.count(answering).map(Ok::<_, Infallible>)
         });
         let connection = http2::Builder::new(TokioExecutor::new())

@@ -34,6 +34,8 @@ pub(super) enum Effect {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Method {
+    /// With its package.
+    pub service: &'static str,
     /// For metrics.
     pub name: &'static str,
     pub pace: Pace,
@@ -41,6 +43,8 @@ pub(super) struct Method {
     pub effect: Effect,
     /// Time limit until the answer begins, milliseconds.
     pub limit_ms: u64,
+    /// The largest message of a request.
+    pub message_bytes_max: usize,
     /// A method of a standard gRPC service. Its clients expect standard errors, without details.
     pub is_standard: bool,
     /// The service may stop reading requests while the client goes on sending them.
@@ -216,6 +220,19 @@ const UPLOADS: [&str; 4] = ["PushCollection", "PutFile", "PutChunks", "WritePage
 const WAITING: [&str; 6] =
     ["Status", "ListTransfers", "ReadPages", "PollPush", "Push", "MeasureUsage"];
 
+pub(super) fn service_names() -> impl Iterator<Item = &'static str> {
+    SERVICES.iter().map(|(name, _)| *name)
+}
+
+fn message_bytes_max(service: &str) -> usize {
+    match service {
+        // It is open to anonymous clients.
+        "ratoon.v1.Enrollment" => limits::ENROLLMENT_MESSAGE_BYTES_MAX,
+        "ratoon.v1.Files" | "ratoon.v1.Backups" => 4 * limits::MIB,
+        _ => limits::GRPC_MESSAGE_BYTES_MAX,
+    }
+}
+
 /// All methods by path, `/package.Service/Method`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
     let mut methods = BTreeMap::new();
@@ -228,6 +245,8 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
                 false => limits::API_REQUEST_MS_MAX,
             };
             let method = Method {
+                service,
+                message_bytes_max: message_bytes_max(service),
                 name: if service.starts_with("grpc.") { service } else { name },
                 pace: if LONG.iter().chain(&UPLOADS).chain(&WAITING).any(|open| open == name) {
                     Pace::Open

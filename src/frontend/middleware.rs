@@ -1,7 +1,4 @@
 //! What every request passes on the way to its service: authorization, limits, and the log.
-//!
-//! It also converts errors of the gRPC library, such as a malformed message or an unknown method, to a
-//! `Failure`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,35 +7,28 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::HeaderName;
 use slog::{Logger, info, warn};
-use tonic::Status;
-use tonic::codegen::Service;
-use tonic::service::Routes;
 
 use super::ApiOptions;
 use super::authorization::Authorization;
 use super::budget::{Budget, Metered};
-use super::endpoints::EndpointsHeader;
+use super::grpc::endpoints::EndpointsHeader;
+use super::grpc::no_such_method;
 use super::listener::ConnectionInfo;
 use super::methods::{Access, Effect, Method, methods};
+use super::server::Routes;
 use super::shares::Shares;
-use ratoon_client::status::{
-    DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_in_status, failure_to_status,
-};
+use ratoon_client::status::{DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_to_status};
 use ratoon_core::files::User;
 use ratoon_core::limits;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
 use ratoon_net::{LogLimit, Validity, shortened};
 use ratoon_node::meters::{Protocol, Requests, trace};
-
-/// The method whose service passes each of its requests through the middleware.
-const MULTIPLEX: &str = "/ratoon.v1.Multiplexer/Multiplex";
 
 pub(super) struct Middleware {
     pub authorization: Authorization,
@@ -47,7 +37,7 @@ pub(super) struct Middleware {
     pub anonymous_log: LogLimit,
     pub methods: BTreeMap<String, Method>,
     pub requests: Arc<Requests>,
-    router: Router,
+
     headers: NodeHeaders,
     logger: Logger,
 }
@@ -86,7 +76,6 @@ impl Deref for Caller {
 
 impl Middleware {
     pub fn new(
-        routes: Routes,
         authorization: Authorization,
         headers: NodeHeaders,
         options: &ApiOptions,
@@ -99,7 +88,7 @@ impl Middleware {
             client_log: LogLimit::new(logger.clone(), limits::CLIENT_REFUSALS_LOGGED_MAX),
             anonymous_log: LogLimit::new(logger.clone(), 1),
             methods: methods(),
-            router: routes.prepare().into_axum_router(),
+
             headers,
             logger,
         }
@@ -107,14 +96,12 @@ impl Middleware {
 
     pub async fn answer(
         self: Arc<Self>,
+        routes: Arc<Routes>,
         connection: Arc<ConnectionInfo>,
-        mut request: Request<Incoming>,
+        request: Request<Incoming>,
     ) -> Response<Metered<Body>> {
-        if request.uri().path() == MULTIPLEX {
-            request.extensions_mut().insert(self.clone());
-        }
         // A future that is passed by value is copied into each one that wraps it, and these are large.
-        self.requests.measure(Protocol::Grpc, pin!(self.serve(connection, request))).await
+        self.requests.measure(Protocol::Grpc, pin!(self.serve(&routes, connection, request))).await
     }
 
     /// Serves a request of a multiplexed stream like a call of the method at `path`. `bytes` is its size.
@@ -172,6 +159,7 @@ impl Middleware {
 
     async fn serve(
         &self,
+        routes: &Routes,
         connection: Arc<ConnectionInfo>,
         request: Request<Incoming>,
     ) -> Response<Metered<Body>> {
@@ -183,11 +171,11 @@ impl Middleware {
             return refuse("unknown", Effect::Nothing, no_such_method());
         };
         trace::note_method(method.name, method.pace);
-        let (mut response, budget) = match self.run(&connection, request, *method).await {
+        let (mut response, budget) = match self.run(routes, &connection, request, *method).await {
             Ok(answered) => answered,
             Err(failure) => return refuse(path, method.effect, failure),
         };
-        let failure = if method.is_standard { None } else { add_details(&mut response) };
+        let failure = response.extensions_mut().remove::<Failure>();
         self.log(&connection, path, method.effect, failure.as_ref());
         if let Some(age_ms) = self.data_age_ms() {
             let name = const { HeaderName::from_static(DATA_AGE_HEADER) };
@@ -199,6 +187,7 @@ impl Middleware {
     /// Passes a request to its service, if it is authorized and within the limits of its client.
     async fn run(
         &self,
+        routes: &Routes,
         connection: &Arc<ConnectionInfo>,
         request: Request<Incoming>,
         mut method: Method,
@@ -218,19 +207,17 @@ impl Middleware {
         {
             budget.reserve_window()?;
         }
-        let mut request = request.map(|body| Metered { body, budget: budget.clone() });
-        if let Some(caller) = caller {
-            request.extensions_mut().insert(caller);
-        }
-        request.extensions_mut().insert(connection.clone());
-        // A router is always ready.
-        let answer = async { self.router.clone().call(request).await };
-        let is_denied = |answered: &Result<Response, _>| {
-            let status =
-                answered.as_ref().ok().and_then(|answer| Status::from_header_map(answer.headers()));
-            status.is_some_and(|status| status.code() == tonic::Code::PermissionDenied)
+        let request = request.map(|body| Metered { body, budget: budget.clone() });
+        let answer = routes.call(method, caller, connection, request);
+        let is_denied = |answered: &Result<Response, Failure>| {
+            answered.as_ref().is_err_and(|failure| failure.code == Code::PermissionDenied)
         };
-        let Ok(mut response) = self.perform(client.as_deref(), method, answer, is_denied).await?;
+        let answered = self.perform(client.as_deref(), method, answer, is_denied).await?;
+        let mut response = answered.unwrap_or_else(|failure| {
+            let mut response = refusal(&failure);
+            response.extensions_mut().insert(failure);
+            response
+        });
         // Anonymous callers do not learn where the other nodes are.
         if client.is_some()
             && let Some(endpoints) = self.headers.endpoints.value()
@@ -333,23 +320,6 @@ fn claimed_name(connection: &ConnectionInfo) -> Option<&Name> {
     connection.certificate().ok().map(|certificate| &certificate.name)
 }
 
-/// Returns the failure in a response. An error of the gRPC library becomes one, as clients get it from
-/// the services.
-fn add_details(response: &mut Response) -> Option<Failure> {
-    let status = Status::from_header_map(response.headers())
-        .filter(|status| status.code() != tonic::Code::Ok)?;
-    failure_in_status(&status).or_else(|| {
-        let failure = explain(&status);
-        *response = refusal(&failure);
-        Some(failure)
-    })
-}
-
-fn no_such_method() -> Failure {
-    Failure::new(Code::InvalidArgument, "this node has no such method")
-        .hint("reflection lists the methods; a newer client may need newer nodes")
-}
-
 fn out_of_time(method: Method) -> Failure {
     let message = format!("the request took longer than {} s", method.limit_ms / 1000);
     if method.effect != Effect::Nothing {
@@ -364,25 +334,6 @@ fn refusal(failure: &Failure) -> Response {
     failure_to_status(failure).into_http::<Body>()
 }
 
-/// Converts a status of the gRPC library to a failure.
-pub(super) fn explain(status: &Status) -> Failure {
-    let message = status.message();
-    match status.code() {
-        tonic::Code::Unimplemented if message.is_empty() => no_such_method(),
-        tonic::Code::OutOfRange | tonic::Code::ResourceExhausted => {
-            Failure::new(Code::BatchTooLarge, message).hint("send several smaller requests")
-        }
-        tonic::Code::Internal | tonic::Code::Unimplemented | tonic::Code::InvalidArgument => {
-            Failure::new(Code::InvalidArgument, message)
-                .hint("the request is not a message of this method; check the client")
-        }
-        tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
-            Failure::new(Code::OutcomeUnknown, message)
-        }
-        _ => Failure::new(Code::Internal, message),
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -395,15 +346,5 @@ mod tests {
         assert_eq!(code("Records/Put"), Code::OutcomeUnknown);
         assert_eq!(code("Collections/DropCollection"), Code::OutcomeUnknown);
         assert_eq!(code("Records/Get"), Code::Unavailable);
-    }
-
-    #[test]
-    fn a_malformed_message_becomes_an_invalid_argument_with_details() {
-        let status = Status::internal("failed to decode Protobuf message: invalid wire type");
-        let mut response = status.into_http::<Body>();
-        add_details(&mut response);
-        let status = Status::from_header_map(response.headers()).unwrap();
-        assert_eq!(status.code(), tonic::Code::InvalidArgument);
-        assert_eq!(failure_in_status(&status).unwrap().code, Code::InvalidArgument);
     }
 }

@@ -3,18 +3,32 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::Router;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http_body_util::BodyExt;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
 use slog::{Logger, info};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tower::ServiceExt;
+
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
-use super::authorization::Authorization;
-use super::middleware::{Middleware, NodeHeaders};
-use super::{ApiError, ApiOptions, grpc, health, listener};
+use super::budget::Metered;
+use super::grpc::framing::{self, ResponseBody};
+use super::grpc::{self, Call, Service, health, no_such_method};
+use super::listener::{self, ConnectionInfo};
+use super::methods::Method;
+use super::middleware::{Caller, Middleware};
+use super::{ApiError, ApiOptions};
 use ratoon_core::limits;
+use ratoon_core::types::Failure;
 use ratoon_node::Health;
 
 #[derive(Debug)]
@@ -25,35 +39,61 @@ pub struct Server {
     pub task: JoinHandle<Result<(), ApiError>>,
 }
 
-/// Listens, and serves `routes` to authorized callers. Other protocols share the returned middleware.
+pub(super) struct Routes {
+    services: Vec<Box<dyn Service>>,
+    /// Health and reflection.
+    standard: Router,
+}
+
+impl Routes {
+    pub async fn call(
+        &self,
+        method: Method,
+        caller: Option<Caller>,
+        connection: &Arc<ConnectionInfo>,
+        request: Request<Metered<Incoming>>,
+    ) -> Result<Response, Failure> {
+        if method.is_standard {
+            let Ok(response) = self.standard.clone().oneshot(request).await;
+            return Ok(response);
+        }
+        let service = self.services.iter().find(|service| service.name() == method.service);
+        let body = Box::pin(request.into_body().into_data_stream());
+        let messages = framing::split(body, method.message_bytes_max);
+        let call = Call { method: method.name, caller, connection: connection.clone(), messages };
+        let responses = service.ok_or_else(no_such_method)?.call(call).await?;
+        let body = Body::new(ResponseBody::Messages(responses));
+        Ok(([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], body).into_response())
+    }
+}
+
+/// Listens, and serves `services` to authorized callers.
 pub(super) async fn serve_routes(
     options: ApiOptions,
-    routes: Routes,
-    authorization: Authorization,
-    headers: NodeHeaders,
+    services: Vec<Box<dyn Service>>,
+    middleware: Arc<Middleware>,
     probe: impl Fn() -> Health + Send + 'static,
     logger: Logger,
     shutdown: CancellationToken,
-) -> Result<(Server, Arc<Middleware>), ApiError> {
+) -> Result<Server, ApiError> {
     let listen = options.listen;
     let refused = |cause| ApiError::Listen { address: listen, cause };
     let reporter = HealthReporter::new();
     health::set_all(&reporter, probe().not_ready.is_none()).await;
-    let routes = with_common_services(routes, &reporter)?;
+    let routes = Arc::new(Routes { services, standard: standard_services(&reporter)? });
 
     let tcp = TcpListener::bind(listen).await.map_err(refused)?;
     let address = tcp.local_addr().map_err(refused)?;
     info!(logger, "the API listens"; "address" => address.to_string());
-    let middleware = Arc::new(Middleware::new(routes, authorization, headers, &options, logger));
-    let serving = listener::serve(tcp, options.tls.into(), middleware.clone(), shutdown.clone());
+    let serving = listener::serve(tcp, options.tls.into(), routes, middleware, shutdown.clone());
     let task = tokio::spawn(async move {
         tokio::join!(serving, health::report(reporter, probe, shutdown));
         Ok(())
     });
-    Ok((Server { address, task }, middleware))
+    Ok(Server { address, task })
 }
 
-fn with_common_services(routes: Routes, reporter: &HealthReporter) -> Result<Routes, ApiError> {
+fn standard_services(reporter: &HealthReporter) -> Result<Router, ApiError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(grpc::FILE_DESCRIPTOR_SET)
@@ -71,10 +111,9 @@ fn with_common_services(routes: Routes, reporter: &HealthReporter) -> Result<Rou
     let bytes_max = limits::ENROLLMENT_MESSAGE_BYTES_MAX;
     let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()))
         .max_decoding_message_size(bytes_max);
-    Ok(routes
-        .add_service(health)
-        .add_service(reflection().build_v1().map_err(broken)?.max_decoding_message_size(bytes_max))
-        .add_service(
-            reflection().build_v1alpha().map_err(broken)?.max_decoding_message_size(bytes_max),
-        ))
+    let v1 = reflection().build_v1().map_err(broken)?.max_decoding_message_size(bytes_max);
+    let v1alpha =
+        reflection().build_v1alpha().map_err(broken)?.max_decoding_message_size(bytes_max);
+    let routes = tonic::service::Routes::new(health).add_service(v1).add_service(v1alpha);
+    Ok(routes.prepare().into_axum_router())
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tonic::service::Routes;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -19,11 +18,12 @@ use tonic_reflection::pb::v1 as reflection;
 
 use super::authorization::FindClient;
 use super::*;
-use crate::grpc::enrollment_server::{Enrollment, EnrollmentServer};
-use crate::grpc::records_server::{Records, RecordsServer};
+use crate::grpc::decoding::decode;
+use crate::grpc::framing::{Framed, frame};
+use crate::grpc::{Call, Messages, Service, only};
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::records_client::RecordsClient;
-use ratoon_client::status::{failure_in_status, failure_to_status};
+use ratoon_client::status::failure_in_status;
 use ratoon_core::limits;
 use ratoon_core::proto::v1;
 use ratoon_core::types::validate_writes;
@@ -31,7 +31,6 @@ use ratoon_core::types::{
     Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
     WriteBatch,
 };
-use ratoon_fuzz::unimplemented_methods;
 use ratoon_net::testing::{authority, client, founder, now_unix_ms};
 use ratoon_net::{CertificateAuthority, Validity};
 use ratoon_node::Health;
@@ -57,103 +56,59 @@ struct MemoryRecords {
     records: Mutex<BTreeMap<Bytes, v1::Record>>,
 }
 
-fn refuse(failure: impl Into<Failure>) -> Status {
-    failure_to_status(&failure.into())
-}
-
-#[tonic::async_trait]
-impl Records for MemoryRecords {
-    unimplemented_methods! {
-        delete_range: DeleteRangeRequest => DeleteRangeResponse;
-        history: HistoryRequest => HistoryResponse;
-        multi_get: MultiGetRequest => MultiGetResponse;
-        patch: PatchRequest => PatchResponse;
-    }
-
-    async fn open_session(
-        &self,
-        _: Request<v1::OpenSessionRequest>,
-    ) -> Result<Response<v1::OpenSessionResponse>, Status> {
-        Ok(Response::new(v1::OpenSessionResponse { session: 1 }))
-    }
-
-    async fn put(
-        &self,
-        request: Request<v1::PutRequest>,
-    ) -> Result<Response<v1::PutResponse>, Status> {
-        let batch = v1::BatchRequest::from(request.into_inner());
-        let mut batch = WriteBatch::try_from(batch).map_err(refuse)?;
-        validate_writes(&batch).map_err(refuse)?;
+impl MemoryRecords {
+    fn put(&self, request: v1::PutRequest) -> Result<v1::PutResponse, Failure> {
+        let mut batch = WriteBatch::try_from(v1::BatchRequest::from(request))?;
+        validate_writes(&batch)?;
         let Write { key, action, .. } = batch.writes.remove(0);
-        let Action::Put { value, content_type, .. } = action else {
-            return Err(Status::internal("no put"));
-        };
+        let Action::Put { value, content_type, .. } = action else { unreachable!() };
         let mut records = self.records.lock().unwrap();
         let version = records.len() as u64 + 1;
         let record = v1::Record { key, value, version, content_type, expires_unix_ms: None };
         records.insert(record.key.clone(), record);
-        Ok(Response::new(v1::PutResponse { version }))
+        Ok(v1::PutResponse { version })
     }
 
-    async fn get(
-        &self,
-        request: Request<v1::GetRequest>,
-    ) -> Result<Response<v1::GetResponse>, Status> {
-        let record = self.records.lock().unwrap().get(&request.get_ref().key).cloned();
-        let record = record
-            .ok_or_else(|| Failure::new(Code::RecordNotFound, "no such key").hint("look elsewhere"))
-            .map_err(refuse)?;
-        Ok(Response::new(v1::GetResponse { record: Some(record), index: 9 }))
+    fn get(&self, request: &v1::GetRequest) -> Result<v1::GetResponse, Failure> {
+        match self.records.lock().unwrap().get(&request.key).cloned() {
+            None => Err(Failure::new(Code::RecordNotFound, "no such key").hint("look elsewhere")),
+            record => Ok(v1::GetResponse { record, index: 9 }),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Service for MemoryRecords {
+    fn name(&self) -> &'static str {
+        "ratoon.v1.Records"
     }
 
-    async fn delete(
-        &self,
-        _: Request<v1::DeleteRequest>,
-    ) -> Result<Response<v1::DeleteResponse>, Status> {
-        // A command that never ends.
-        std::future::pending().await
-    }
-
-    async fn batch(
-        &self,
-        _: Request<v1::BatchRequest>,
-    ) -> Result<Response<v1::BatchResponse>, Status> {
-        panic!("a defect in a service")
-    }
-
-    async fn scan(
-        &self,
-        request: Request<v1::ScanRequest>,
-    ) -> Result<Response<v1::ScanResponse>, Status> {
-        ScanOptions::try_from(request.into_inner()).map_err(refuse)?;
-        let records = self.records.lock().unwrap().values().cloned().collect();
-        Ok(Response::new(v1::ScanResponse { records, index: 9, ..v1::ScanResponse::default() }))
+    async fn call(&self, mut call: Call) -> Result<Messages<Framed>, Failure> {
+        let request = call.only_message().await?;
+        only(match call.method {
+            "Put" => frame(&self.put(decode(request)?)?),
+            "Get" => frame(&self.get(&decode(request)?)?),
+            "Scan" => {
+                ScanOptions::try_from(decode::<v1::ScanRequest>(request)?)?;
+                frame(&v1::ScanResponse::default())
+            }
+            "Delete" => std::future::pending().await,
+            _ => panic!("a defect in a service"),
+        })
     }
 }
 
 struct OpenEnrollment;
 
 #[tonic::async_trait]
-impl Enrollment for OpenEnrollment {
-    async fn request_token(
-        &self,
-        _: Request<v1::RequestTokenRequest>,
-    ) -> Result<Response<v1::RequestTokenResponse>, Status> {
-        Err(Status::unimplemented("no test calls it"))
+impl Service for OpenEnrollment {
+    fn name(&self) -> &'static str {
+        "ratoon.v1.Enrollment"
     }
 
-    async fn announce_take_over(
-        &self,
-        _: tonic::Request<v1::AnnounceTakeOverRequest>,
-    ) -> Result<tonic::Response<v1::AnnounceTakeOverResponse>, tonic::Status> {
-        Err(tonic::Status::unimplemented("no test calls it"))
-    }
-
-    async fn join(
-        &self,
-        _: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinResponse>, Status> {
-        Ok(Response::new(v1::JoinResponse { node_id: 4, ..Default::default() }))
+    async fn call(&self, mut call: Call) -> Result<Messages<Framed>, Failure> {
+        call.only_message().await?;
+        only(frame(&v1::JoinResponse { node_id: 4, ..Default::default() }))
     }
 }
 
@@ -181,14 +136,8 @@ impl Bench {
             tls,
         };
         let ca_pem = ratoon_net::certificate_pem(&authority.keyring().ca_certificate);
-        let routes = Routes::new(
-            RecordsServer::new(MemoryRecords::default())
-                .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            EnrollmentServer::new(OpenEnrollment)
-                .max_decoding_message_size(limits::ENROLLMENT_MESSAGE_BYTES_MAX),
-        );
+        let routes: Vec<Box<dyn Service>> =
+            vec![Box::new(MemoryRecords::default()), Box::new(OpenEnrollment)];
         let ready = Arc::new(AtomicBool::new(true));
         let probe = {
             let ready = Arc::clone(&ready);
@@ -198,9 +147,7 @@ impl Bench {
         };
         let logger = Logger::root(slog::Discard, slog::o!());
         let shutdown = CancellationToken::new();
-        let (server, _) = server::serve_routes(
-            options,
-            routes,
+        let middleware = middleware::Middleware::new(
             authorization::Authorization {
                 cluster: CLUSTER,
                 find_client: find_client(authority.keyring().clone()),
@@ -208,8 +155,15 @@ impl Bench {
             },
             middleware::NodeHeaders {
                 data_age_ms: Box::new(|| None),
-                endpoints: endpoints::EndpointsHeader::new(watch::channel(Vec::new()).1),
+                endpoints: grpc::endpoints::EndpointsHeader::new(watch::channel(Vec::new()).1),
             },
+            &options,
+            logger.clone(),
+        );
+        let server = server::serve_routes(
+            options,
+            routes,
+            middleware.into(),
             probe,
             logger,
             shutdown.clone(),

@@ -73,11 +73,8 @@ impl Call {
         &self.api.services
     }
 
-    /// A request to a service, in the name of the caller.
-    pub fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.extensions_mut().insert(self.caller.clone());
-        request
+    pub fn caller(&self) -> Caller {
+        self.caller.clone()
     }
 
     /// Empty if the route does not have this parameter.

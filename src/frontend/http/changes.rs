@@ -12,7 +12,7 @@ use super::call::Call;
 use super::input::{Json, Optional};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::grpc::changes_server::Changes;
+use crate::grpc::Changes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -110,8 +110,8 @@ pub(super) async fn merge(
         if_unchanged_since: call.moment(query.if_unchanged_since.as_deref()).await?,
         note: Some(v1::Note { message: query.message, author: query.author }),
     };
-    let began = call.services().changes.merge(call.request(request)).await?;
-    await_end(&call, began.into_inner()).await
+    let began = call.services().changes.merge(call.caller(), request).await?;
+    await_end(&call, began).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -141,8 +141,8 @@ pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json
         session: call.session()?,
         note: Some(v1::Note { message: query.message, author: query.author }),
     };
-    let began = call.services().changes.reset_range(call.request(request)).await?;
-    await_end(&call, began.into_inner()).await
+    let began = call.services().changes.reset_range(call.caller(), request).await?;
+    await_end(&call, began).await
 }
 
 /// A large merge runs in the background.
@@ -152,10 +152,11 @@ async fn await_end(call: &Call, mut status: v1::MergeResponse) -> Handled<Json<M
     let request = v1::DescribeMergeRequest { namespace, began_index, consistency: None };
     while status.index == 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let described = call.services().changes.describe_merge(call.request(request.clone())).await;
+        let described =
+            call.services().changes.describe_merge(call.caller(), request.clone()).await;
         call.caller.budget.release_read();
-        status = described.map(tonic::Response::into_inner).map_err(|cause| {
-            let cause = cause.message();
+        status = described.map_err(|cause| {
+            let cause = cause.message;
             let message =
                 format!("the merge began at index {began_index}, but its end is unknown: {cause}");
             Failure::new(Code::OutcomeUnknown, message)
@@ -191,7 +192,7 @@ pub(super) async fn log(call: Call, query: LogQuery, (): ()) -> Handled<Json<Log
     let scope = call.scope()?.to_string();
     let before = query.before.unwrap_or(0);
     let request = v1::LogRequest { scope, before, consistency: None };
-    let page = call.services().changes.log(call.request(request)).await?.into_inner();
+    let page = call.services().changes.log(call.caller(), request).await?;
     let entries = page.entries.iter().map(|entry| json!(entry)).collect();
     Ok(Json(LogPage { entries, next: (page.next > 0).then_some(page.next) }))
 }

@@ -11,7 +11,7 @@ use super::input::{Json, NoQuery};
 use super::json::{Changed, cursor_text, full_name, invalid_duration, parse_cursor};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::grpc::collections_server::Collections;
+use crate::grpc::Collections;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Namespaces {
@@ -20,9 +20,9 @@ pub(super) struct Namespaces {
 }
 
 pub(super) async fn list_namespaces(call: Call, _: NoQuery, (): ()) -> Handled<Json<Namespaces>> {
-    let request = call.request(v1::ListNamespacesRequest::default());
+    let request = v1::ListNamespacesRequest::default();
     let listed =
-        call.services().collections.list_namespaces(request).await?.into_inner().namespaces;
+        call.services().collections.list_namespaces(call.caller(), request).await?.namespaces;
     Ok(Json(Namespaces {
         namespaces: listed.into_iter().map(|namespace| namespace.name).collect(),
     }))
@@ -33,8 +33,8 @@ pub(super) async fn create_namespace(call: Call, _: NoQuery, (): ()) -> Handled<
         name: call.name("namespace")?.to_string(),
         session: call.session()?,
     };
-    let created = call.services().collections.create_namespace(call.request(request)).await?;
-    Ok(Json(Changed { index: created.get_ref().index }))
+    let created = call.services().collections.create_namespace(call.caller(), request).await?;
+    Ok(Json(Changed { index: created.index }))
 }
 
 #[derive(Deserialize, JsonSchema, Default)]
@@ -57,8 +57,8 @@ pub(super) async fn drop_namespace(
         name: call.name("namespace")?.to_string(),
         session: call.session()?,
     };
-    let dropped = call.services().collections.drop_namespace(call.request(request)).await?;
-    Ok(Json(Changed { index: dropped.get_ref().index }))
+    let dropped = call.services().collections.drop_namespace(call.caller(), request).await?;
+    Ok(Json(Changed { index: dropped.index }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -114,8 +114,7 @@ pub(super) async fn list(call: Call, query: ListQuery, (): ()) -> Handled<Json<C
         consistency: None,
         cursor: parse_cursor(query.cursor.as_deref())?,
     };
-    let page =
-        call.services().collections.list_collections(call.request(request)).await?.into_inner();
+    let page = call.services().collections.list_collections(call.caller(), request).await?;
     let collections = page.collections.into_iter().map(Collection::from).collect();
     Ok(Json(CollectionPage { collections, cursor: cursor_text(&page.cursor) }))
 }
@@ -123,8 +122,8 @@ pub(super) async fn list(call: Call, query: ListQuery, (): ()) -> Handled<Json<C
 pub(super) async fn describe(call: Call, _: NoQuery, (): ()) -> Handled<Json<Collection>> {
     let request =
         v1::DescribeCollectionRequest { collection: call.collection()?, consistency: None };
-    let described = call.services().collections.describe_collection(call.request(request)).await?;
-    Ok(Json(described.into_inner().collection.unwrap_or_default().into()))
+    let described = call.services().collections.describe_collection(call.caller(), request).await?;
+    Ok(Json(described.collection.unwrap_or_default().into()))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -154,8 +153,8 @@ pub(super) async fn create(call: Call, query: CreateQuery, (): ()) -> Handled<Js
         session: call.session()?,
         settings: Some(settings),
     };
-    let created = call.services().collections.create_collection(call.request(request)).await?;
-    Ok(Json(Changed { index: created.get_ref().index }))
+    let created = call.services().collections.create_collection(call.caller(), request).await?;
+    Ok(Json(Changed { index: created.index }))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -189,8 +188,8 @@ pub(super) async fn drop(call: Call, query: DropQuery, (): ()) -> Handled<Json<C
         dependants: dependants.into(),
         purge: query.purge,
     };
-    let dropped = call.services().collections.drop_collection(call.request(request)).await?;
-    Ok(Json(Changed { index: dropped.get_ref().index }))
+    let dropped = call.services().collections.drop_collection(call.caller(), request).await?;
+    Ok(Json(Changed { index: dropped.index }))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -223,8 +222,8 @@ pub(super) async fn set_ttl(call: Call, query: TtlQuery, (): ()) -> Handled<Json
     let scope = call.scope()?.to_string();
     let ttl_ms = ttl_ms(Some(&query.ttl))?;
     let request = v1::SetTtlRequest { scope, ttl_ms, session: call.session()? };
-    let changed = call.services().collections.set_ttl(call.request(request)).await?;
-    Ok(Json(Changed { index: changed.get_ref().index }))
+    let changed = call.services().collections.set_ttl(call.caller(), request).await?;
+    Ok(Json(Changed { index: changed.index }))
 }
 
 pub(super) async fn clone_collection(
@@ -243,8 +242,8 @@ pub(super) async fn clone_collection(
         settings: None,
         session: call.session()?,
     };
-    let cloned = call.services().collections.clone_collection(call.request(request)).await?;
-    Ok(Json(Changed { index: cloned.get_ref().index }))
+    let cloned = call.services().collections.clone_collection(call.caller(), request).await?;
+    Ok(Json(Changed { index: cloned.index }))
 }
 
 pub(super) async fn clone_namespace(
@@ -260,8 +259,8 @@ pub(super) async fn clone_namespace(
         moment: call.moment(query.at.as_deref()).await?,
         session: call.session()?,
     };
-    let cloned = call.services().collections.clone_namespace(call.request(request)).await?;
-    Ok(Json(Changed { index: cloned.get_ref().index }))
+    let cloned = call.services().collections.clone_namespace(call.caller(), request).await?;
+    Ok(Json(Changed { index: cloned.index }))
 }
 
 /// A name for a moment of a collection, which stays readable until the tag is dropped.
@@ -291,8 +290,7 @@ pub(super) struct Tags {
 pub(super) async fn list_tags(call: Call, _: NoQuery, (): ()) -> Handled<Json<Tags>> {
     let (collection, namespace) = scope_fields(&call.scope()?);
     let request = v1::ListTagsRequest { collection, namespace, consistency: None };
-    let tags =
-        call.services().collections.list_tags(call.request(request)).await?.into_inner().tags;
+    let tags = call.services().collections.list_tags(call.caller(), request).await?.tags;
     Ok(Json(Tags { tags: tags.into_iter().map(Tag::from).collect() }))
 }
 
@@ -322,8 +320,8 @@ pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<J
         moment: call.moment(query.at.as_deref()).await?,
         session: call.session()?,
     };
-    let created = call.services().collections.create_tag(call.request(request)).await?;
-    Ok(Json(created.into_inner().tag.unwrap_or_default().into()))
+    let created = call.services().collections.create_tag(call.caller(), request).await?;
+    Ok(Json(created.tag.unwrap_or_default().into()))
 }
 
 pub(super) async fn drop_tag(call: Call, _: NoQuery, (): ()) -> Handled<Json<Changed>> {
@@ -334,6 +332,6 @@ pub(super) async fn drop_tag(call: Call, _: NoQuery, (): ()) -> Handled<Json<Cha
         tag: call.name("tag")?.to_string(),
         session: call.session()?,
     };
-    let dropped = call.services().collections.drop_tag(call.request(request)).await?;
-    Ok(Json(Changed { index: dropped.get_ref().index }))
+    let dropped = call.services().collections.drop_tag(call.caller(), request).await?;
+    Ok(Json(Changed { index: dropped.index }))
 }

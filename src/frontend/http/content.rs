@@ -21,7 +21,7 @@ use super::output::{Output, streamed_body, whole_body};
 use super::problem::Problem;
 use super::route::Handled;
 use crate::budget::Budget;
-use crate::grpc::records_server::Records;
+use crate::grpc::Records;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +45,7 @@ pub(super) struct Content {
 enum Source {
     NotModified,
     Value(Bytes),
-    File(BoxStream<'static, Result<Bytes, tonic::Status>>),
+    File(BoxStream<'static, Result<Bytes, Failure>>),
 }
 
 pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content> {
@@ -55,7 +55,7 @@ pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content
         consistency: consistency(query.stale),
         moment: call.moment(query.at.as_deref()).await?,
     };
-    let record = call.services().records.get(call.request(request)).await?.into_inner().record;
+    let record = call.services().records.get(call.caller(), request).await?.record;
     let record = record.unwrap_or_default();
     let version = record.version;
     let file = record.file();

@@ -5,7 +5,8 @@ use futures::TryStreamExt;
 use ratoon_api::diff::{Patch, Side, Stat, qualify_keys};
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, CollectionName, Failure, KeyBounds};
+use ratoon_core::types::{Code, CollectionName, KeyBounds};
+use ratoon_storage::objects::blocking;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -16,8 +17,8 @@ use super::input::Json;
 use super::json::{Key, Stored, cursor_text, full_name, parse_cursor};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::grpc::changes_server::Changes;
-use crate::grpc::records_server::Records;
+use crate::grpc::Changes;
+use crate::grpc::Records;
 
 /// The pages of a diff that one request counts.
 const STAT_PAGES_MAX: usize = 200;
@@ -98,7 +99,7 @@ async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
 pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<DiffPage>> {
     let stored = Stored::converter(query.keys_only);
     let request = request_of(&call, query).await?;
-    let page = call.services().changes.diff(call.request(request)).await?.into_inner();
+    let page = call.services().changes.diff(call.caller(), request).await?;
     let convert = |v1::Difference { key, from, to, conflict }| Difference {
         key: Key::of(&key),
         from: from.map(stored),
@@ -122,8 +123,7 @@ pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<V
     let mut stat = Stat::default();
     let mut to_index = 0;
     for _ in 0..STAT_PAGES_MAX {
-        let mut page =
-            call.services().changes.diff(call.request(request.clone())).await?.into_inner();
+        let mut page = call.services().changes.diff(call.caller(), request.clone()).await?;
         call.caller.budget.release_read();
         if is_namespace {
             qualify_keys(&mut page);
@@ -158,13 +158,12 @@ pub(super) async fn patch(call: Call, query: PatchQuery, (): ()) -> Handled<Json
     let from = query.from.map_or(Ok(to.clone()), |name| name.parse())?;
     let from = side(&call, &from, query.from_at.as_deref()).await?;
     let to = side(&call, &to, query.at.as_deref()).await?;
-    let comparing = tokio::task::spawn_blocking(move || {
+    let comparing = blocking(move || {
         let mut document = json!({});
         Patch::new(&from, &to).describe(&mut document);
-        document
+        Ok(Json(document))
     });
-    let document = comparing.await.map_err(|error| Failure::new(Code::Internal, error.to_string()));
-    Ok(Json(document?))
+    Ok(comparing.await?)
 }
 
 async fn side(call: &Call, collection: &CollectionName, at: Option<&str>) -> Handled<Side> {
@@ -174,10 +173,10 @@ async fn side(call: &Call, collection: &CollectionName, at: Option<&str>) -> Han
         consistency: None,
         moment: call.moment(at).await?,
     };
-    let found = call.services().records.get(call.request(request)).await.map_err(Problem::from);
+    let found = call.services().records.get(call.caller(), request).await.map_err(Problem::from);
     let record = match found {
         Err(problem) if problem.code() == Code::RecordNotFound => return Ok(Side::default()),
-        found => found?.into_inner().record.unwrap_or_default(),
+        found => found?.record.unwrap_or_default(),
     };
     call.caller.budget.release_read();
     let content = match record.file() {

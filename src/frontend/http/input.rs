@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use hyper::Version;
 use hyper::body::{Body, Incoming};
 use percent_encoding::percent_decode_str;
-use ratoon_client::status::failure_in_status;
+
 use ratoon_core::limits::{API_IDLE_MS_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
 use schemars::{JsonSchema, SchemaGenerator};
@@ -181,7 +181,8 @@ fn pieces(body: RequestBody) -> impl Stream<Item = Result<Bytes, Failure>> + Sen
             None => Err(incomplete()),
             // Trailers mean nothing here.
             Some(Ok(frame)) => Ok(Some((frame.into_data().unwrap_or_default(), body))),
-            Some(Err(status)) => Err(failure_in_status(&status).unwrap_or_else(incomplete)),
+            Some(Err(failure)) if failure.code == Code::Overloaded => Err(failure),
+            Some(Err(_)) => Err(incomplete()),
         }
     })
 }

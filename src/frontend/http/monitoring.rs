@@ -10,10 +10,10 @@ use super::call::Call;
 use super::input::{Json, NoQuery};
 use super::json::consistency;
 use super::route::Handled;
-use crate::grpc::changes_server::Changes;
-use crate::grpc::cluster_server::Cluster;
-use crate::grpc::collections_server::Collections;
-use crate::grpc::links_server::Links;
+use crate::grpc::Changes;
+use crate::grpc::Cluster;
+use crate::grpc::Collections;
+use crate::grpc::Links;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Status {
@@ -79,12 +79,7 @@ impl From<v1::StatusResponse> for Status {
 }
 
 async fn cluster_status(call: &Call) -> Handled<v1::StatusResponse> {
-    Ok(call
-        .services()
-        .cluster
-        .status(call.request(v1::StatusRequest::default()))
-        .await?
-        .into_inner())
+    Ok(call.services().cluster.status(call.caller(), v1::StatusRequest::default()).await?)
 }
 
 pub(super) async fn status(call: Call, _: NoQuery, (): ()) -> Handled<Json<Status>> {
@@ -108,21 +103,17 @@ pub(super) async fn mirrors(call: Call, query: StaleQuery, (): ()) -> Handled<Js
     let consistency = consistency(query.stale);
     let links = services
         .links
-        .list_links(call.request(v1::ListLinksRequest { consistency, ..Default::default() }))
+        .list_links(call.caller(), v1::ListLinksRequest { consistency, ..Default::default() })
         .await?;
     let slots =
-        services.changes.list_slots(call.request(v1::ListSlotsRequest { consistency })).await?;
-    Ok(Json(
-        json!({"links": links.into_inner().links, "followers": followers(slots.into_inner().slots)}),
-    ))
+        services.changes.list_slots(call.caller(), v1::ListSlotsRequest { consistency }).await?;
+    Ok(Json(json!({"links": links.links, "followers": followers(slots.slots)})))
 }
 
 pub(super) async fn usage(call: Call, query: StaleQuery, (): ()) -> Handled<Json<Value>> {
     let request =
         v1::MeasureUsageRequest { consistency: consistency(query.stale), ..Default::default() };
-    Ok(Json(json!(
-        call.services().collections.measure_usage(call.request(request)).await?.into_inner()
-    )))
+    Ok(Json(json!(call.services().collections.measure_usage(call.caller(), request).await?)))
 }
 
 #[cfg(test)]

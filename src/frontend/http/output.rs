@@ -7,10 +7,10 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
+use ratoon_core::types::Failure;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tonic::Status;
 
 use super::input::Json;
 use super::route::Handled;
@@ -47,7 +47,7 @@ pub(super) fn whole_body(budget: &Arc<Budget>, bytes: Bytes) -> Handled<Body> {
 /// After a failure, the connection is closed before the end of the body, which every client notices.
 pub(super) fn streamed_body(
     budget: &Arc<Budget>,
-    pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+    pieces: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static,
 ) -> Body {
     let budget = budget.clone();
     Body::from_stream(

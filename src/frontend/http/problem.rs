@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Method, StatusCode};
-use ratoon_client::status::{failure_in_status, http_status};
+use ratoon_client::status::http_status;
 use ratoon_core::types::{Code, Failure, Retry};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -128,15 +128,6 @@ impl From<Failure> for Problem {
         let status =
             StatusCode::from_u16(http_status(failure.code)).expect("the table has valid numbers");
         Problem(Box::new(Details { failure, status, header: None }))
-    }
-}
-
-/// The refusal of a service.
-impl From<tonic::Status> for Problem {
-    fn from(status: tonic::Status) -> Problem {
-        failure_in_status(&status)
-            .unwrap_or_else(|| Failure::new(Code::Internal, status.message()))
-            .into()
     }
 }
 

@@ -22,7 +22,7 @@ use super::output::Output;
 use super::problem::Problem;
 use super::route::Handled;
 use crate::budget::Budget;
-use crate::grpc::records_server::Records;
+use crate::grpc::Records;
 use ratoon_node::spawn;
 
 #[derive(Deserialize, JsonSchema)]
@@ -109,7 +109,7 @@ async fn write(call: &Call, action: Action) -> Handled<Written> {
 
 async fn execute(call: &Call, writes: Vec<v1::Write>) -> Handled<v1::BatchResponse> {
     let request = v1::BatchRequest { writes, session: call.session()? };
-    Ok(call.services().records.batch(call.request(request)).await?.into_inner())
+    Ok(call.services().records.batch(call.caller(), request).await?)
 }
 
 pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Handled<Written> {
@@ -367,7 +367,7 @@ pub(super) async fn scan(call: Call, query: ScanQuery, (): ()) -> Handled<Json<R
         count_only: false,
         moment: call.moment(query.at.as_deref()).await?,
     };
-    let page = call.services().records.scan(call.request(request)).await?.into_inner();
+    let page = call.services().records.scan(call.caller(), request).await?;
     let stored = Stored::converter(query.keys_only);
     let records = page
         .records
@@ -415,7 +415,7 @@ pub(super) async fn history(call: Call, query: HistoryQuery, (): ()) -> Handled<
         cursor: parse_cursor(query.cursor.as_deref())?,
         ..v1::HistoryRequest::default()
     };
-    let page = call.services().records.history(call.request(request)).await?.into_inner();
+    let page = call.services().records.history(call.caller(), request).await?;
     let convert = |v1::Version { version, unix_ms, record }| Version {
         version,
         unix_ms,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::stream;
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
@@ -12,13 +12,13 @@ use ratoon_core::proto::{
 use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
 use ratoon_core::state::{admit, rehearse};
 use ratoon_core::types::{self, Command, Failure, Index, RegisteredClient, Reply, Right, Scope};
-use tonic::{Request, Response, Status};
 
 use super::collections::may_read;
 use super::reads::Reads;
 use super::watch::{SharedFeeds, Watcher};
-use super::{client_of, commands, execute, propose, refuse};
-use crate::grpc::changes_server::Changes;
+use super::{commands, execute, unexpected};
+use crate::grpc::Changes;
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use ratoon_node::{Handle, StateView};
 
@@ -28,22 +28,20 @@ pub(crate) struct ChangesService {
     pub(super) feeds: SharedFeeds,
 }
 
-type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
-
 impl ChangesService {
     /// Returns the cursor before the first response, and all responses.
     pub async fn open_watch(
         &self,
         client: Caller,
         request: WatchRequest,
-    ) -> Result<(Bytes, Responses), Failure> {
+    ) -> Result<(Bytes, Messages<WatchResponse>), Failure> {
         let mut watcher =
             Watcher::start(self.reads.clone(), self.feeds.clone(), client, request).await?;
         let start = watcher.cursor();
         // A client tries another node if the first response fails.
         let first = watcher.next().await?;
         let rest = stream::try_unfold(watcher, async |mut watcher| {
-            Ok(Some((watcher.next().await.map_err(refuse)?, watcher)))
+            Ok(Some((watcher.next().await?, watcher)))
         });
         Ok((start, self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest))))
     }
@@ -53,35 +51,34 @@ impl ChangesService {
     /// Executes a merge or a reset. Its target is the scope that it names, or the source of that.
     async fn begin_merge<Message: WriteRequest + Into<Command>>(
         &self,
-        request: Request<Message>,
+        client: Caller,
+        request: Message,
         named: Scope,
         direction: Direction,
-    ) -> Result<Response<MergeResponse>, Status> {
-        let client = client_of(&request)?;
-        let mut response = execute(&self.handle, request, |began_index, reply| match reply {
-            Reply::Started => Ok(MergeResponse { began_index, ..MergeResponse::default() }),
-            Reply::Collections { count: changed, index: from_index } => Ok(MergeResponse {
+    ) -> Result<MergeResponse, Failure> {
+        let (began_index, reply) = execute(&self.handle, &client, request).await?;
+        let mut response = match reply {
+            Reply::Started => MergeResponse { began_index, ..MergeResponse::default() },
+            Reply::Collections { count: changed, index: from_index } => MergeResponse {
                 began_index,
                 index: began_index,
                 changed,
                 from_index,
                 ..Default::default()
-            }),
-            other => Err(other),
-        })
-        .await?;
+            },
+            other => return Err(unexpected(&other)),
+        };
         let target = match direction {
             Direction::Update => Ok(named),
             Direction::Merge => {
-                let applied =
-                    types::Consistency::Stale { min_index: response.get_ref().began_index };
+                let applied = types::Consistency::Stale { min_index: response.began_index };
                 let reading =
                     move |state: &StateView, _: &_| Ok(read::source_of(&*state.view, &named)?);
                 self.reads.read(client, applied, reading).await.map(|(source, _)| source)
             }
         };
         // The merge has happened, even if another client has dropped the clone since.
-        response.get_mut().target = target.map(|target| target.to_string()).unwrap_or_default();
+        response.target = target.map(|target| target.to_string()).unwrap_or_default();
         Ok(response)
     }
 }
@@ -119,8 +116,6 @@ fn diff_options(
 
 #[tonic::async_trait]
 impl Changes for ChangesService {
-    type WatchStream = Responses;
-
     commands! {
         drop_slot: DropSlotRequest => DropSlotResponse;
         log_import: LogImportRequest => LogImportResponse;
@@ -131,37 +126,37 @@ impl Changes for ChangesService {
 
     async fn watch(
         &self,
-        request: Request<WatchRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        Ok(Response::new(self.open_watch(client, request).await.map_err(refuse)?.1))
+        client: Caller,
+        request: WatchRequest,
+    ) -> Result<Messages<WatchResponse>, Failure> {
+        Ok(self.open_watch(client, request).await?.1)
     }
 
     async fn set_slot(
         &self,
-        request: Request<SetSlotRequest>,
-    ) -> Result<Response<SetSlotResponse>, Status> {
-        let client = client_of(&request)?;
-        let slot = internal::SetSlot { slot: Some(request.into_inner()), ..Default::default() };
-        let command = admit(Command::SetSlot(slot), &client).map_err(refuse)?;
+        client: Caller,
+        request: SetSlotRequest,
+    ) -> Result<SetSlotResponse, Failure> {
+        let slot = internal::SetSlot { slot: Some(request), ..Default::default() };
+        let command = admit(Command::SetSlot(slot), &client)?;
         let request = types::Request { session: None, client: Some(client.principal()), command };
-        propose(&self.handle, request, |index, reply| match reply {
+        let (index, reply) = self.handle.execute(request).await?;
+        match reply {
             Reply::Collections { index: slot_index, .. } => {
                 Ok(SetSlotResponse { slot_index, index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_slots(
         &self,
-        request: Request<ListSlotsRequest>,
-    ) -> Result<Response<ListSlotsResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: ListSlotsRequest,
+    ) -> Result<ListSlotsResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |_, state, client| {
+            .answer(client, request, consistency, |_, state, client| {
                 let slots = read::list_slots(&*state.view, state.now, |namespace| {
                     client.may_monitor(namespace)
                 })?;
@@ -170,19 +165,19 @@ impl Changes for ChangesService {
             .await
     }
 
-    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+    async fn diff(&self, client: Caller, request: DiffRequest) -> Result<DiffResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |request, state, client| {
+            .answer(client, request, consistency, |request, state, client| {
                 Ok(read::diff(&*state.view, &diff_options(request, state, client)?)?)
             })
             .await
     }
 
-    async fn log(&self, request: Request<LogRequest>) -> Result<Response<LogResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+    async fn log(&self, client: Caller, request: LogRequest) -> Result<LogResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |request, state, client| {
+            .answer(client, request, consistency, |request, state, client| {
                 let scope: Scope = request.scope.parse()?;
                 client.require(&scope.namespace, Right::Read)?;
                 let before = if request.before == 0 { Index::MAX } else { request.before };
@@ -195,38 +190,34 @@ impl Changes for ChangesService {
             .await
     }
 
-    async fn merge(
-        &self,
-        request: Request<MergeRequest>,
-    ) -> Result<Response<MergeResponse>, Status> {
-        let MergeRequest { clone, update, .. } = request.get_ref();
-        let clone = clone.parse::<Scope>().map_err(refuse)?;
+    async fn merge(&self, client: Caller, request: MergeRequest) -> Result<MergeResponse, Failure> {
+        let MergeRequest { clone, update, .. } = &request;
+        let clone = clone.parse::<Scope>()?;
         let direction = if *update { Direction::Update } else { Direction::Merge };
-        self.begin_merge(request, clone, direction).await
+        self.begin_merge(client, request, clone, direction).await
     }
 
-    async fn reset(
-        &self,
-        request: Request<ResetRequest>,
-    ) -> Result<Response<MergeResponse>, Status> {
-        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
-        self.begin_merge(request, (&collection).into(), Direction::Update).await
+    async fn reset(&self, client: Caller, request: ResetRequest) -> Result<MergeResponse, Failure> {
+        let collection = collection_from(request.collection.clone())?;
+        self.begin_merge(client, request, (&collection).into(), Direction::Update).await
     }
 
     async fn reset_range(
         &self,
-        request: Request<ResetRangeRequest>,
-    ) -> Result<Response<MergeResponse>, Status> {
-        let collection = collection_from(request.get_ref().collection.clone()).map_err(refuse)?;
-        self.begin_merge(request, (&collection).into(), Direction::Update).await
+        client: Caller,
+        request: ResetRangeRequest,
+    ) -> Result<MergeResponse, Failure> {
+        let collection = collection_from(request.collection.clone())?;
+        self.begin_merge(client, request, (&collection).into(), Direction::Update).await
     }
 
     async fn rehearse(
         &self,
-        request: Request<RehearseRequest>,
-    ) -> Result<Response<RehearseResponse>, Status> {
+        client: Caller,
+        request: RehearseRequest,
+    ) -> Result<RehearseResponse, Failure> {
         self.reads
-            .answer(request, None, |request, state, client| {
+            .answer(client, request, None, |request, state, client| {
                 let command =
                     request.command.ok_or_else(|| invalid("the request has no command"))?;
                 let refusal = rehearse(&*state.view, state.now, client, command)?;
@@ -238,11 +229,12 @@ impl Changes for ChangesService {
 
     async fn describe_merge(
         &self,
-        request: Request<DescribeMergeRequest>,
-    ) -> Result<Response<MergeResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: DescribeMergeRequest,
+    ) -> Result<MergeResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |request, state, client| {
+            .answer(client, request, consistency, |request, state, client| {
                 let namespace = namespace_from(&request.namespace)?;
                 client.require(&namespace, Right::Read)?;
                 let status = read::describe_merge(&*state.view, &namespace, request.began_index)?;

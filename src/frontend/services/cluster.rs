@@ -1,11 +1,11 @@
 //! Nodes, membership, join tokens and content digests.
 
 use data_encoding::HEXLOWER;
-use tonic::{Request, Response, Status};
 
 use super::reads::Reads;
-use super::{client_of, propose, refuse};
-use crate::grpc::cluster_server::Cluster;
+use super::unexpected;
+use crate::grpc::Cluster;
+use crate::middleware::Caller;
 use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::read;
@@ -42,185 +42,174 @@ pub(super) fn token_ttl(ttl_ms: u64) -> Result<u64, Failure> {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
-        let status = self.handle.status(request.into_inner().local).await.map_err(refuse)?;
-        Ok(Response::new(status))
+    async fn status(&self, _: Caller, request: StatusRequest) -> Result<StatusResponse, Failure> {
+        let status = self.handle.status(request.local).await?;
+        Ok(status)
     }
 
     async fn list_nodes(
         &self,
-        _request: Request<ListNodesRequest>,
-    ) -> Result<Response<ListNodesResponse>, Status> {
-        Ok(Response::new(ListNodesResponse { nodes: self.handle.nodes() }))
+        _: Caller,
+        _: ListNodesRequest,
+    ) -> Result<ListNodesResponse, Failure> {
+        Ok(ListNodesResponse { nodes: self.handle.nodes() })
     }
 
     async fn create_token(
         &self,
-        request: Request<CreateTokenRequest>,
-    ) -> Result<Response<CreateTokenResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let ttl_ms = token_ttl(request.ttl_ms).map_err(refuse)?;
+        client: Caller,
+        request: CreateTokenRequest,
+    ) -> Result<CreateTokenResponse, Failure> {
+        let ttl_ms = token_ttl(request.ttl_ms)?;
         let created =
             self.handle.create_token(&client, ttl_ms, request.learner, request.host).await;
-        let (token, expires_unix_ms) = created.map_err(refuse)?;
-        Ok(Response::new(CreateTokenResponse {
+        let (token, expires_unix_ms) = created?;
+        Ok(CreateTokenResponse {
             id: token.id().to_string(),
             token: token.to_string(),
             expires_unix_ms,
             ca_fingerprint: HEXLOWER.encode(&token.ca_fingerprint),
             endpoints: token.endpoints,
-        }))
+        })
     }
 
     async fn list_tokens(
         &self,
-        request: Request<ListTokensRequest>,
-    ) -> Result<Response<ListTokensResponse>, Status> {
-        let client = client_of(&request)?;
+        client: Caller,
+        _: ListTokensRequest,
+    ) -> Result<ListTokensResponse, Failure> {
         let reading =
             |state: &StateView, _: &types::RegisteredClient| Ok(read::tokens(state.view.as_ref())?);
         let found = self.reads.read(client, types::Consistency::Linearizable, reading).await;
-        let (tokens, _) = found.map_err(refuse)?;
-        Ok(Response::new(ListTokensResponse { tokens }))
+        let (tokens, _) = found?;
+        Ok(ListTokensResponse { tokens })
     }
 
     async fn revoke_token(
         &self,
-        request: Request<RevokeTokenRequest>,
-    ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let client = Some(client_of(&request)?.principal());
+        client: Caller,
+        request: RevokeTokenRequest,
+    ) -> Result<RevokeTokenResponse, Failure> {
+        let client = Some(client.principal());
         // The text is not repeated: it may be a whole token.
-        let id = request.get_ref().id.parse().map_err(|_| {
-            refuse(
-                Failure::new(Code::InvalidArgument, "this is not the id of a join token")
-                    .hint("`ratoon token list` shows the ids: 16 hexadecimal digits"),
-            )
+        let id = request.id.parse().map_err(|_| {
+            Failure::new(Code::InvalidArgument, "this is not the id of a join token")
+                .hint("`ratoon token list` shows the ids: 16 hexadecimal digits")
         })?;
         let command = Command::revoke_token(id);
         let request = types::Request { session: None, client, command };
-        propose(&self.handle, request, |index, _| Ok(RevokeTokenResponse { index })).await
+        let (index, _) = self.handle.execute(request).await?;
+        Ok(RevokeTokenResponse { index })
     }
 
     async fn list_audit(
         &self,
-        request: Request<ListAuditRequest>,
-    ) -> Result<Response<ListAuditResponse>, Status> {
-        let client = client_of(&request)?;
-        let ListAuditRequest { after, consistency } = request.into_inner();
-        let consistency = consistency_from(consistency).map_err(refuse)?;
+        client: Caller,
+        request: ListAuditRequest,
+    ) -> Result<ListAuditResponse, Failure> {
+        let ListAuditRequest { after, consistency } = request;
+        let consistency = consistency_from(consistency)?;
         let reading = move |state: &StateView, _: &types::RegisteredClient| {
             Ok(read::audit(state.view.as_ref(), after)?)
         };
         let found = self.reads.read(client, consistency, reading).await;
-        let (entries, index) = found.map_err(refuse)?;
-        Ok(Response::new(ListAuditResponse { entries, index }))
+        let (entries, index) = found?;
+        Ok(ListAuditResponse { entries, index })
     }
 
     async fn promote_node(
         &self,
-        request: Request<PromoteNodeRequest>,
-    ) -> Result<Response<PromoteNodeResponse>, Status> {
-        let client = client_of(&request)?;
-        let change = MembershipChange::Promote(node(request.into_inner().id).map_err(refuse)?);
-        let index = self.handle.change_membership(&client, change).await.map_err(refuse)?;
-        Ok(Response::new(PromoteNodeResponse { index }))
+        client: Caller,
+        request: PromoteNodeRequest,
+    ) -> Result<PromoteNodeResponse, Failure> {
+        let change = MembershipChange::Promote(node(request.id)?);
+        let index = self.handle.change_membership(&client, change).await?;
+        Ok(PromoteNodeResponse { index })
     }
 
     async fn remove_node(
         &self,
-        request: Request<RemoveNodeRequest>,
-    ) -> Result<Response<RemoveNodeResponse>, Status> {
-        let client = client_of(&request)?;
-        let RemoveNodeRequest { id, force } = request.into_inner();
-        let index = self
-            .handle
-            .remove_node(&client, node(id).map_err(refuse)?, force)
-            .await
-            .map_err(refuse)?;
-        Ok(Response::new(RemoveNodeResponse { index }))
+        client: Caller,
+        request: RemoveNodeRequest,
+    ) -> Result<RemoveNodeResponse, Failure> {
+        let RemoveNodeRequest { id, force } = request;
+        let index = self.handle.remove_node(&client, node(id)?, force).await?;
+        Ok(RemoveNodeResponse { index })
     }
 
     async fn transfer_leader(
         &self,
-        request: Request<TransferLeaderRequest>,
-    ) -> Result<Response<TransferLeaderResponse>, Status> {
-        let to = node(request.into_inner().to).map_err(refuse)?;
-        let leader = self.handle.transfer_leader(to).await.map_err(refuse)?;
-        Ok(Response::new(TransferLeaderResponse { leader: leader.0 }))
+        _: Caller,
+        request: TransferLeaderRequest,
+    ) -> Result<TransferLeaderResponse, Failure> {
+        let to = node(request.to)?;
+        let leader = self.handle.transfer_leader(to).await?;
+        Ok(TransferLeaderResponse { leader: leader.0 })
     }
 
-    async fn digest(
-        &self,
-        _request: Request<DigestRequest>,
-    ) -> Result<Response<DigestResponse>, Status> {
-        Ok(Response::new(self.handle.digest().await.map_err(refuse)?))
+    async fn digest(&self, _: Caller, _: DigestRequest) -> Result<DigestResponse, Failure> {
+        Ok(self.handle.digest().await?)
     }
 
     async fn start_scrub(
         &self,
-        request: Request<ScrubRequest>,
-    ) -> Result<Response<ScrubResponse>, Status> {
-        let client = Some(client_of(&request)?.principal());
-        let scrub = request.into_inner();
+        client: Caller,
+        request: ScrubRequest,
+    ) -> Result<ScrubResponse, Failure> {
+        let client = Some(client.principal());
+        let scrub = request;
         if !scrub.collection.is_empty() {
-            scrub.collection.parse::<types::CollectionName>().map_err(refuse)?;
+            scrub.collection.parse::<types::CollectionName>()?;
         }
         let command = Command::from(types::ScrubCommand::Start(scrub));
         let request = types::Request { session: None, client, command };
-        propose(&self.handle, request, |index, _| Ok(ScrubResponse { index })).await
+        let (index, _) = self.handle.execute(request).await?;
+        Ok(ScrubResponse { index })
     }
 
     async fn trust_node(
         &self,
-        request: Request<TrustNodeRequest>,
-    ) -> Result<Response<TrustNodeResponse>, Status> {
-        let client = client_of(&request)?;
-        let trusted = node(request.get_ref().id).map_err(refuse)?;
-        Ok(Response::new(TrustNodeResponse {
-            nodes: self.handle.trust(&client.name, trusted).await.map_err(refuse)?,
-        }))
+        client: Caller,
+        request: TrustNodeRequest,
+    ) -> Result<TrustNodeResponse, Failure> {
+        let trusted = node(request.id)?;
+        Ok(TrustNodeResponse { nodes: self.handle.trust(&client.name, trusted).await? })
     }
 
     async fn rotate_authority(
         &self,
-        request: Request<RotateAuthorityRequest>,
-    ) -> Result<Response<RotateAuthorityResponse>, Status> {
-        let client = client_of(&request)?;
-        let grace_ms = request.get_ref().grace_ms;
+        client: Caller,
+        request: RotateAuthorityRequest,
+    ) -> Result<RotateAuthorityResponse, Failure> {
+        let grace_ms = request.grace_ms;
         if grace_ms > limits::ROTATION_GRACE_MS_MAX {
-            return Err(refuse(Failure::new(
-                Code::InvalidArgument,
-                "the grace period is at most 30 days",
-            )));
+            return Err(Failure::new(Code::InvalidArgument, "the grace period is at most 30 days"));
         }
-        Ok(Response::new(self.handle.rotate_authority(&client, grace_ms).await.map_err(refuse)?))
+        Ok(self.handle.rotate_authority(&client, grace_ms).await?)
     }
 
     async fn finalize_upgrade(
         &self,
-        request: Request<FinalizeUpgradeRequest>,
-    ) -> Result<Response<FinalizeUpgradeResponse>, Status> {
+        client: Caller,
+        _: FinalizeUpgradeRequest,
+    ) -> Result<FinalizeUpgradeResponse, Failure> {
         let host = self.handle.host();
-        let client = client_of(&request)?;
-        admin::finalize_upgrade(&host, &client).await.map(Response::new).map_err(refuse)
+        admin::finalize_upgrade(&host, &client).await
     }
 
     async fn confirm_clock(
         &self,
-        request: Request<ConfirmClockRequest>,
-    ) -> Result<Response<ConfirmClockResponse>, Status> {
+        client: Caller,
+        _: ConfirmClockRequest,
+    ) -> Result<ConfirmClockResponse, Failure> {
         let command = Command::step_clock(0, true);
-        let client = Some(client_of(&request)?.principal());
+        let client = Some(client.principal());
         let request = types::Request { session: None, client, command };
-        propose(&self.handle, request, |index, reply| match reply {
+        let (index, reply) = self.handle.execute(request).await?;
+        match reply {
             Reply::ClockConfirmed(confirmed_ms) => Ok(ConfirmClockResponse { confirmed_ms, index }),
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 }
 

@@ -6,11 +6,10 @@ use ratoon_core::proto::{
 };
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{Failure, Index, Name, RegisteredClient, Reply, Right};
-use tonic::{Request, Response, Status};
 
 use super::reads::Reads;
-use super::{client_of, commands, execute, refuse};
-use crate::grpc::collections_server::Collections;
+use super::{commands, execute, unexpected};
+use crate::grpc::Collections;
 use crate::middleware::Caller;
 use ratoon_node::{Handle, StateView};
 
@@ -25,12 +24,12 @@ impl CollectionsService {
         client: Caller,
         consistency: Option<Consistency>,
         reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, RequestError> + Send + 'static,
-    ) -> Result<(T, Index), Status> {
-        let consistency = consistency_from(consistency).map_err(refuse)?;
+    ) -> Result<(T, Index), Failure> {
+        let consistency = consistency_from(consistency)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             reading(state, client).map_err(Failure::from)
         };
-        self.reads.read(client, consistency, reading).await.map_err(refuse)
+        self.reads.read(client, consistency, reading).await
     }
 }
 
@@ -94,22 +93,23 @@ impl Collections for CollectionsService {
 
     async fn clone_namespace(
         &self,
-        request: Request<CloneNamespaceRequest>,
-    ) -> Result<Response<CloneNamespaceResponse>, Status> {
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: CloneNamespaceRequest,
+    ) -> Result<CloneNamespaceResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::Collections { count: collections, index: source_index } => {
                 Ok(CloneNamespaceResponse { collections, source_index, index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_namespaces(
         &self,
-        request: Request<ListNamespacesRequest>,
-    ) -> Result<Response<ListNamespacesResponse>, Status> {
-        let client = client_of(&request)?;
+        client: Caller,
+        request: ListNamespacesRequest,
+    ) -> Result<ListNamespacesResponse, Failure> {
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut namespaces = read::list_namespaces(state.view.as_ref())?;
             namespaces.retain(|namespace| may_read(client, &namespace.name));
@@ -120,17 +120,18 @@ impl Collections for CollectionsService {
             }
             Ok(namespaces)
         };
-        let (namespaces, index) =
-            self.read(client, request.into_inner().consistency, reading).await?;
-        Ok(Response::new(ListNamespacesResponse { namespaces, index }))
+        let (namespaces, index) = self.read(client, request.consistency, reading).await?;
+        Ok(ListNamespacesResponse { namespaces, index })
     }
 
     async fn create_collection(
         &self,
-        request: Request<CreateCollectionRequest>,
-    ) -> Result<Response<CreateCollectionResponse>, Status> {
-        let name = request.get_ref().collection.clone();
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: CreateCollectionRequest,
+    ) -> Result<CreateCollectionResponse, Failure> {
+        let name = request.collection.clone();
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::CollectionCreated { collection_id, created_unix_ms } => {
                 let collection = Collection {
                     name,
@@ -141,75 +142,75 @@ impl Collections for CollectionsService {
                 };
                 Ok(CreateCollectionResponse { collection: Some(collection), index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn drop_collection(
         &self,
-        request: Request<DropCollectionRequest>,
-    ) -> Result<Response<DropCollectionResponse>, Status> {
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: DropCollectionRequest,
+    ) -> Result<DropCollectionResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::Collections { count, .. } => {
                 Ok(DropCollectionResponse { index, dropped: count })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_dropped(
         &self,
-        request: Request<ListDroppedRequest>,
-    ) -> Result<Response<ListDroppedResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let within = within(&client, &request.namespace).map_err(refuse)?;
-        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        client: Caller,
+        request: ListDroppedRequest,
+    ) -> Result<ListDroppedResponse, Failure> {
+        let within = within(&client, &request.namespace)?;
+        let cursor = cursor_from(request.cursor)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, |namespace| {
                 client.has(namespace, Right::Read)
             })
         };
         let (page, index) = self.read(client, request.consistency, reading).await?;
-        Ok(Response::new(ListDroppedResponse { index, ..page }))
+        Ok(ListDroppedResponse { index, ..page })
     }
 
     async fn clone_collection(
         &self,
-        request: Request<CloneCollectionRequest>,
-    ) -> Result<Response<CloneCollectionResponse>, Status> {
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: CloneCollectionRequest,
+    ) -> Result<CloneCollectionResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::CollectionCreated { collection_id, created_unix_ms } => {
                 Ok(CloneCollectionResponse { collection_id, created_unix_ms, index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn materialize_collection(
         &self,
-        request: Request<MaterializeCollectionRequest>,
-    ) -> Result<Response<MaterializeCollectionResponse>, Status> {
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: MaterializeCollectionRequest,
+    ) -> Result<MaterializeCollectionResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::Collections { count, .. } => {
                 Ok(MaterializeCollectionResponse { under_way: count > 0, index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_collections(
         &self,
-        request: Request<ListCollectionsRequest>,
-    ) -> Result<Response<ListCollectionsResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let within = within(&client, &request.namespace).map_err(refuse)?;
-        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        client: Caller,
+        request: ListCollectionsRequest,
+    ) -> Result<ListCollectionsResponse, Failure> {
+        let within = within(&client, &request.namespace)?;
+        let cursor = cursor_from(request.cursor)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut page = read::list_collections(
                 state.view.as_ref(),
@@ -222,16 +223,15 @@ impl Collections for CollectionsService {
             Ok(page)
         };
         let (page, index) = self.read(client, request.consistency, reading).await?;
-        Ok(Response::new(ListCollectionsResponse { index, ..page }))
+        Ok(ListCollectionsResponse { index, ..page })
     }
 
     async fn describe_collection(
         &self,
-        request: Request<DescribeCollectionRequest>,
-    ) -> Result<Response<DescribeCollectionResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let name = readable(&client, request.collection).map_err(refuse)?;
+        client: Caller,
+        request: DescribeCollectionRequest,
+    ) -> Result<DescribeCollectionResponse, Failure> {
+        let name = readable(&client, request.collection)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut found = read::details(state.view.as_ref(), &name)?;
             read::recount(state.view.as_ref(), &mut found.collection)?;
@@ -242,17 +242,16 @@ impl Collections for CollectionsService {
             Ok::<_, RequestError>(DescribeCollectionResponse { now_unix_ms, ..found })
         };
         let (found, index) = self.read(client, request.consistency, reading).await?;
-        Ok(Response::new(DescribeCollectionResponse { index, ..found }))
+        Ok(DescribeCollectionResponse { index, ..found })
     }
 
     async fn measure_space(
         &self,
-        request: Request<MeasureSpaceRequest>,
-    ) -> Result<Response<MeasureSpaceResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let name = readable(&client, request.collection).map_err(refuse)?;
-        let cursor = cursor_from(request.cursor).map_err(refuse)?;
+        client: Caller,
+        request: MeasureSpaceRequest,
+    ) -> Result<MeasureSpaceResponse, Failure> {
+        let name = readable(&client, request.collection)?;
+        let cursor = cursor_from(request.cursor)?;
         let cursor = request.read_keys.then_some(cursor);
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut space = read::space(state.view.as_ref(), &name, cursor.as_ref())?;
@@ -262,15 +261,14 @@ impl Collections for CollectionsService {
             Ok(space)
         };
         let (space, _) = self.read(client, request.consistency, reading).await?;
-        Ok(Response::new(space))
+        Ok(space)
     }
 
     async fn measure_usage(
         &self,
-        request: Request<MeasureUsageRequest>,
-    ) -> Result<Response<Usage>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
+        client: Caller,
+        request: MeasureUsageRequest,
+    ) -> Result<Usage, Failure> {
         let handle = self.handle.clone();
         let namespace = match client.require_operate() {
             Ok(()) if !request.namespace.is_empty() => {
@@ -278,7 +276,7 @@ impl Collections for CollectionsService {
             }
             _ => within(&client, &request.namespace),
         };
-        let namespace = namespace.map_err(refuse)?;
+        let namespace = namespace?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             namespace
                 .iter()
@@ -291,65 +289,67 @@ impl Collections for CollectionsService {
             handle.complete_usage(&mut usage);
             Ok(usage)
         };
-        Ok(Response::new(self.read(client, request.consistency, reading).await?.0))
+        Ok(self.read(client, request.consistency, reading).await?.0)
     }
 
     async fn create_tag(
         &self,
-        request: Request<CreateTagRequest>,
-    ) -> Result<Response<CreateTagResponse>, Status> {
-        let CreateTagRequest { tag: name, note, .. } = request.get_ref().clone();
+        client: Caller,
+        request: CreateTagRequest,
+    ) -> Result<CreateTagResponse, Failure> {
+        let CreateTagRequest { tag: name, note, .. } = request.clone();
         let Note { author, message } = note.unwrap_or_default();
-        let client = client_of(&request)?.name.to_string();
-        execute(&self.handle, request, |at, reply| match reply {
+
+        let (at, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::Moment { index, time_unix_ms: unix_ms, .. } => {
+                let client = client.name.to_string();
                 let tag = Tag { name, index, unix_ms, client, author, message };
                 Ok(CreateTagResponse { tag: Some(tag), index: at })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_tags(
         &self,
-        request: Request<ListTagsRequest>,
-    ) -> Result<Response<ListTagsResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let scope = scope_from(request.collection, &request.namespace).map_err(refuse)?;
-        client.require(&scope.namespace, Right::Read).map_err(refuse)?;
+        client: Caller,
+        request: ListTagsRequest,
+    ) -> Result<ListTagsResponse, Failure> {
+        let scope = scope_from(request.collection, &request.namespace)?;
+        client.require(&scope.namespace, Right::Read)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             read::list_tags(state.view.as_ref(), scope)
         };
         let (tags, index) = self.read(client, request.consistency, reading).await?;
-        Ok(Response::new(ListTagsResponse { tags, index }))
+        Ok(ListTagsResponse { tags, index })
     }
 
     async fn open_lease(
         &self,
-        request: Request<OpenLeaseRequest>,
-    ) -> Result<Response<OpenLeaseResponse>, Status> {
-        execute(&self.handle, request, |index, reply| match reply {
+        client: Caller,
+        request: OpenLeaseRequest,
+    ) -> Result<OpenLeaseResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
             Reply::Moment { lease, index: moment_index, time_unix_ms: moment_unix_ms } => {
                 Ok(OpenLeaseResponse { lease, moment_index, moment_unix_ms, index })
             }
-            other => Err(other),
-        })
-        .await
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn list_leases(
         &self,
-        request: Request<ListLeasesRequest>,
-    ) -> Result<Response<ListLeasesResponse>, Status> {
-        let client = client_of(&request)?;
+        client: Caller,
+        request: ListLeasesRequest,
+    ) -> Result<ListLeasesResponse, Failure> {
         let reading = |state: &StateView, client: &RegisteredClient| {
             let mut leases = read::list_leases(state.view.as_ref())?;
             leases.retain(|lease| may_see(client, lease.collection.as_ref()));
             Ok(leases)
         };
-        let (leases, index) = self.read(client, request.into_inner().consistency, reading).await?;
-        Ok(Response::new(ListLeasesResponse { leases, index }))
+        let (leases, index) = self.read(client, request.consistency, reading).await?;
+        Ok(ListLeasesResponse { leases, index })
     }
 }

@@ -1,11 +1,10 @@
 //! Enrollment of new machines, and its end by a take-over. This is the only service open to anonymous
 //! clients. They authenticate with a secret in the request, which must not be logged.
 
-use tonic::{Request, Response, Status};
+use std::sync::Arc;
 
-use super::refuse;
-use crate::grpc::enrollment_server::Enrollment;
-use crate::listener::connection_of;
+use crate::grpc::Enrollment;
+use crate::listener::ConnectionInfo;
 use ratoon_core::proto::addresses_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{ClusterId, Code, Failure};
@@ -49,28 +48,34 @@ pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joinin
 
 #[tonic::async_trait]
 impl Enrollment for EnrollmentService {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let caller = connection_of(request.extensions()).address.ip();
-        let request = joining(request.into_inner(), self.handle.cluster()).map_err(refuse)?;
-        let enrolled = self.handle.enroll(caller, request).await.map_err(refuse)?;
-        Ok(Response::new(enrolled))
+    async fn join(
+        &self,
+        connection: Arc<ConnectionInfo>,
+        request: JoinRequest,
+    ) -> Result<JoinResponse, Failure> {
+        let caller = connection.address.ip();
+        let request = joining(request, self.handle.cluster())?;
+        let enrolled = self.handle.enroll(caller, request).await?;
+        Ok(enrolled)
     }
 
     async fn request_token(
         &self,
-        request: Request<RequestTokenRequest>,
-    ) -> Result<Response<RequestTokenResponse>, Status> {
-        self.handle.grant_token(request.get_ref()).await.map(Response::new).map_err(refuse)
+        _: Arc<ConnectionInfo>,
+        request: RequestTokenRequest,
+    ) -> Result<RequestTokenResponse, Failure> {
+        self.handle.grant_token(&request).await
     }
 
     async fn announce_take_over(
         &self,
-        request: Request<AnnounceTakeOverRequest>,
-    ) -> Result<Response<AnnounceTakeOverResponse>, Status> {
-        let notices = &request.get_ref().notices;
+        _: Arc<ConnectionInfo>,
+        request: AnnounceTakeOverRequest,
+    ) -> Result<AnnounceTakeOverResponse, Failure> {
+        let notices = &request.notices;
         let notices = &notices[..notices.len().min(limits::NOTICES_MAX)];
-        let endpoints = recovery::accept_notice(&self.handle.host(), notices).map_err(refuse)?;
-        Ok(Response::new(AnnounceTakeOverResponse { endpoints }))
+        let endpoints = recovery::accept_notice(&self.handle.host(), notices)?;
+        Ok(AnnounceTakeOverResponse { endpoints })
     }
 }
 

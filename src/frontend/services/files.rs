@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream};
+use futures::stream;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::files::{
@@ -23,13 +23,12 @@ use ratoon_core::types::{
 };
 use ratoon_core::types::{validate_key, validate_store_url};
 use tokio::time::{Instant, timeout_at};
-use tonic::{Request, Response, Status, Streaming};
 
 use super::pieces::{Incoming, NodePartials, Purpose, next, too_many};
 use super::reads::Reads;
-use super::{client_of, refuse};
-use crate::grpc::backups_server::Backups;
-use crate::grpc::files_server::Files;
+use crate::grpc::Backups;
+use crate::grpc::Files;
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use ratoon_node::{Chunks, Handle, StateView, spawn};
 use ratoon_storage::objects::Store;
@@ -39,10 +38,6 @@ pub(crate) struct FilesService {
     pub(super) handle: Handle,
     pub(super) reads: Reads,
     pub(super) partials: NodePartials,
-}
-
-fn respond<T>(result: Result<T, Failure>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(refuse)
 }
 
 impl FilesService {
@@ -98,7 +93,7 @@ impl FilesService {
     async fn receive_file(
         self,
         client: Caller,
-        mut messages: Streaming<PutFileRequest>,
+        mut messages: Messages<PutFileRequest>,
     ) -> Result<PutFileResponse, Failure> {
         let incomplete = || {
             Failure::new(
@@ -165,7 +160,7 @@ impl FilesService {
         sink: Chunks,
         mut incoming: Incoming,
         first: PutChunksRequest,
-        mut messages: Streaming<PutChunksRequest>,
+        mut messages: Messages<PutChunksRequest>,
     ) -> Result<(), Failure> {
         sink.handle.host().catch_up().await?;
         let mut waiting = Vec::new();
@@ -205,10 +200,10 @@ impl FilesService {
         namespace: &Name,
         file: &File,
         range: Range<u64>,
-    ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        let chunks = self.chunks(client, namespace.as_str(), Right::Read).map_err(refuse)?;
+    ) -> Result<Messages<Bytes>, Failure> {
+        let chunks = self.chunks(client, namespace.as_str(), Right::Read)?;
         let content = chunks.stream(FileReader::new(file, range));
-        self.download(client, file.size, content).map(Response::into_inner)
+        self.download(client, file.size, content)
     }
 
     /// A stream of content holds the chunks of one read for as long as it is open.
@@ -217,41 +212,36 @@ impl FilesService {
         client: &Caller,
         bytes: u64,
         messages: impl futures::Stream<Item = Result<T, Failure>> + Send + 'static,
-    ) -> Result<Response<BoxStream<'static, Result<T, Status>>>, Status> {
+    ) -> Result<Messages<T>, Failure> {
         client.budget.release_read();
-        let memory =
-            client.budget.hold(bytes.min(CHUNKS_READ_BYTES_MAX) as usize).map_err(refuse)?;
+        let memory = client.budget.hold(bytes.min(CHUNKS_READ_BYTES_MAX) as usize)?;
         let messages = messages.map_err(move |failure| {
             let _held = &memory;
-            refuse(failure)
+            failure
         });
-        Ok(Response::new(self.reads.until_shutdown(messages)))
+        Ok(self.reads.until_shutdown(messages))
     }
 }
 
 #[tonic::async_trait]
 impl Files for FilesService {
-    type ReadFileStream = BoxStream<'static, Result<ReadFileResponse, Status>>;
-    type ReadChunksStream = BoxStream<'static, Result<Piece, Status>>;
-    type PutChunksStream = BoxStream<'static, Result<Receipt, Status>>;
-
     async fn put_file(
         &self,
-        request: Request<Streaming<PutFileRequest>>,
-    ) -> Result<Response<PutFileResponse>, Status> {
-        respond(spawn(self.clone().receive_file(client_of(&request)?, request.into_inner())).await)
+        client: Caller,
+        request: Messages<PutFileRequest>,
+    ) -> Result<PutFileResponse, Failure> {
+        spawn(self.clone().receive_file(client, request)).await
     }
 
     async fn read_file(
         &self,
-        request: Request<ReadFileRequest>,
-    ) -> Result<Response<Self::ReadFileStream>, Status> {
-        let client = client_of(&request)?;
-        let ReadFileRequest { record, offset, length } = request.into_inner();
-        let (chunks, record, index) =
-            self.record(&client, record.unwrap_or_default()).await.map_err(refuse)?;
+        client: Caller,
+        request: ReadFileRequest,
+    ) -> Result<Messages<ReadFileResponse>, Failure> {
+        let ReadFileRequest { record, offset, length } = request;
+        let (chunks, record, index) = self.record(&client, record.unwrap_or_default()).await?;
         let version = record.version;
-        let file = spawn(async move { File::of(&record) }).await.map_err(refuse)?;
+        let file = spawn(async move { File::of(&record) }).await?;
         let size = file.size;
         let reader =
             FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX)));
@@ -268,50 +258,47 @@ impl Files for FilesService {
 
     async fn share_file(
         &self,
-        request: Request<GetRequest>,
-    ) -> Result<Response<GetResponse>, Status> {
-        let (chunks, record, index) =
-            self.record(&client_of(&request)?, request.into_inner()).await.map_err(refuse)?;
-        let shared =
-            chunks.share(chunks_of(&record.content_type, &record.value).map_err(refuse)?).await;
-        respond(shared.map(|()| GetResponse { record: Some(record), index }))
+        client: Caller,
+        request: GetRequest,
+    ) -> Result<GetResponse, Failure> {
+        let (chunks, record, index) = self.record(&client, request).await?;
+        let shared = chunks.share(chunks_of(&record.content_type, &record.value)?).await;
+        shared.map(|()| GetResponse { record: Some(record), index })
     }
 
     async fn find_chunks(
         &self,
-        request: Request<ChunksRequest>,
-    ) -> Result<Response<FindChunksResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let chunks = self.requested(&client, &request, Right::Write).map_err(refuse)?;
-        self.handle.host().catch_up().await.map_err(refuse)?;
-        let missing = chunks.local().missing(&request.chunks).await.map_err(refuse)?;
+        client: Caller,
+        request: ChunksRequest,
+    ) -> Result<FindChunksResponse, Failure> {
+        let chunks = self.requested(&client, &request, Right::Write)?;
+        self.handle.host().catch_up().await?;
+        let missing = chunks.local().missing(&request.chunks).await?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&chunks.user.namespace));
         let offsets = request.chunks.iter().map(|chunk| partials.offset(&chunk.digest)).collect();
-        Ok(Response::new(FindChunksResponse { missing, offsets, accepts_zstd: true }))
+        Ok(FindChunksResponse { missing, offsets, accepts_zstd: true })
     }
 
     async fn put_chunks(
         &self,
-        request: Request<Streaming<PutChunksRequest>>,
-    ) -> Result<Response<Self::PutChunksStream>, Status> {
-        let client = client_of(&request)?;
-        let mut messages = request.into_inner();
-        let first = next(&mut messages).await.map_err(refuse)?.unwrap_or_default();
-        let sink = self.chunks(&client, &first.namespace, Right::Write).map_err(refuse)?;
+        client: Caller,
+        request: Messages<PutChunksRequest>,
+    ) -> Result<Messages<Receipt>, Failure> {
+        let mut messages = request;
+        let first = next(&mut messages).await?.unwrap_or_default();
+        let sink = self.chunks(&client, &first.namespace, Right::Write)?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&sink.user.namespace));
-        Ok(Response::new(Incoming::new(client, partials).run(|incoming| async move {
+        Ok(Incoming::new(client, partials).run(|incoming| async move {
             Self::receive_chunks(sink, incoming, first, messages).await.map(|()| None)
-        })))
+        }))
     }
 
     async fn read_chunks(
         &self,
-        request: Request<ChunksRequest>,
-    ) -> Result<Response<Self::ReadChunksStream>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let source = self.requested(&client, &request, Right::Read).map_err(refuse)?;
+        client: Caller,
+        request: ChunksRequest,
+    ) -> Result<Messages<Piece>, Failure> {
+        let source = self.requested(&client, &request, Right::Read)?;
         let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
         // The next chunks are read while these are sent.
         let mut wanted = &request.chunks[..];
@@ -337,12 +324,11 @@ impl Files for FilesService {
 
     async fn set_file_store(
         &self,
-        request: Request<SetFileStoreRequest>,
-    ) -> Result<Response<SetFileStoreResponse>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
+        client: Caller,
+        request: SetFileStoreRequest,
+    ) -> Result<SetFileStoreResponse, Failure> {
         if !request.url.is_empty() {
-            validate_store_url(&request.url).map_err(refuse)?;
+            validate_store_url(&request.url)?;
             let url = files::packs_url(&request.url, self.handle.cluster());
             let probing = spawn(async move {
                 let store = Store::open(&url)?;
@@ -352,35 +338,38 @@ impl Files for FilesService {
             let hint = Code::StoreFailed.usual_hint();
             probing
                 .await
-                .map_err(|it| refuse(Failure::new(Code::InvalidArgument, it.message).hint(hint)))?;
+                .map_err(|it| Failure::new(Code::InvalidArgument, it.message).hint(hint))?;
         }
         let index = self.execute(&client, Command::from(FileCommand::SetStore(request))).await;
-        respond(index.map(|index| SetFileStoreResponse { index }))
+        index.map(|index| SetFileStoreResponse { index })
     }
 
     async fn describe_file_storage(
         &self,
-        request: Request<DescribeFileStorageRequest>,
-    ) -> Result<Response<FileStorage>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: DescribeFileStorageRequest,
+    ) -> Result<FileStorage, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |_, state, _| Ok(files::describe_storage(&*state.view)?))
+            .answer(client, request, consistency, |_, state, _| {
+                Ok(files::describe_storage(&*state.view)?)
+            })
             .await
     }
 
     async fn create_s3_key(
         &self,
-        request: Request<CreateS3KeyRequest>,
-    ) -> Result<Response<CreateS3KeyResponse>, Status> {
-        let caller = client_of(&request)?;
-        let client = request.into_inner().client;
+        caller: Caller,
+        request: CreateS3KeyRequest,
+    ) -> Result<CreateS3KeyResponse, Failure> {
+        let client = request.client;
         let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 24]>());
         let response = CreateS3KeyResponse {
             access_key_id: client.clone(),
             secret_access_key: secret.clone(),
         };
         let command = FileCommand::SetS3Key(S3Key { client, secret, ..S3Key::default() });
-        respond(self.execute(&caller, Command::from(command)).await.map(|_| response))
+        self.execute(&caller, Command::from(command)).await.map(|_| response)
     }
 }
 
@@ -388,30 +377,27 @@ impl Files for FilesService {
 impl Backups for FilesService {
     async fn set_backup(
         &self,
-        request: Request<SetBackupRequest>,
-    ) -> Result<Response<SetBackupResponse>, Status> {
+        client: Caller,
+        request: SetBackupRequest,
+    ) -> Result<SetBackupResponse, Failure> {
         // A URL with a password must not reach the log.
-        validate_store_url(&request.get_ref().url).map_err(refuse)?;
+        validate_store_url(&request.url)?;
         // Apply would execute the rest of the request, and that cannot change at its feature level.
-        if BackupAction::try_from(request.get_ref().action).is_err() {
-            return Err(refuse(Failure::new(Code::InvalidArgument, "the action is unknown")));
+        if BackupAction::try_from(request.action).is_err() {
+            return Err(Failure::new(Code::InvalidArgument, "the action is unknown"));
         }
-        let client = client_of(&request)?;
-        let command = BackupCommand::Set(request.into_inner());
-        respond(
-            self.execute(&client, Command::from(command))
-                .await
-                .map(|index| SetBackupResponse { index }),
-        )
+        let command = BackupCommand::Set(request);
+        self.execute(&client, Command::from(command)).await.map(|index| SetBackupResponse { index })
     }
 
     async fn list_backups(
         &self,
-        request: Request<ListBackupsRequest>,
-    ) -> Result<Response<ListBackupsResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: ListBackupsRequest,
+    ) -> Result<ListBackupsResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |_, state, _| {
+            .answer(client, request, consistency, |_, state, _| {
                 Ok(ListBackupsResponse { backups: backups::list(&*state.view, state.now)? })
             })
             .await

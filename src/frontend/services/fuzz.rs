@@ -7,7 +7,7 @@ use super::cluster::{node, token_ttl};
 use super::collections::within;
 use super::enrollment::joining;
 use super::snapshots::snapshot_id;
-use crate::codec::check_fields;
+use crate::grpc::decoding::check_fields;
 use ratoon_client::status::{failure_in_status, failure_to_status};
 use ratoon_core::codec::{decode_request, encode_request};
 use ratoon_core::proto::v1::*;

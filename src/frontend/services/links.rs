@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::stream;
+use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::host::Priority;
 use ratoon_core::limits::API_REQUEST_MS_MAX;
@@ -16,12 +16,12 @@ use ratoon_core::state::{links, read};
 use ratoon_core::types::{
     self, Code, Command, Consistency, Failure, Index, RegisteredClient, Right, ScanOptions, Scope,
 };
-use tonic::{Request, Response, Status, Streaming};
 
 use super::pieces::NodePartials;
 use super::reads::Reads;
-use super::{client_of, commands, execute, refuse};
-use crate::grpc::links_server::Links;
+use super::{commands, execute};
+use crate::grpc::Links;
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use ratoon_node::{Handle, StateView};
 
@@ -39,7 +39,7 @@ impl LinksService {
     async fn upload(
         &self,
         client: Caller,
-        mut chunks: Streaming<CollectionChunk>,
+        mut chunks: Messages<CollectionChunk>,
     ) -> Result<Link, Failure> {
         let mut chunk = next_chunk(&mut chunks).await?;
         let Collection { name, settings, .. } = chunk.collection.take().unwrap_or_default();
@@ -69,14 +69,14 @@ impl LinksService {
     }
 }
 
-async fn next_chunk(chunks: &mut Streaming<CollectionChunk>) -> Result<CollectionChunk, Failure> {
+async fn next_chunk(chunks: &mut Messages<CollectionChunk>) -> Result<CollectionChunk, Failure> {
     let problem =
-        match tokio::time::timeout(Duration::from_millis(API_REQUEST_MS_MAX), chunks.message())
+        match tokio::time::timeout(Duration::from_millis(API_REQUEST_MS_MAX), chunks.try_next())
             .await
         {
             Ok(Ok(Some(chunk))) => return Ok(chunk),
             Ok(Ok(None)) => "it has no chunk with `last`".to_owned(),
-            Ok(Err(status)) => status.message().to_owned(),
+            Ok(Err(failure)) => failure.message,
             Err(_) => "no chunk arrived in time".to_owned(),
         };
     Err(Failure::new(
@@ -118,11 +118,6 @@ impl Drop for Upload {
 
 #[tonic::async_trait]
 impl Links for LinksService {
-    type PushStream = BoxStream<'static, Result<Link, Status>>;
-    type PullCollectionStream = BoxStream<'static, Result<CollectionChunk, Status>>;
-    type ReadPagesStream = BoxStream<'static, Result<ReadPagesResponse, Status>>;
-    type WritePagesStream = BoxStream<'static, Result<Receipt, Status>>;
-
     commands! {
         set_remote: SetRemoteRequest => SetRemoteResponse;
         start_link: StartLinkRequest => StartLinkResponse;
@@ -130,31 +125,32 @@ impl Links for LinksService {
 
     async fn change_link(
         &self,
-        request: Request<ChangeLinkRequest>,
-    ) -> Result<Response<ChangeLinkResponse>, Status> {
-        let scope: Scope = request.get_ref().scope.parse().map_err(refuse)?;
-        let dropped = match request.get_ref().action() {
+        client: Caller,
+        request: ChangeLinkRequest,
+    ) -> Result<ChangeLinkResponse, Failure> {
+        let scope: Scope = request.scope.parse()?;
+        let dropped = match request.action() {
             LinkAction::Drop => {
                 link_request(&self.handle.host(), &scope, Consistency::Linearizable).await.ok()
             }
             _ => None,
         };
-        let response =
-            execute(&self.handle, request, |index, _| Ok(ChangeLinkResponse { index })).await?;
+        let (index, _) = execute(&self.handle, &client, request).await?;
         if let Some((link, _)) = dropped {
             // The source may be gone for good, which is why the link is dropped.
             let _removed = drop_remote_slot(&self.handle.host(), &link).await;
         }
-        Ok(response)
+        Ok(ChangeLinkResponse { index })
     }
 
     async fn list_remotes(
         &self,
-        request: Request<ListRemotesRequest>,
-    ) -> Result<Response<ListRemotesResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: ListRemotesRequest,
+    ) -> Result<ListRemotesResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |_, state, _| {
+            .answer(client, request, consistency, |_, state, _| {
                 Ok(ListRemotesResponse {
                     remotes: links::list_remotes(&*state.view)?,
                     index: state.index,
@@ -165,11 +161,12 @@ impl Links for LinksService {
 
     async fn list_links(
         &self,
-        request: Request<ListLinksRequest>,
-    ) -> Result<Response<ListLinksResponse>, Status> {
-        let consistency = request.get_ref().consistency;
+        client: Caller,
+        request: ListLinksRequest,
+    ) -> Result<ListLinksResponse, Failure> {
+        let consistency = request.consistency;
         self.reads
-            .answer(request, consistency, |request, state, client| {
+            .answer(client, request, consistency, |request, state, client| {
                 let links = if request.scope.is_empty() {
                     let all = links::list_links(&*state.view, state.now)?.into_iter();
                     all.filter(|(scope, _)| client.may_monitor(&scope.namespace))
@@ -185,14 +182,11 @@ impl Links for LinksService {
             .await
     }
 
-    async fn push(
-        &self,
-        request: Request<PushRequest>,
-    ) -> Result<Response<Self::PushStream>, Status> {
-        let client = RegisteredClient::clone(&*client_of(&request)?);
+    async fn push(&self, client: Caller, request: PushRequest) -> Result<Messages<Link>, Failure> {
+        let client = RegisteredClient::clone(&*client);
         let host = self.handle.host();
-        let starting = Push::start_on(host.clone(), client, request.into_inner());
-        let push = host.spawn(Priority::Normal, starting).await.map_err(refuse)?;
+        let starting = Push::start_on(host.clone(), client, request);
+        let push = host.spawn(Priority::Normal, starting).await?;
         let observer = Arc::new(push.observer());
         let running = host.spawn(Priority::Normal, push.run());
         let reports = stream::try_unfold(Some(running), move |running| {
@@ -200,23 +194,22 @@ impl Links for LinksService {
             async move {
                 let Some(mut running) = running else { return Ok(None) };
                 match tokio::time::timeout(PUSH_REPORT_EVERY, &mut running).await {
-                    Ok(ended) => ended.map(|()| Some((observer(), None))).map_err(refuse),
+                    Ok(ended) => ended.map(|()| Some((observer(), None))),
                     Err(_) => Ok(Some((observer(), Some(running)))),
                 }
             }
         });
-        Ok(Response::new(self.reads.until_shutdown(reports)))
+        Ok(self.reads.until_shutdown(reports))
     }
 
     async fn pull_collection(
         &self,
-        request: Request<PullCollectionRequest>,
-    ) -> Result<Response<Self::PullCollectionStream>, Status> {
-        let client = client_of(&request)?;
-        let request = request.into_inner();
-        let name = collection_from(request.collection).map_err(refuse)?;
-        client.require(&name.namespace, Right::Read).map_err(refuse)?;
-        let consistency = consistency_from(request.consistency).map_err(refuse)?;
+        client: Caller,
+        request: PullCollectionRequest,
+    ) -> Result<Messages<CollectionChunk>, Failure> {
+        let name = collection_from(request.collection)?;
+        client.require(&name.namespace, Right::Read)?;
+        let consistency = consistency_from(request.consistency)?;
         let first_name = name.clone();
         let starting = move |state: &StateView, _: &RegisteredClient| {
             let moment = state.resolve(moment_from(request.moment)?);
@@ -230,8 +223,7 @@ impl Links for LinksService {
                 first,
             ])
         };
-        let (first, _) =
-            self.reads.read(client.clone(), consistency, starting).await.map_err(refuse)?;
+        let (first, _) = self.reads.read(client.clone(), consistency, starting).await?;
         let reads = self.reads.clone();
         let rest = stream::try_unfold(first[1].cursor.clone(), move |cursor| {
             let reads = reads.clone();
@@ -248,46 +240,47 @@ impl Links for LinksService {
                         &ScanOptions { cursor, ..ScanOptions::default() },
                     )?)
                 };
-                let (page, _) = reads.read(client, HERE, reading).await.map_err(refuse)?;
+                let (page, _) = reads.read(client, HERE, reading).await?;
                 let cursor = page.cursor.clone();
                 Ok(Some((chunk(page), cursor)))
             }
         });
-        Ok(Response::new(self.reads.until_shutdown(stream::iter(first.map(Ok)).chain(rest))))
+        Ok(self.reads.until_shutdown(stream::iter(first.map(Ok)).chain(rest)))
     }
 
     async fn push_collection(
         &self,
-        request: Request<Streaming<CollectionChunk>>,
-    ) -> Result<Response<Link>, Status> {
-        self.upload(client_of(&request)?, request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(refuse)
+        client: Caller,
+        request: Messages<CollectionChunk>,
+    ) -> Result<Link, Failure> {
+        self.upload(client, request).await
     }
 
     async fn read_pages(
         &self,
-        request: Request<ReadPagesRequest>,
-    ) -> Result<Response<Self::ReadPagesStream>, Status> {
-        let pieces = self.send_pages(client_of(&request)?, request.into_inner()).await;
-        pieces.map(Response::new).map_err(refuse)
+        client: Caller,
+        request: ReadPagesRequest,
+    ) -> Result<Messages<ReadPagesResponse>, Failure> {
+        let pieces = self.send_pages(client, request).await;
+        pieces
     }
 
     async fn poll_push(
         &self,
-        request: Request<PollPushRequest>,
-    ) -> Result<Response<PushState>, Status> {
-        let state = self.note_push(client_of(&request)?, request.into_inner()).await;
-        state.map(Response::new).map_err(refuse)
+        client: Caller,
+        request: PollPushRequest,
+    ) -> Result<PushState, Failure> {
+        let state = self.note_push(client, request).await;
+        state
     }
 
     async fn write_pages(
         &self,
-        request: Request<Streaming<WritePagesRequest>>,
-    ) -> Result<Response<Self::WritePagesStream>, Status> {
-        let receipts = self.receive_pages(client_of(&request)?, request.into_inner()).await;
-        receipts.map(Response::new).map_err(refuse)
+        client: Caller,
+        request: Messages<WritePagesRequest>,
+    ) -> Result<Messages<Receipt>, Failure> {
+        let receipts = self.receive_pages(client, request).await;
+        receipts
     }
 }
 

@@ -20,15 +20,13 @@ mod watch;
 
 use std::sync::Arc;
 
-use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::{ENROLLMENT_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
+use futures::future::BoxFuture;
+use ratoon_core::proto::v1::SessionSequence;
 use ratoon_core::proto::{WriteRequest, session_from};
 use ratoon_core::state::admit;
 use ratoon_core::types::{self, Code, Command, Failure, Index, Reply};
-use slog::Logger;
+
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
-use tonic::{Request, Response, Status};
 
 use self::changes::ChangesService;
 use self::clients::ClientsService;
@@ -43,18 +41,8 @@ use self::reads::Reads;
 use self::records::RecordsService;
 use self::snapshots::SnapshotsService;
 use self::watch::SharedFeeds;
-use super::middleware::Caller;
-use crate::grpc::backups_server::BackupsServer;
-use crate::grpc::changes_server::ChangesServer;
-use crate::grpc::clients_server::ClientsServer;
-use crate::grpc::cluster_server::ClusterServer;
-use crate::grpc::collections_server::CollectionsServer;
-use crate::grpc::enrollment_server::EnrollmentServer;
-use crate::grpc::files_server::FilesServer;
-use crate::grpc::links_server::LinksServer;
-use crate::grpc::multiplexer_server::MultiplexerServer;
-use crate::grpc::records_server::RecordsServer;
-use crate::grpc::snapshots_server::SnapshotsServer;
+use super::middleware::{Caller, Middleware};
+use crate::grpc::{self, Service};
 use ratoon_node::Handle;
 
 /// The services that the HTTP API also calls.
@@ -70,12 +58,13 @@ pub(super) struct Services {
 /// All public services of a node.
 pub(super) fn routes(
     handle: &Handle,
-    logger: &Logger,
+    middleware: Arc<Middleware>,
+
     shutdown: CancellationToken,
-) -> (Routes, Services) {
+) -> (Vec<Box<dyn Service>>, Services) {
     let partials = NodePartials::new();
     tokio::spawn(partials.clone().expire_until(shutdown.clone()));
-    let reads = Reads::new(handle.clone(), logger.clone(), shutdown.clone());
+    let reads = Reads::new(handle.clone(), shutdown.clone());
     let feeds = SharedFeeds::new(handle.clone());
     let changes = ChangesService { handle: handle.clone(), reads: reads.clone(), feeds };
     let files =
@@ -87,13 +76,6 @@ pub(super) fn routes(
     let records = RecordsService { handle: handle.clone(), reads };
     let snapshots = SnapshotsService { handle: handle.clone() };
     let enrollment = EnrollmentService { handle: handle.clone() };
-    macro_rules! sized {
-        ($server:expr) => {
-            $server
-                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        };
-    }
     let services = Services {
         changes: Arc::new(changes),
         cluster: Arc::new(cluster),
@@ -102,48 +84,44 @@ pub(super) fn routes(
         links: Arc::new(links),
         records: Arc::new(records),
     };
-    let multiplexer = MultiplexerService { records: services.records.clone(), shutdown };
-    let routes = Routes::new(sized!(CollectionsServer::from_arc(services.collections.clone())))
-        .add_service(sized!(RecordsServer::from_arc(services.records.clone())))
-        .add_service(sized!(MultiplexerServer::new(multiplexer)))
-        .add_service(sized!(ChangesServer::from_arc(services.changes.clone())))
-        .add_service(sized!(LinksServer::from_arc(services.links.clone())))
-        .add_service(FilesServer::new(files.clone()))
-        .add_service(BackupsServer::new(files))
-        .add_service(sized!(ClientsServer::new(clients)))
-        .add_service(sized!(ClusterServer::from_arc(services.cluster.clone())))
-        .add_service(sized!(SnapshotsServer::new(snapshots)))
-        .add_service(
-            // Open to anonymous clients: limited to the size that a valid request can have.
-            EnrollmentServer::new(enrollment)
-                .max_decoding_message_size(ENROLLMENT_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-        );
+    let multiplexer =
+        MultiplexerService { records: services.records.clone(), middleware, shutdown };
+    let files = Arc::new(files);
+    let routes: Vec<Box<dyn Service>> = vec![
+        Box::new(grpc::BackupsServer(files.clone())),
+        Box::new(grpc::ChangesServer(services.changes.clone())),
+        Box::new(grpc::ClientsServer(Arc::new(clients))),
+        Box::new(grpc::ClusterServer(services.cluster.clone())),
+        Box::new(grpc::CollectionsServer(services.collections.clone())),
+        Box::new(grpc::EnrollmentServer(Arc::new(enrollment))),
+        Box::new(grpc::FilesServer(files)),
+        Box::new(grpc::LinksServer(services.links.clone())),
+        Box::new(grpc::MultiplexerServer(Arc::new(multiplexer))),
+        Box::new(grpc::RecordsServer(services.records.clone())),
+        Box::new(grpc::SnapshotsServer(Arc::new(snapshots))),
+    ];
     (routes, services)
 }
 
-/// The client that sent a request, as the middleware has found it.
-fn client_of<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let client = request.extensions().get::<Caller>().cloned();
-    client
-        .ok_or_else(|| refuse(Failure::new(Code::Internal, "the sender of the request is unknown")))
+/// Executes the command of a request, in its session. Returns its log index and the reply of the state.
+fn execute<'a>(
+    handle: &'a Handle,
+    client: &'a Caller,
+    mut request: impl WriteRequest + Into<Command>,
+) -> BoxFuture<'a, Result<(Index, Reply), Failure>> {
+    let session = request.session_mut().take();
+    Box::pin(execute_command(handle, client, session, request.into()))
 }
 
-/// Executes the command of a request. `respond` creates the response, as in [`propose`].
-async fn execute<Message, Answer>(
+async fn execute_command(
     handle: &Handle,
-    request: Request<Message>,
-    respond: impl FnOnce(Index, Reply) -> Result<Answer, Reply>,
-) -> Result<Response<Answer>, Status>
-where
-    Message: WriteRequest + Into<Command>,
-{
-    let client = client_of(&request)?;
-    let mut request = request.into_inner();
-    let session = session_from(request.session_mut().take()).map_err(refuse)?;
-    let command = admit(request.into(), &client).map_err(refuse)?;
-    let client = Some(client.principal());
-    propose(handle, types::Request { session, client, command }, respond).await
+    client: &Caller,
+    session: Option<SessionSequence>,
+    command: Command,
+) -> Result<(Index, Reply), Failure> {
+    let session = session_from(session)?;
+    let command = admit(command, client)?;
+    handle.execute(types::Request { session, client: Some(client.principal()), command }).await
 }
 
 /// Generates service methods whose response is only the log index of the command, in the form that
@@ -152,31 +130,23 @@ macro_rules! commands {
     ($($method:ident: $request:ident => $response:ident;)*) => {$(
         fn $method<'a, 'async_trait>(
             &'a self,
-            request: Request<$request>,
-        ) -> futures::future::BoxFuture<'async_trait, Result<Response<$response>, Status>>
+            client: Caller,
+            request: $request,
+        ) -> futures::future::BoxFuture<'async_trait, Result<$response, Failure>>
         where
             'a: 'async_trait,
             Self: 'async_trait,
         {
-            Box::pin(execute(&self.handle, request, |index, _| Ok($response { index })))
+            Box::pin(async move {
+                let (index, _) = execute(&self.handle, &client, request).await?;
+                Ok($response { index })
+            })
         }
     )*};
 }
 use commands;
 
-/// Executes a command. `respond` creates the response from the log index and the reply of the
-/// state. It returns the reply if it does not fit the command, which is a defect.
-async fn propose<Answer>(
-    handle: &Handle,
-    request: types::Request,
-    respond: impl FnOnce(Index, Reply) -> Result<Answer, Reply>,
-) -> Result<Response<Answer>, Status> {
-    let (index, reply) = handle.execute(request).await.map_err(refuse)?;
-    respond(index, reply).map(Response::new).map_err(|reply| {
-        refuse(Failure::new(Code::Internal, format!("the command was answered with {reply:?}")))
-    })
-}
-
-fn refuse(failure: impl Into<Failure>) -> Status {
-    failure_to_status(&failure.into())
+/// A reply that does not fit its command, which is a defect.
+fn unexpected(reply: &Reply) -> Failure {
+    Failure::new(Code::Internal, format!("the command was answered with {reply:?}"))
 }

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use futures::stream::{self, BoxStream, FuturesUnordered, Stream, StreamExt};
+use futures::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
-use ratoon_client::status::{failure_in_status, with_usual_hint};
+use ratoon_client::status::with_usual_hint;
 use ratoon_core::limits::API_REQUESTS_MAX;
 use ratoon_core::proto::failure_to_proto;
 use ratoon_core::proto::v1::{
@@ -16,28 +16,27 @@ use ratoon_core::proto::v1::{
 use ratoon_core::types::{Code, Failure};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
 
-use super::{client_of, refuse};
 use crate::budget::Budget;
-use crate::grpc::multiplexer_server::Multiplexer;
-use crate::grpc::records_server::Records;
-use crate::listener::{ConnectionInfo, connection_of};
-use crate::middleware::{Caller, Middleware, explain};
+use crate::grpc::Messages;
+use crate::grpc::Multiplexer;
+use crate::grpc::Records;
+
+use crate::middleware::{Caller, Middleware};
 
 const GET: &str = "/ratoon.v1.Records/Get";
 const BATCH: &str = "/ratoon.v1.Records/Batch";
 
-pub(crate) struct MultiplexerService<R> {
-    pub records: Arc<R>,
+pub(crate) struct MultiplexerService {
+    pub records: Arc<dyn Records>,
+    pub middleware: Arc<Middleware>,
     pub shutdown: CancellationToken,
 }
 
 /// One open stream.
-struct Exchange<R> {
-    records: Arc<R>,
+struct Exchange {
+    records: Arc<dyn Records>,
     middleware: Arc<Middleware>,
-    connection: Arc<ConnectionInfo>,
     /// That of the call. It counts the bytes of a request until they are decoded.
     budget: Arc<Budget>,
     shutdown: CancellationToken,
@@ -49,38 +48,31 @@ struct Answered {
     _budget: Option<Arc<Budget>>,
 }
 
-type Responses = mpsc::Sender<Result<Answered, Status>>;
+type Responses = mpsc::Sender<Result<Answered, Failure>>;
 
 #[tonic::async_trait]
-impl<R: Records> Multiplexer for MultiplexerService<R> {
-    type MultiplexStream = BoxStream<'static, Result<MultiplexResponse, Status>>;
-
+impl Multiplexer for MultiplexerService {
     async fn multiplex(
         &self,
-        request: Request<Streaming<MultiplexRequest>>,
-    ) -> Result<Response<Self::MultiplexStream>, Status> {
-        let middleware = request.extensions().get::<Arc<Middleware>>();
+        client: Caller,
+        request: Messages<MultiplexRequest>,
+    ) -> Result<Messages<MultiplexResponse>, Failure> {
         let exchange = Exchange {
             records: self.records.clone(),
-            middleware: middleware.expect("the middleware adds itself for this method").clone(),
-            connection: connection_of(request.extensions()).clone(),
-            budget: client_of(&request)?.budget,
+            middleware: self.middleware.clone(),
+            budget: client.budget,
             shutdown: self.shutdown.clone(),
         };
         // No client may have that many requests, so only refusals that it does not read can fill the queue.
         let (responses, mut queue) = mpsc::channel(API_REQUESTS_MAX);
-        tokio::spawn(exchange.serve(request.into_inner(), responses));
+        tokio::spawn(exchange.serve(request, responses));
         let queue = stream::poll_fn(move |context| queue.poll_recv(context));
-        Ok(Response::new(queue.map(|answered| Ok(answered?.response)).boxed()))
+        Ok(queue.map(|answered| Ok(answered?.response)).boxed())
     }
 }
 
-impl<R: Records> Exchange<R> {
-    async fn serve(
-        self,
-        mut requests: impl Stream<Item = Result<MultiplexRequest, Status>> + Unpin,
-        responses: Responses,
-    ) {
+impl Exchange {
+    async fn serve(self, mut requests: Messages<MultiplexRequest>, responses: Responses) {
         let mut running = FuturesUnordered::new();
         let mut is_reading = true;
         let mut client_gone = std::pin::pin!(responses.closed());
@@ -101,7 +93,7 @@ impl<R: Records> Exchange<R> {
                         is_reading = false;
                         continue;
                     }
-                    Some(Err(status)) => Err(refuse(failure_of(&status))),
+                    Some(Err(failure)) => Err(failure),
                 },
                 () = &mut client_gone => return,
             };
@@ -122,25 +114,17 @@ impl<R: Records> Exchange<R> {
             if self.shutdown.is_cancelled() {
                 return Err(Failure::new(Code::ShuttingDown, "the node is shutting down"));
             }
-            let outcome = match request.request {
-                Some(Get(get)) => self
-                    .records
-                    .get(call(caller, get))
-                    .await
-                    .map(|got| Outcome::Get(got.into_inner())),
-                Some(Batch(batch)) => {
-                    let written = self.records.batch(call(caller, batch)).await;
-                    written.map(|written| Outcome::Batch(written.into_inner()))
-                }
+            match request.request {
+                Some(Get(get)) => self.records.get(caller, get).await.map(Outcome::Get),
+                Some(Batch(batch)) => self.records.batch(caller, batch).await.map(Outcome::Batch),
                 None => {
                     let message = "the request is empty, or of a kind that this node does not know";
-                    return Err(Failure::new(Code::InvalidArgument, message));
+                    Err(Failure::new(Code::InvalidArgument, message))
                 }
-            };
-            outcome.map_err(|status| failure_of(&status))
+            }
         };
         let (result, budget) =
-            self.middleware.answer_multiplexed(&self.connection, (path, bytes), work).await;
+            self.middleware.answer_multiplexed(self.budget.connection(), (path, bytes), work).await;
         let result = result.unwrap_or_else(|failure| {
             Outcome::Failure(failure_to_proto(&with_usual_hint(failure)))
         });
@@ -151,14 +135,4 @@ impl<R: Records> Exchange<R> {
         }
         Answered { response, _budget: budget }
     }
-}
-
-fn call<Message>(caller: Caller, message: Message) -> Request<Message> {
-    let mut request = Request::new(message);
-    request.extensions_mut().insert(caller);
-    request
-}
-
-fn failure_of(status: &Status) -> Failure {
-    failure_in_status(status).unwrap_or_else(|| explain(status))
 }

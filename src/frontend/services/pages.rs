@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream};
+use futures::stream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use ratoon_core::files::{chunks_of_pages, damaged_content, digest_from, pieces};
 use ratoon_core::host::Priority;
@@ -16,12 +16,11 @@ use ratoon_core::proto::internal::v1::PageRequest;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::links;
 use ratoon_core::types::{Consistency, Digest, Failure, RegisteredClient, Right, Scope};
-use tonic::{Status, Streaming};
 
 use super::links::LinksService;
 use super::pieces::{ClientPartials, Incoming, Purpose, interrupted, next};
 use super::reads::Poll;
-use super::refuse;
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use crate::shares::Units;
 use ratoon_node::StateView;
@@ -58,7 +57,7 @@ impl LinksService {
         &self,
         client: Caller,
         call: ReadPagesRequest,
-    ) -> Result<BoxStream<'static, Result<ReadPagesResponse, Status>>, Failure> {
+    ) -> Result<Messages<ReadPagesResponse>, Failure> {
         let arrived = Instant::now();
         let request: PageRequest = decode_bounded("request", call.request)?;
         let scope: Scope = request.scope.parse()?;
@@ -83,7 +82,7 @@ impl LinksService {
                 Ok(Some((packed, (source, following))))
             },
         );
-        let answers = stream::iter([Ok(first)]).chain(ahead).map_err(refuse);
+        let answers = stream::iter([Ok(first)]).chain(ahead);
         Ok(self.reads.until_shutdown(answers.map_ok(move |one| source.send(one)).try_flatten()))
     }
 
@@ -107,8 +106,8 @@ impl LinksService {
     pub(super) async fn receive_pages(
         &self,
         client: Caller,
-        mut messages: Streaming<WritePagesRequest>,
-    ) -> Result<BoxStream<'static, Result<Receipt, Status>>, Failure> {
+        mut messages: Messages<WritePagesRequest>,
+    ) -> Result<Messages<Receipt>, Failure> {
         let WritePagesRequest { scope, step, mut piece } =
             next(&mut messages).await?.unwrap_or_default();
         let scope: Scope = scope.parse()?;
@@ -216,7 +215,7 @@ impl Source {
     fn send(
         &self,
         packed: Packed,
-    ) -> impl Stream<Item = Result<ReadPagesResponse, Status>> + Send + use<> {
+    ) -> impl Stream<Item = Result<ReadPagesResponse, Failure>> + Send + use<> {
         let Packed { digest, bytes, offset, waited_ms, following, memory } = packed;
         let host = self.service.handle.host();
         let answers = self.answers.clone();

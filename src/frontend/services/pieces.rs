@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::stream;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_client::status::failure_in_status;
+
 use ratoon_core::files::{Assembly, Partials, Piece, digest_from};
 use ratoon_core::limits::{
     API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
@@ -21,9 +21,8 @@ use ratoon_core::proto::v1::{self, PushState, Receipt};
 use ratoon_core::types::{Code, Digest, Failure, Name, Scope};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
 
-use super::refuse;
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use crate::shares::Units;
 use ratoon_node::spawn;
@@ -174,24 +173,21 @@ impl Incoming {
     }
 
     /// Runs the work of the call, which goes on when the client disconnects, and returns its receipts.
-    pub(super) fn run<Work>(
-        self,
-        work: impl FnOnce(Incoming) -> Work,
-    ) -> BoxStream<'static, Result<Receipt, Status>>
+    pub(super) fn run<Work>(self, work: impl FnOnce(Incoming) -> Work) -> Messages<Receipt>
     where
         Work: Future<Output = Result<Option<PushState>, Failure>> + Send + 'static,
     {
         let received_bytes = self.received_bytes.clone();
         let task = tokio::spawn(spawn(work(self)));
         let receipts = stream::try_unfold(Some(task), |task| async move {
-            let Some(mut task) = task else { return Ok::<_, Status>(None) };
+            let Some(mut task) = task else { return Ok::<_, Failure>(None) };
             let Ok(result) = timeout(RECEIPT_EVERY, &mut task).await else {
                 return Ok(Some((Receipt::default(), Some(task))));
             };
-            let push = result.map_err(ended).flatten().map_err(refuse)?;
+            let push = result.map_err(ended).flatten()?;
             Ok(Some((Receipt { is_stored: true, push, ..Receipt::default() }, None)))
         });
-        let counted = move |receipt: Result<Receipt, Status>| {
+        let counted = move |receipt: Result<Receipt, Failure>| {
             Ok(Receipt { received_bytes: received_bytes.load(Ordering::Relaxed), ..receipt? })
         };
         receipts.map(counted).boxed()
@@ -218,15 +214,10 @@ impl Incoming {
     }
 }
 
-pub(super) async fn next<T>(messages: &mut Streaming<T>) -> Result<Option<T>, Failure> {
-    let message = timeout(MESSAGE_TIME_MAX, messages.message())
+pub(super) async fn next<T>(messages: &mut Messages<T>) -> Result<Option<T>, Failure> {
+    timeout(MESSAGE_TIME_MAX, messages.try_next())
         .await
-        .map_err(|_| interrupted("nothing arrives"))?;
-    message.map_err(|status| match (failure_in_status(&status), status.code()) {
-        (Some(failure), _) => failure,
-        (None, tonic::Code::OutOfRange) => Failure::new(Code::BatchTooLarge, status.message()),
-        (None, _) => interrupted(status.message()),
-    })
+        .map_err(|_| interrupted("nothing arrives"))?
 }
 
 pub(super) fn interrupted(problem: &str) -> Failure {

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream, Stream, StreamExt};
+use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
-use slog::{Logger, error};
+use ratoon_storage::objects::blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
 
-use super::{client_of, refuse};
+use crate::grpc::Messages;
 use crate::middleware::Caller;
 use ratoon_core::backoff::Backoff;
 use ratoon_core::proto::{consistency_from, v1};
@@ -42,26 +41,25 @@ impl Poll {
 #[derive(Clone)]
 pub(super) struct Reads {
     handle: Handle,
-    logger: Logger,
+
     shutdown: CancellationToken,
 }
 
 impl Reads {
-    pub(super) fn new(handle: Handle, logger: Logger, shutdown: CancellationToken) -> Self {
-        Reads { handle, logger, shutdown }
+    pub(super) fn new(handle: Handle, shutdown: CancellationToken) -> Self {
+        Reads { handle, shutdown }
     }
 
     /// Ends a stream with an error when the node shuts down, so that its client continues elsewhere.
     pub(super) fn until_shutdown<T: Send + 'static>(
         &self,
-        stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
-    ) -> BoxStream<'static, Result<T, Status>> {
+        stream: impl Stream<Item = Result<T, Failure>> + Send + 'static,
+    ) -> Messages<T> {
         let state = (stream.boxed(), self.shutdown.clone());
         Box::pin(stream::try_unfold(state, |(mut stream, shutdown)| async move {
             let next = shutdown.run_until_cancelled(stream.next()).await;
-            let next = next.ok_or_else(|| {
-                refuse(Failure::new(Code::ShuttingDown, "the node is shutting down"))
-            })?;
+            let next =
+                next.ok_or_else(|| Failure::new(Code::ShuttingDown, "the node is shutting down"))?;
             Ok(next.transpose()?.map(|item| (item, (stream, shutdown))))
         }))
     }
@@ -79,16 +77,15 @@ impl Reads {
     /// Answers a request by one read.
     pub(super) async fn answer<M: Send + 'static, T: Send + 'static>(
         &self,
-        request: Request<M>,
+        client: Caller,
+        request: M,
         consistency: Option<v1::Consistency>,
         reading: fn(M, &StateView, &RegisteredClient) -> Result<T, Failure>,
-    ) -> Result<Response<T>, Status> {
-        let client = client_of(&request)?;
-        let consistency = consistency_from(consistency).map_err(refuse)?;
-        let read = self.read(client, consistency, move |state, client| {
-            reading(request.into_inner(), state, client)
-        });
-        Ok(Response::new(read.await.map_err(refuse)?.0))
+    ) -> Result<T, Failure> {
+        let consistency = consistency_from(consistency)?;
+        let read =
+            self.read(client, consistency, move |state, client| reading(request, state, client));
+        Ok(read.await?.0)
     }
 
     /// Runs `reading` for a client, on a view with this consistency; returns the result and the index
@@ -140,18 +137,15 @@ impl Reads {
         consistency: Consistency,
         reading: impl FnOnce(&StateView, &RegisteredClient) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(T, Index), Failure> {
+        let view = self.begin(&client, consistency).await?;
+        // `client` keeps the reservation until the read ends, even if the caller has disconnected.
+        blocking(move || Ok((reading(&view, &client)?, view.index))).await
+    }
+
+    async fn begin(&self, client: &Caller, consistency: Consistency) -> Result<StateView, Failure> {
         client.budget.reserve_read().await;
         let view = self.handle.current_view(consistency)?;
-        self.handle.confirm_client(&client)?;
-        let logger = self.logger.clone();
-        tokio::task::spawn_blocking(move || {
-            // `client` keeps the reservation until the read ends, even if the caller has disconnected.
-            reading(&view, &client).map(|found| (found, view.index))
-        })
-        .await
-        .unwrap_or_else(|problem| {
-            error!(logger, "a read of the state failed"; "problem" => problem.to_string());
-            Err(Failure::new(Code::Internal, "the read failed; see the log of the node"))
-        })
+        self.handle.confirm_client(client)?;
+        Ok(view)
     }
 }

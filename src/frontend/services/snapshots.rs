@@ -1,10 +1,8 @@
 //! Stored snapshots of the called node, and transfers between nodes.
 
-use tonic::{Request, Response, Status};
-
 use super::cluster::node;
-use super::refuse;
-use crate::grpc::snapshots_server::Snapshots;
+use crate::grpc::Snapshots;
+use crate::middleware::Caller;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{Code, Failure, SnapshotId};
 use ratoon_node::Handle;
@@ -26,59 +24,66 @@ pub(super) fn snapshot_id(text: &str) -> Result<String, Failure> {
 impl Snapshots for SnapshotsService {
     async fn list_snapshots(
         &self,
-        _request: Request<ListSnapshotsRequest>,
-    ) -> Result<Response<ListSnapshotsResponse>, Status> {
-        let snapshots = self.handle.snapshots().await.map_err(refuse)?;
-        Ok(Response::new(ListSnapshotsResponse { snapshots }))
+        _: Caller,
+        _: ListSnapshotsRequest,
+    ) -> Result<ListSnapshotsResponse, Failure> {
+        let snapshots = self.handle.snapshots().await?;
+        Ok(ListSnapshotsResponse { snapshots })
     }
 
     async fn create_snapshot(
         &self,
-        _request: Request<CreateSnapshotRequest>,
-    ) -> Result<Response<CreateSnapshotResponse>, Status> {
-        let snapshot = self.handle.create_snapshot().await.map_err(refuse)?;
-        Ok(Response::new(CreateSnapshotResponse { snapshot: Some(snapshot) }))
+        _: Caller,
+        _: CreateSnapshotRequest,
+    ) -> Result<CreateSnapshotResponse, Failure> {
+        let snapshot = self.handle.create_snapshot().await?;
+        Ok(CreateSnapshotResponse { snapshot: Some(snapshot) })
     }
 
     async fn verify_snapshot(
         &self,
-        request: Request<VerifySnapshotRequest>,
-    ) -> Result<Response<VerifySnapshotResponse>, Status> {
-        let id = snapshot_id(&request.into_inner().id).map_err(refuse)?;
-        Ok(Response::new(self.handle.verify_snapshot(&id).await.map_err(refuse)?))
+        _: Caller,
+        request: VerifySnapshotRequest,
+    ) -> Result<VerifySnapshotResponse, Failure> {
+        let id = snapshot_id(&request.id)?;
+        Ok(self.handle.verify_snapshot(&id).await?)
     }
 
     async fn compact_log(
         &self,
-        _request: Request<CompactLogRequest>,
-    ) -> Result<Response<CompactLogResponse>, Status> {
-        Ok(Response::new(self.handle.compact_log().await.map_err(refuse)?))
+        _: Caller,
+        _: CompactLogRequest,
+    ) -> Result<CompactLogResponse, Failure> {
+        Ok(self.handle.compact_log().await?)
     }
 
     async fn list_transfers(
         &self,
-        _request: Request<ListTransfersRequest>,
-    ) -> Result<Response<ListTransfersResponse>, Status> {
-        let transfers = self.handle.transfers().await.map_err(refuse)?;
-        Ok(Response::new(ListTransfersResponse { transfers }))
+        _: Caller,
+        _: ListTransfersRequest,
+    ) -> Result<ListTransfersResponse, Failure> {
+        let transfers = self.handle.transfers().await?;
+        Ok(ListTransfersResponse { transfers })
     }
 
     async fn cancel_transfer(
         &self,
-        request: Request<CancelTransferRequest>,
-    ) -> Result<Response<CancelTransferResponse>, Status> {
-        let receiver = node(request.into_inner().receiver).map_err(refuse)?;
-        self.handle.cancel_transfer(receiver).await.map_err(refuse)?;
-        Ok(Response::new(CancelTransferResponse {}))
+        _: Caller,
+        request: CancelTransferRequest,
+    ) -> Result<CancelTransferResponse, Failure> {
+        let receiver = node(request.receiver)?;
+        self.handle.cancel_transfer(receiver).await?;
+        Ok(CancelTransferResponse {})
     }
 
     async fn limit_transfers(
         &self,
-        request: Request<LimitTransfersRequest>,
-    ) -> Result<Response<LimitTransfersResponse>, Status> {
-        let requested = request.into_inner().bytes_per_second;
-        let bytes_per_second = self.handle.limit_transfers(requested).await.map_err(refuse)?;
-        Ok(Response::new(LimitTransfersResponse { bytes_per_second }))
+        _: Caller,
+        request: LimitTransfersRequest,
+    ) -> Result<LimitTransfersResponse, Failure> {
+        let requested = request.bytes_per_second;
+        let bytes_per_second = self.handle.limit_transfers(requested).await?;
+        Ok(LimitTransfersResponse { bytes_per_second })
     }
 }
 

@@ -11,8 +11,8 @@ use prost_types::FileDescriptorSet;
 use ratoon_core::proto::fields::Fields;
 use ratoon_core::types::{Code, Failure, Release};
 
-use super::grpc::FILE_DESCRIPTOR_SET;
-use super::methods::{Effect, methods};
+use super::FILE_DESCRIPTOR_SET;
+use crate::methods::{Effect, methods};
 
 /// No message of the API is nested more deeply.
 const DEPTH_MAX: usize = 16;

@@ -11,7 +11,7 @@ use ratoon_core::types::Node;
 const HEADER_BYTES_MAX: usize = 4 * KIB;
 
 /// Builds the header once for each list of nodes.
-pub(super) struct EndpointsHeader(Mutex<Cached>);
+pub(crate) struct EndpointsHeader(Mutex<Cached>);
 
 struct Cached {
     nodes: watch::Receiver<Vec<Node>>,

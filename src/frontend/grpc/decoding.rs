@@ -1,20 +1,14 @@
-//! The gRPC codec of the API's messages.
+//! Decodes the requests of the API.
 //!
 //! It refuses a message with too many fields before decoding it: an empty list item needs only two
 //! bytes in a message, but more memory once it is decoded, and a request may have 16 MiB.
 
-use std::any::TypeId;
-use std::marker::PhantomData;
-
-use prost::bytes::Buf;
-use prost::{Message, Name};
-use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic_prost::ProstCodec;
+use bytes::Bytes;
+use prost::Name;
 
 use super::unknown_fields;
-use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::{KIB, MESSAGE_FIELDS_MAX};
+
+use ratoon_core::limits::MESSAGE_FIELDS_MAX;
 use ratoon_core::proto::fields::{Fields, count_nested};
 use ratoon_core::proto::v1::MultiplexRequest;
 use ratoon_core::types::{Code, Failure};
@@ -23,70 +17,20 @@ use ratoon_core::types::{Code, Failure};
 const BATCH_FIELD: u32 = 3;
 const WRITES_FIELD: u32 = 1;
 
-/// Encodes `Sent` and decodes `Received`. Rejects messages with too many fields before decoding.
-#[derive(Debug, Clone)]
-pub struct BoundedCodec<Sent, Received> {
-    of: PhantomData<(Sent, Received)>,
-}
-
-impl<Sent, Received> Default for BoundedCodec<Sent, Received> {
-    fn default() -> Self {
-        BoundedCodec { of: PhantomData }
+pub(crate) fn decode<M: Name + Default>(bytes: Bytes) -> Result<M, Failure> {
+    check(M::NAME, &bytes)?;
+    match M::decode(bytes) {
+        Ok(message) => Ok(message),
+        Err(error) => Err(malformed(error)),
     }
 }
 
-impl<Sent, Received> Codec for BoundedCodec<Sent, Received>
-where
-    Sent: Message + Send + 'static,
-    Received: Name + Default + Send + 'static,
-{
-    type Encode = Sent;
-    type Decode = Received;
-    type Encoder = <ProstCodec<Sent, Received> as Codec>::Encoder;
-    type Decoder = BoundedDecoder<<ProstCodec<Sent, Received> as Codec>::Decoder>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<Sent, Received>::raw_encoder(buffers())
+fn check(name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    check_fields(bytes)?;
+    if name == MultiplexRequest::NAME {
+        check_nested_writes(bytes)?;
     }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        BoundedDecoder { inner: ProstCodec::<Sent, Received>::raw_decoder(buffers()) }
-    }
-}
-
-/// Each call has two buffers, which grow as needed. The library's default of 8 KiB each is mostly unused, and
-/// pushes the rest of hundreds of concurrent calls out of the processor's cache.
-fn buffers() -> BufferSettings {
-    let initial_bytes = KIB;
-    let sent_at_bytes = 32 * KIB;
-    BufferSettings::new(initial_bytes, sent_at_bytes)
-}
-
-/// Checks the message, then calls the inner decoder.
-#[derive(Debug, Clone)]
-pub struct BoundedDecoder<Inner> {
-    inner: Inner,
-}
-
-impl<Inner: Decoder<Item: Name + 'static, Error = Status>> Decoder for BoundedDecoder<Inner> {
-    type Item = Inner::Item;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Inner::Item>, Status> {
-        // The transport passes a message in one piece.
-        assert_eq!(buffer.chunk().len(), buffer.remaining());
-        check_fields(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
-        if TypeId::of::<Inner::Item>() == TypeId::of::<MultiplexRequest>() {
-            check_nested_writes(buffer.chunk()).map_err(|failure| failure_to_status(&failure))?;
-        }
-        unknown_fields::refuse_in_writes(Inner::Item::NAME, buffer.chunk())
-            .map_err(|failure| failure_to_status(&failure))?;
-        self.inner.decode(buffer)
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        self.inner.buffer_settings()
-    }
+    unknown_fields::refuse_in_writes(name, bytes)
 }
 
 /// Rejects a message that is truncated, contains a group, or has more fields than any message of
@@ -112,7 +56,7 @@ fn check_nested_writes(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-fn malformed(problem: String) -> Failure {
+pub(super) fn malformed(problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::InvalidArgument, format!("the message is malformed: {problem}"))
         .hint("the request is not a message of this method; check the client")
 }
@@ -126,6 +70,7 @@ fn too_many_fields() -> Failure {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use prost::Message;
     use ratoon_core::limits::GRPC_MESSAGE_BYTES_MAX;
 
     #[test]

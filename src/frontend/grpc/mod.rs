@@ -1,0 +1,88 @@
+//! The server side of gRPC. `build.rs` generates a trait for each service of the API, such as `Records`,
+//! and a `Service` that decodes a call and passes it to the trait, such as `RecordsServer`.
+//!
+//! tonic's generated servers are generic over the messages, so each of a hundred methods would get its own
+//! copy of tonic's call path. Here only encoding and decoding are compiled per message. The traits take a
+//! `Caller` and return a `Failure`, so the HTTP API calls them as they are.
+
+pub(crate) mod decoding;
+pub(crate) mod endpoints;
+pub(crate) mod framing;
+pub(crate) mod health;
+mod unknown_fields;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use prost::{Message, Name};
+use ratoon_core::proto::v1;
+use ratoon_core::types::{Code, Failure};
+
+use self::decoding::{decode, malformed};
+use self::framing::{Framed, frame};
+use crate::listener::ConnectionInfo;
+use crate::middleware::Caller;
+
+include!(concat!(env!("OUT_DIR"), "/services.rs"));
+
+/// The schema of the API, as an encoded `FileDescriptorSet`.
+pub const FILE_DESCRIPTOR_SET: &[u8] =
+    include_bytes!(concat!(env!("OUT_DIR"), "/api_descriptors.bin"));
+
+/// The messages of a streaming request or response. A failure is the last item.
+pub(crate) type Messages<T> = BoxStream<'static, Result<T, Failure>>;
+
+#[tonic::async_trait]
+pub(crate) trait Service: Send + Sync {
+    /// Like `ratoon.v1.Records`.
+    fn name(&self) -> &'static str;
+
+    async fn call(&self, call: Call) -> Result<Messages<Framed>, Failure>;
+}
+
+/// An authorized call whose messages are not read yet.
+pub(crate) struct Call {
+    /// Without its service, like `Put`.
+    pub method: &'static str,
+    /// None: the method is open to anyone.
+    pub caller: Option<Caller>,
+    pub connection: Arc<ConnectionInfo>,
+    pub messages: Messages<Bytes>,
+}
+
+impl Call {
+    fn take_caller(&mut self) -> Result<Caller, Failure> {
+        let unknown = || Failure::new(Code::Internal, "the sender of the request is unknown");
+        self.caller.take().ok_or_else(unknown)
+    }
+
+    /// The request of a method that takes no stream.
+    pub async fn only_message(&mut self) -> Result<Bytes, Failure> {
+        let first = self.messages.try_next().await?;
+        let first = first.ok_or_else(|| malformed("the request has no message"))?;
+        match self.messages.try_next().await? {
+            None => Ok(first),
+            Some(_) => Err(malformed("the request has several messages")),
+        }
+    }
+}
+
+fn decode_all<M: Name + Default + 'static>(messages: Messages<Bytes>) -> Messages<M> {
+    messages.map(|bytes| decode(bytes?)).boxed()
+}
+
+/// The response of a method that returns no stream.
+pub(crate) fn only(framed: Result<Framed, Failure>) -> Result<Messages<Framed>, Failure> {
+    Ok(stream::iter([Ok(framed?)]).boxed())
+}
+
+fn frame_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Framed> {
+    messages.map(|message| frame(&message?)).boxed()
+}
+
+pub(crate) fn no_such_method() -> Failure {
+    Failure::new(Code::InvalidArgument, "this node has no such method")
+        .hint("reflection lists the methods; a newer client may need newer nodes")
+}
