@@ -144,9 +144,13 @@ fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
         let range = DeleteRange { collection: c.clone(), start, end };
         let before = leader.describe_collection(&c).await.expect("it exists").index;
         let nothing = DeleteRange { start: "x".into(), end: "y".into(), ..range.clone() };
-        follower.delete_range(&nothing).await.expect("there is nothing to delete");
+        // The leader also proposes entries by itself, so one deletion would not tell.
+        const REPEATS: u64 = 30;
+        for _ in 0..REPEATS {
+            follower.delete_range(&nothing).await.expect("there is nothing to delete");
+        }
         let after = leader.describe_collection(&c).await.expect("it exists").index;
-        assert_eq!(after, before, "an empty range is not stored");
+        assert!(after - before < REPEATS, "an empty range is not stored");
         follower.delete_range(&range).await.expect("it is deleted");
         assert_eq!(records(&leader, "default/c", Moment::Now).await, "a=1 d=1");
         let count = ScanOptions { show: ScanShow::Count, ..ScanOptions::default() };
