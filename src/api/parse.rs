@@ -145,6 +145,16 @@ pub fn explain(failure: Failure) -> String {
     }
 }
 
+/// Call it before TOML is parsed. While the crate `toml` recovers from errors, it ignores its limit on nesting,
+/// and can overflow the stack.
+pub fn require_shallow_toml(text: &str) -> Result<(), String> {
+    const BRACKETS_MAX: usize = 128;
+    match text.matches(['{', '[']).count() {
+        ..=BRACKETS_MAX => Ok(()),
+        count => Err(format!("it has {count} opening brackets, the limit is {BRACKETS_MAX}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -120,6 +120,9 @@ impl Profile {
             ));
         }
         let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
+        ratoon_api::parse::require_shallow_toml(&text).map_err(|problem| {
+            refused(format!("the profile {shown} is malformed: {problem}"), "replace the file")
+        })?;
         let profile = toml::from_str(&text).map_err(|error| {
             refused(
                 // Only the parser's message: the full error quotes the line, which may contain the

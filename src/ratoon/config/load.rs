@@ -71,6 +71,7 @@ impl Config {
             return Err(unreadable(format!("it has {bytes} bytes, the limit is {FILE_BYTES_MAX}")));
         }
         let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
+        ratoon_api::parse::require_shallow_toml(&text).map_err(unreadable)?;
         let table: Table = toml::from_str(&text).map_err(|error| ConfigError::Malformed {
             path: path.to_owned(),
             cause: error.to_string(),
