@@ -1,25 +1,19 @@
 //! A node with the bucket `media`, and a minimal S3 client.
 
 use std::convert::Infallible;
-use std::net::{TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::path::PathBuf;
+use std::time::SystemTime;
 
 use aws_lc_rs::{digest, hmac};
 use data_encoding::HEXLOWER;
 use futures::TryStreamExt;
 use hyper::HeaderMap;
 use hyper::http::request::Parts;
-use slog::{Discard, Logger, o};
-use tempfile::TempDir;
-use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
-use ratoon::config::Config;
-use ratoon::service::{self, Ended, InitOptions};
-use ratoon_client::{Client, Profile};
-use ratoon_core::types::{CollectionName, CreateTag, Failure, Grants, Moment, Name, ScanOptions};
+use crate::cluster::Cluster;
+use ratoon_client::Client;
+use ratoon_core::types::{CollectionName, CreateTag, Grants, Moment, Name, ScanOptions};
+use ratoon_harness::Ports;
 use ratoon_net::PrivateKey;
 
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
@@ -30,9 +24,8 @@ pub struct Server {
     /// An administrator's client of the native API.
     native: Client,
     address: String,
-    shutdown: CancellationToken,
-    node: JoinHandle<Result<Ended, Failure>>,
-    directory: TempDir,
+    cluster: Cluster,
+    _ports: Ports,
 }
 
 pub struct S3Client {
@@ -51,31 +44,22 @@ pub struct Response {
 impl Server {
     /// Also returns the client of an administrator.
     pub async fn start() -> (Server, S3Client) {
-        let directory = tempfile::tempdir().unwrap();
-        let config = config(&directory.path().join("data"));
-        let config_directory = directory.path().join("config");
-        let options = InitOptions { profile: "default".into(), config_directory };
-        service::init(&config, &options).await.unwrap();
-        let address = config.s3.listen.clone();
-        let shutdown = CancellationToken::new();
-        let logger = Logger::root(Discard, o!());
-        let node = tokio::spawn(service::start(config, Vec::new(), logger, shutdown.clone()));
-        while TcpStream::connect(&address).await.is_err() {
-            assert!(!node.is_finished(), "the node has ended: {:?}", node.await);
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        let profile = Profile::load_from(&options.config_directory, "default").unwrap();
-        let native = Client::connect(&profile).unwrap();
-        let server = Server { native, address, shutdown, node, directory };
+        let mut ports = Ports::default();
+        let address = ports.draw().to_string();
+        let cluster = Cluster::of_one(&[
+            &format!("s3.listen={address}"),
+            &format!("http.cors_origins={ORIGIN}"),
+        ]);
+        let native = Client::connect(&cluster.launcher.profile().unwrap()).unwrap();
+        let server = Server { native, address, cluster, _ports: ports };
         let s3 = server.s3_client("admin").await;
         s3.ok("PUT /media", "").await;
         (server, s3)
     }
 
-    pub async fn stop(self) {
+    pub async fn stop(mut self) {
         drop(self.native);
-        self.shutdown.cancel();
-        self.node.await.unwrap().unwrap();
+        tokio::task::spawn_blocking(move || self.cluster.stop(1)).await.unwrap();
     }
 
     pub async fn create_client(&self, name: &str, grant: &str) -> S3Client {
@@ -131,7 +115,7 @@ impl Server {
 
     pub fn pack_files(&self) -> Vec<PathBuf> {
         let entries = |path: PathBuf| path.read_dir().unwrap().map(|entry| entry.unwrap().path());
-        entries(self.directory.path().join("data/packs"))
+        entries(self.cluster.node(1).data.join("packs"))
             .filter(|path| path.is_dir())
             .flat_map(entries)
             .collect()
@@ -281,23 +265,6 @@ fn canonical_query(query: &str) -> String {
 
 fn client_name(name: &str) -> Name {
     Name::parse("client", name).unwrap()
-}
-
-/// A configuration with ports that were free a moment ago.
-fn config(data: &Path) -> Config {
-    // Sockets that are open at the same time cannot get the same port.
-    let udp = ["listen.raft", "listen.bulk"]
-        .map(|setting| (setting, UdpSocket::bind("127.0.0.1:0").unwrap()));
-    let tcp = ["listen.api", "listen.http", "s3.listen"]
-        .map(|setting| (setting, TcpListener::bind("127.0.0.1:0").unwrap()));
-    let udp = udp.iter().map(|(setting, socket)| (setting, socket.local_addr()));
-    let tcp = tcp.iter().map(|(setting, socket)| (setting, socket.local_addr()));
-    let flags: Vec<_> = udp
-        .chain(tcp)
-        .map(|(setting, address)| (setting.to_string(), address.unwrap().to_string()))
-        .chain([("http.cors_origins".to_owned(), ORIGIN.to_owned())])
-        .collect();
-    Config::load(data, [], &flags).unwrap()
 }
 
 /// Parses a line `METHOD URI`, and a line `name: value` for each header.
