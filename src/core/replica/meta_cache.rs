@@ -7,12 +7,42 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::kv::{Batch, Cursor, Family, KvError, View};
+use crate::limits::MIB;
 
-/// Maximum number of rows. A full cache is cleared before it gets another row.
-const ROWS_MAX: usize = 10_000;
+/// A full cache is cleared.
+const BYTES_MAX: usize = 4 * MIB;
+/// What a row takes beside its key and its value.
+const ROW_OVERHEAD_BYTES: usize = 128;
 
-/// By key; None: the row does not exist.
-type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
+#[derive(Default)]
+struct Rows {
+    /// None: the row does not exist.
+    by_key: BTreeMap<Vec<u8>, Option<Bytes>>,
+    bytes: usize,
+}
+
+impl Rows {
+    fn insert(&mut self, key: &[u8], value: Option<Bytes>) {
+        self.bytes += ROW_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.by_key.insert(key.to_vec(), value);
+        self.clear_if_full();
+    }
+
+    /// Does nothing unless the row is cached.
+    fn update(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let Some(row) = self.by_key.get_mut(key) else { return };
+        self.bytes -= row.as_ref().map_or(0, Bytes::len);
+        self.bytes += value.map_or(0, <[u8]>::len);
+        *row = value.map(Bytes::copy_from_slice);
+        self.clear_if_full();
+    }
+
+    fn clear_if_full(&mut self) {
+        if self.bytes > BYTES_MAX {
+            *self = Rows::default();
+        }
+    }
+}
 
 #[derive(Default)]
 pub struct MetaCache {
@@ -35,14 +65,10 @@ impl MetaCache {
         let mut rows = self.lock();
         let writes = batch.family(Family::Meta);
         for key in writes.deletions.keys() {
-            if let Some(row) = rows.get_mut(key) {
-                *row = None;
-            }
+            rows.update(key, None);
         }
         for (key, value) in &writes.puts {
-            if let Some(row) = rows.get_mut(key) {
-                *row = Some(Bytes::copy_from_slice(value));
-            }
+            rows.update(key, Some(value));
         }
     }
 }
@@ -66,14 +92,11 @@ impl<V: View> View for CachedView<'_, V> {
             return self.view.get(family, key);
         }
         let mut rows = self.cache.lock();
-        if let Some(row) = rows.get(key) {
+        if let Some(row) = rows.by_key.get(key) {
             return Ok(row.clone());
         }
         let row = self.view.get(family, key)?;
-        if rows.len() >= ROWS_MAX {
-            rows.clear();
-        }
-        rows.insert(key.to_vec(), row.clone());
+        rows.insert(key, row.clone());
         Ok(row)
     }
 
