@@ -10,7 +10,7 @@ use similar::{ChangeTag, TextDiff};
 
 use super::fields::{self, FieldChange};
 use crate::files::UPLOAD_ID_HEADER;
-use crate::limits::MIB;
+use crate::limits::{GIB, MIB};
 use crate::types::{Record, ShownSize, ShownTime, printable};
 
 /// Larger content is not downloaded, and counts as binary.
@@ -93,13 +93,21 @@ enum Content<'a> {
 
 impl<'a> Patch<'a> {
     pub fn new(from: &'a Side, to: &'a Side) -> Patch<'a> {
+        Patch::within(from, to, 3 * GIB)
+    }
+
+    /// Like `new`, with about this much memory. If that is too little, it compares JSON by line, and text as a whole.
+    pub fn within(from: &'a Side, to: &'a Side, bytes_max: usize) -> Patch<'a> {
+        let half = bytes_max / 2;
         let content = match (from.text(), to.text()) {
             _ if from.content.is_some() && from.content == to.content => Content::Equal,
-            (Some(old), Some(new)) => match fields::compare(old, new) {
-                Some(changes) if changes.is_empty() => Content::Layout,
-                Some(changes) => Content::Fields(changes),
-                None => Content::Lines(old, new),
-            },
+            (Some(old), Some(new)) if memory_for(old) + memory_for(new) <= half => {
+                match fields::compare(old, new, half) {
+                    Some(changes) if changes.is_empty() => Content::Layout,
+                    Some(changes) => Content::Fields(changes),
+                    None => Content::Lines(old, new),
+                }
+            }
             _ => Content::Binary,
         };
         Patch { from, to, content }
@@ -163,6 +171,13 @@ impl<'a> Patch<'a> {
             Content::Equal | Content::Binary => {}
         }
     }
+}
+
+/// What a comparison needs for one side: copies of its text, and an index of its lines or fields.
+fn memory_for(text: &str) -> usize {
+    const ITEM_BYTES: usize = 80;
+    let items = memchr::memchr3_iter(b'\n', b'\r', b',', text.as_bytes()).count();
+    2 * text.len() + items * ITEM_BYTES
 }
 
 fn by_line<'a>(old: &'a str, new: &'a str) -> TextDiff<'a, 'a, 'a, str> {

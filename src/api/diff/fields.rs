@@ -13,6 +13,8 @@ use super::content::deadline;
 
 /// Deeper values are compared as a whole.
 const DEPTH_MAX: usize = 32;
+/// The memory of a change in a JSON document, beside its texts.
+const CHANGE_BYTES: usize = 1024;
 
 #[derive(Debug)]
 pub struct FieldChange<'a> {
@@ -24,13 +26,25 @@ pub struct FieldChange<'a> {
 }
 
 /// None unless both are JSON objects or arrays. Empty: they differ only in layout or in the order of fields.
-pub fn compare<'a>(from: &'a str, to: &'a str) -> Option<Vec<FieldChange<'a>>> {
+///
+/// Also None if the changes would need more memory than `bytes_max`: each repeats the path of its field.
+pub fn compare<'a>(
+    from: &'a str,
+    to: &'a str,
+    mut bytes_max: usize,
+) -> Option<Vec<FieldChange<'a>>> {
     let document = |text: &'a str| {
         let value: &RawValue = serde_json::from_str(text).ok()?;
         value.get().starts_with(['{', '[']).then_some(value)
     };
     let mut changes = Vec::new();
-    collect(String::new(), Some(document(from)?), Some(document(to)?), &mut changes);
+    collect(
+        String::new(),
+        Some(document(from)?),
+        Some(document(to)?),
+        &mut changes,
+        &mut bytes_max,
+    )?;
     Some(changes)
 }
 
@@ -39,10 +53,12 @@ fn collect<'a>(
     from: Option<&'a RawValue>,
     to: Option<&'a RawValue>,
     changes: &mut Vec<FieldChange<'a>>,
-) {
-    if from.map(RawValue::get) == to.map(RawValue::get) {
-        return;
+    spare_bytes: &mut usize,
+) -> Option<()> {
+    if is_equal(from, to) {
+        return Some(());
     }
+    *spare_bytes = spare_bytes.checked_sub(CHANGE_BYTES + 2 * path.len())?;
     let may_descend = path.matches('/').count() < DEPTH_MAX;
     let below = match (from, to) {
         (Some(from), Some(to)) if may_descend => children(from, to),
@@ -51,11 +67,18 @@ fn collect<'a>(
     match below {
         Some(children) => {
             for Child { name, from, to } in children {
-                collect(format!("{path}/{name}"), from, to, changes);
+                if !is_equal(from, to) {
+                    collect(format!("{path}/{name}"), from, to, changes, spare_bytes)?;
+                }
             }
         }
         None => changes.push(FieldChange { path, from, to }),
     }
+    Some(())
+}
+
+fn is_equal(from: Option<&RawValue>, to: Option<&RawValue>) -> bool {
+    from.map(RawValue::get) == to.map(RawValue::get)
 }
 
 /// A field or an element, on both sides.
@@ -145,7 +168,7 @@ mod tests {
     fn changes(from: &str, to: &str) -> Vec<String> {
         let shown = |side: Option<&RawValue>| side.map_or("absent", RawValue::get).to_owned();
         let line = |FieldChange { path, from, to }| format!("{path} {} {}", shown(from), shown(to));
-        compare(from, to).unwrap().into_iter().map(line).collect()
+        compare(from, to, usize::MAX).unwrap().into_iter().map(line).collect()
     }
 
     #[test]
@@ -174,12 +197,21 @@ mod tests {
     #[test]
     fn layout_is_no_change_and_scalars_have_no_fields() {
         assert!(changes(r#"{"a":[1,2]}"#, "{\n  \"a\": [1, 2]\n}\n").is_empty());
-        assert!(compare("1", "2").is_none() && compare("{}", "{").is_none());
+        assert!(
+            compare("1", "2", usize::MAX).is_none() && compare("{}", "{", usize::MAX).is_none()
+        );
     }
 
     #[test]
     fn a_deep_document_does_not_exhaust_the_stack() {
         let nested = |value: &str| format!("{}{value}{}", "[".repeat(9_999), "]".repeat(9_999));
         assert_eq!(changes(&nested("1"), &nested("2")).len(), 1);
+    }
+
+    #[test]
+    fn a_long_name_above_many_changes_exceeds_the_memory() {
+        let document = |items| serde_json::json!({"k".repeat(40_000): vec![0; items]}).to_string();
+        assert!(compare(&document(0), &document(6), 1 << 20).is_some());
+        assert!(compare(&document(0), &document(6_000), 1 << 20).is_none());
     }
 }

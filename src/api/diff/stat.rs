@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Operation, is_marker};
 use crate::documents::set_key;
+use crate::limits::MIB;
 use crate::types::{Record, ShownSize, escape};
 use crate::v1::Difference;
 
@@ -16,8 +17,8 @@ const ROWS_MAX: usize = 18;
 /// With fewer rows, the table goes one level deeper.
 const ROWS_MIN: usize = 4;
 const DEPTH_MAX: usize = 8;
-/// With more directories, the deepest level is forgotten, so that memory is bounded.
-const DIRECTORIES_MAX: usize = 100_000;
+/// The memory of a directory in a JSON document, beside its name.
+const DIRECTORY_BYTES: usize = 1024;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
 struct Counts {
@@ -74,6 +75,8 @@ type Directories = BTreeMap<Vec<u8>, Counts>;
 pub struct Stat {
     directories: Directories,
     depth: usize,
+    bytes: usize,
+    bytes_max: usize,
     total: Counts,
     /// They are in no other count.
     pub folder_markers: u64,
@@ -81,17 +84,24 @@ pub struct Stat {
 
 impl Default for Stat {
     fn default() -> Stat {
-        Stat {
-            directories: Default::default(),
-            depth: DEPTH_MAX,
-            total: Default::default(),
-            folder_markers: 0,
-        }
+        Stat::within(128 * MIB)
     }
 }
 
 impl Stat {
     pub const HEADER: [&str; 6] = ["DIRECTORY", "ADDED", "CHANGED", "DELETED", "CONFLICTS", "SIZE"];
+
+    /// With more directories than fit into about this much memory, it forgets the deepest level.
+    pub fn within(bytes_max: usize) -> Stat {
+        Stat {
+            directories: Directories::new(),
+            depth: DEPTH_MAX,
+            bytes: 0,
+            bytes_max,
+            total: Counts::default(),
+            folder_markers: 0,
+        }
+    }
 
     pub fn add(&mut self, difference: &Difference) {
         if is_marker(difference) {
@@ -100,11 +110,15 @@ impl Stat {
         }
         let directory = directory(&difference.key, self.depth);
         let counts = Counts::of(difference);
+        if !self.directories.contains_key(directory) {
+            self.bytes += memory_for(directory);
+        }
         *self.directories.entry(directory.to_vec()).or_default() += counts;
         self.total += counts;
-        while self.directories.len() > DIRECTORIES_MAX {
+        while self.bytes > self.bytes_max && self.depth > 0 {
             self.depth -= 1;
             self.directories = self.at_depth(self.depth);
+            self.bytes = self.directories.keys().map(|path| memory_for(path)).sum();
         }
     }
 
@@ -153,6 +167,11 @@ impl Stat {
     }
 }
 
+/// Its name is copied and escaped on the way to a document.
+fn memory_for(directory: &[u8]) -> usize {
+    DIRECTORY_BYTES + 8 * directory.len()
+}
+
 /// The key up to its slash number `depth`, or up to its last one.
 fn directory(key: &[u8], depth: usize) -> &[u8] {
     let last_slash = memchr::memchr_iter(b'/', key).take(depth).last();
@@ -190,6 +209,7 @@ mod tests {
 
     #[test]
     fn a_directory_for_each_key_is_not_kept_in_memory() {
+        const DIRECTORIES_MAX: usize = 128 * MIB / DIRECTORY_BYTES;
         let stat = added((0..=DIRECTORIES_MAX).map(|number| format!("users/{number}/name")));
         assert_eq!(stat.directories.keys().collect::<Vec<_>>(), [b"users/"]);
         assert_eq!(stat.total.added, DIRECTORIES_MAX as u64 + 1);
