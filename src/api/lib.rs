@@ -9,6 +9,7 @@ pub mod files;
 pub mod in_flight;
 pub mod limits;
 pub mod objects;
+pub mod panics;
 pub mod parse;
 pub mod proto;
 pub mod types;

@@ -255,11 +255,8 @@ pub const PACK_ADD_MS_MIN: u64 = 10_000;
 pub const PACK_ADD_MS_MAX: u64 = 6 * 3_600_000;
 /// Interval at which an upload renews the chunks that it relies on.
 pub const UPLOAD_RENEWAL_MS: u64 = 5_000;
-/// Memory for one upload that a node cuts into chunks itself, and for all of them.
+/// Memory for one upload that a node cuts into chunks itself.
 pub const CUT_UPLOAD_BYTES: u64 = 20 * MIB as u64;
-pub const CUT_UPLOADS_BYTES_MAX: usize = 320 * MIB;
-/// Connections to the S3 endpoint that have sent a signed request, and as many others.
-pub const S3_CONNECTIONS_MAX: usize = 512;
 pub const URL_BYTES_MAX: usize = 255;
 pub const FILE_STORES_MAX: usize = 1_000;
 pub const BACKUPS_MAX: usize = 16;
@@ -532,8 +529,9 @@ pub const RECONNECT_MS_MAX: u64 = 1_000;
 
 /// Connections of registered clients.
 pub const API_CONNECTIONS_MAX: usize = 4096;
-/// Concurrent TLS handshakes from unknown sources, and as many from known ones.
-pub const API_HANDSHAKES_MAX: usize = 512;
+/// Connections of all protocols that have shown no credential yet: from unknown sources, and as many
+/// from known ones.
+pub const NEW_CONNECTIONS_MAX: usize = 512;
 /// Concurrent requests on one API connection; more wait at the client. Each open watch is one.
 pub const API_STREAMS_PER_CONNECTION_MAX: u32 = 2048;
 /// The client library sends a larger request as a call of its own, so that it delays no others.
@@ -546,6 +544,10 @@ pub const API_REQUESTS_MAX: usize = 8192;
 pub const API_REQUEST_BYTES_MAX: usize = 128 * MIB;
 /// Total size of the answers that are being read or sent.
 pub const API_ANSWER_BYTES_MAX: usize = 136 * MIB;
+/// Total size of the buffers of uploads and downloads.
+pub const API_FILE_BYTES_MAX: usize = 176 * MIB;
+/// Total memory of diffs, listings and other requests that need more than one page.
+pub const API_WORKING_BYTES_MAX: usize = 96 * MIB;
 /// What a read reserves before it runs: the largest record or page. One client can thus run 16 reads
 /// at a time.
 pub const API_READ_BYTES: usize = STORED_ROW_BYTES_MAX;
@@ -557,8 +559,8 @@ pub const CLIENT_REFUSALS_LOGGED_MAX: u64 = 20;
 pub const ANONYMOUS_CONNECTIONS_MAX: usize = 64;
 /// Concurrent requests on an anonymous connection.
 pub const ANONYMOUS_STREAMS_MAX: u32 = 2;
-/// After this time, an anonymous client must use a new connection for further requests.
-pub const ANONYMOUS_DRAIN_AFTER_MS: u64 = 5_000;
+/// Further requests of all anonymous connections that wait for their turn.
+pub const ANONYMOUS_WAITING_MAX: usize = 64;
 /// Timeout of requests from clients without a certificate.
 pub const ANONYMOUS_REQUEST_MS_MAX: u64 = 15_000;
 /// A client must take an answer, or the next part of a stream, within this time plus what that takes at
@@ -566,9 +568,8 @@ pub const ANONYMOUS_REQUEST_MS_MAX: u64 = 15_000;
 pub const API_ANSWER_MS_MAX: u64 = 30_000;
 /// Minimum speed at which a client must take large answers: 64 KB/s.
 pub const API_ANSWER_BYTES_PER_MS_MIN: u64 = 64;
-/// Lifetime of an anonymous connection.
-pub const ANONYMOUS_CONNECTION_MS_MAX: u64 =
-    ANONYMOUS_DRAIN_AFTER_MS + ANONYMOUS_REQUEST_MS_MAX + 5_000;
+/// Lifetime of an anonymous gRPC connection. It takes requests only in its first five seconds.
+pub const ANONYMOUS_CONNECTION_MS_MAX: u64 = ANONYMOUS_REQUEST_MS_MAX + 10_000;
 /// What a node sends on one stream before the client library reads it. A window is renewed when half of it
 /// is read, and Linux sends at most 4 MiB in a round trip by default.
 pub const CLIENT_STREAM_WINDOW_BYTES: usize = 8 * MIB;
@@ -578,20 +579,14 @@ pub const API_HEADER_BYTES_MAX: u32 = 16 * KIB as u32;
 pub const ENROLLMENT_MESSAGE_BYTES_MAX: usize = 64 * KIB;
 /// Largest PKCS#10 request of a joining node.
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 16 * KIB;
-pub const API_HANDSHAKE_MS_MAX: u64 = 10_000;
 /// An API connection is closed if its client neither answers a ping nor takes waiting bytes for this time.
 pub const API_IDLE_MS_MAX: u64 = 60_000;
 /// Timeout of API requests.
 pub const API_REQUEST_MS_MAX: u64 = 60_000;
 /// Timeout of API requests that read or write a large part of a node's disk.
 pub const API_LONG_REQUEST_MS_MAX: u64 = 3_600_000;
-/// Connections to the HTTP listener that have not sent a valid access token yet. The others count like
-/// those of gRPC.
-pub const HTTP_CONNECTIONS_MAX: usize = 512;
 /// The largest JSON document in a request: a full batch in base64.
 pub const HTTP_DOCUMENT_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
-/// Lifetime of a connection without a valid access token.
-pub const HTTP_CONNECTION_MS_MAX: u64 = 5_000;
 
 const _: () = assert!(VALUE_BYTES_MAX + KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 const _: () = assert!(

@@ -102,12 +102,16 @@ const FALSE: [&str; 7] = ["", "0", "f", "false", "n", "no", "off"];
 
 /// Runs the command line of this process, and exits with its code.
 ///
-/// A panic in any thread aborts the process with the exit code for a defect. A node that has broken
-/// an assertion must not continue, and acknowledged data is already on disk.
+/// A panic in any thread aborts the process with the exit code for a defect, unless it is contained
+/// in a request; see `ratoon_api::panics`. Acknowledged data is already on disk.
 pub fn main(runner: Runner) -> ! {
     // Data, exports and profiles are private, also inside a directory that others can read.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     std::panic::set_hook(Box::new(|panic| {
+        if ratoon_api::panics::is_contained(panic) {
+            return;
+        }
+
         // If stderr is closed, the message is lost; the exit code remains.
         let _ignored = writeln!(
             std::io::stderr().lock(),

@@ -25,7 +25,7 @@ fn service(service: &ServiceDescriptorProto) -> String {
     let name = service.name();
     // Machines enroll before they are known.
     let (caller_type, caller) = match name {
-        "Enrollment" => ("Arc<ConnectionInfo>", "call.connection.clone()"),
+        "Enrollment" => ("Arc<Connection>", "call.connection.clone()"),
         _ => ("Caller", "call.take_caller()?"),
     };
     let mut declarations = String::new();
@@ -39,8 +39,8 @@ fn service(service: &ServiceDescriptorProto) -> String {
                 -> Result<{response_type}, Failure>;\n"
         );
         let request = match method.client_streaming() {
-            true => "decode_all(call.messages)",
-            false => "decode(call.only_message().await?)?",
+            true => "call.decode_all()",
+            false => "decode(call.only_message().await?, call.budget.as_deref())?",
         };
         let response = format!("self.0.{function}(caller, {request}).await?");
         let framed = match method.server_streaming() {

@@ -1,20 +1,15 @@
 //! What clients connect to: gRPC with reflection and health, HTTP with JSON and the console, and S3.
 //!
-//! A service validates a request, passes it to the node's `Handle`, and converts the result. It has
-//! no state of its own.
+//! All three protocols run on one `pipeline`, which has the rules for connections and requests. A service
+//! validates a request, passes it to the node's `Handle`, and converts the result.
 
-mod authorization;
-mod budget;
-mod coalescing;
+mod content;
 pub mod grpc;
 mod http;
-mod listener;
 mod methods;
-mod middleware;
-pub mod s3;
-mod server;
+mod pipeline;
+mod s3;
 mod services;
-mod shares;
 
 #[cfg(test)]
 mod tests;
@@ -22,87 +17,94 @@ mod tests;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures::FutureExt;
+use ratoon_net::cors;
+use ratoon_node::meters::Protocol;
+use ratoon_node::{Handle, MemoryPlan};
 use slog::Logger;
 use thiserror::Error;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use ratoon_node::Handle;
+use self::grpc::endpoints::EndpointsHeader;
+use self::grpc::server::{Grpc, standard_services};
+pub use self::http::openapi;
+use self::pipeline::{Pipeline, Transport, listen};
 
-pub use http::{HttpOptions, openapi};
-pub use server::Server;
+/// The listeners of a node.
+pub struct Options {
+    /// Its TLS must offer the protocol `h2`, and ask for client certificates.
+    pub grpc: Endpoint,
+    pub http: Endpoint,
+    pub s3: Option<Endpoint>,
+    /// Plain HTTP accepts access tokens from other machines.
+    pub is_behind_tls_proxy: bool,
+    /// Web pages of these origins may call HTTP and S3.
+    pub cors_origins: Vec<String>,
+    pub memory: MemoryPlan,
+}
 
-/// Address and certificates of the API.
-#[derive(Clone)]
-pub struct ApiOptions {
+pub struct Endpoint {
     /// TCP address; port 0 selects a free one.
-    pub listen: SocketAddr,
-    /// Must offer the protocol `h2`.
-    pub tls: Arc<rustls::ServerConfig>,
-    pub requests: Arc<ratoon_node::meters::Requests>,
-    pub memory: ratoon_node::MemoryPlan,
+    pub address: SocketAddr,
+    /// None: no encryption.
+    pub tls: Option<Arc<rustls::ServerConfig>>,
 }
 
-/// Why the API could not start, or has stopped.
+/// The operator must free the address or configure another.
 #[derive(Debug, Error)]
-pub enum ApiError {
-    /// The operator must free the address or configure another.
-    #[error("cannot listen for the API on {address}: {cause}")]
-    Listen { address: SocketAddr, cause: std::io::Error },
-    /// The same for HTTP.
-    #[error("cannot listen for HTTP on {address}: {cause}")]
-    ListenHttp { address: SocketAddr, cause: std::io::Error },
-    /// A bug in ratoon: the node must halt.
-    #[error("the API stopped: {0}")]
-    Stopped(String),
+#[error("cannot listen for {protocol} on {address}: {cause}")]
+pub struct ListenError {
+    pub protocol: &'static str,
+    pub address: SocketAddr,
+    pub cause: std::io::Error,
 }
 
-#[derive(Debug)]
-pub struct Servers {
-    pub grpc: Server,
-    pub http: Server,
+/// The addresses have their actual ports.
+pub struct Listeners {
+    pub grpc: SocketAddr,
+    pub http: SocketAddr,
+    /// Ends after the shutdown.
+    pub task: JoinHandle<()>,
 }
 
-/// Serves until `shutdown`, then rejects new requests and gives those in progress a few seconds.
+/// Serves until `shutdown`, then rejects new requests and gives those in flight a few seconds.
 /// Must be called inside a tokio runtime.
 pub async fn serve(
-    options: ApiOptions,
-    http_options: HttpOptions,
+    options: Options,
     handle: Handle,
     logger: Logger,
     shutdown: CancellationToken,
-) -> Result<Servers, ApiError> {
-    let cluster = handle.cluster();
-
-    let aged = handle.clone();
-    let headers = middleware::NodeHeaders {
-        data_age_ms: Box::new(move || aged.data_age_ms()),
-        endpoints: grpc::endpoints::EndpointsHeader::new(handle.watch_nodes()),
-    };
+) -> Result<Listeners, ListenError> {
+    let requests = handle.requests().clone();
+    let pipeline = Pipeline::new(Box::new(handle.clone()), requests, &options.memory, logger);
+    let (services, shared) = services::all(&handle, &options.memory, shutdown.clone());
     let probed = handle.clone();
-    let probe = move || probed.health();
-    let confirming = handle.clone();
-    let confirm_denial: authorization::ConfirmDenial = Box::new(move |client| {
-        let handle = confirming.clone();
-        Box::pin(async move { handle.confirm_denial(client).await })
+    let reporter = grpc::health::start(move || probed.health(), shutdown.clone()).await;
+    let aged = handle.clone();
+    let grpc = Arc::new(Grpc {
+        services,
+        standard: standard_services(&reporter),
+        endpoints: EndpointsHeader::new(handle.watch_nodes()),
+        data_age_ms: Box::new(move || aged.data_age_ms()),
     });
-    let finding = handle.clone();
-    let find_client: authorization::FindClient = Box::new(move |certificate| {
-        let handle = finding.clone();
-        Box::pin(async move { handle.client(certificate).await })
-    });
-    let authorization = authorization::Authorization { cluster, find_client, confirm_denial };
-    let middleware =
-        Arc::new(middleware::Middleware::new(authorization, headers, &options, logger.clone()));
-    let (routes, services) = services::routes(&handle, middleware.clone(), shutdown.clone());
-    let grpc = server::serve_routes(
-        options,
-        routes,
-        middleware.clone(),
-        probe,
-        logger.clone(),
-        shutdown.clone(),
-    )
-    .await?;
-    let http = http::serve(http_options, handle, services, middleware, &logger, shutdown).await?;
-    Ok(Servers { grpc, http })
+    let http = Arc::new(http::Http::new(&options, handle.clone(), shared));
+    let transport = |kind, Endpoint { address, tls }, cors| Transport { kind, address, tls, cors };
+
+    let for_grpc = transport(Protocol::Grpc, options.grpc, None);
+    let (grpc, serving_grpc) = listen(&pipeline, for_grpc, grpc, &shutdown).await?;
+    let for_http =
+        transport(Protocol::Http, options.http, cors(&options.cors_origins, http::EXPOSED_HEADERS));
+    let (http, serving_http) = listen(&pipeline, for_http, http, &shutdown).await?;
+    let mut serving = vec![serving_grpc, serving_http];
+    if let Some(endpoint) = options.s3 {
+        let for_s3 =
+            transport(Protocol::S3, endpoint, cors(&options.cors_origins, tower_http::cors::Any));
+        let (_, serving_s3) =
+            listen(&pipeline, for_s3, Arc::new(s3::Server::new(handle)), &shutdown).await?;
+        // S3 reads the state in the tasks of its connections, so they run on the threads that may block.
+        serving.push(ratoon_node::spawn(serving_s3.map(Ok)).map(drop).boxed());
+    }
+    let task = tokio::spawn(futures::future::join_all(serving).map(drop));
+    Ok(Listeners { grpc, http, task })
 }

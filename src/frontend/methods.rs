@@ -3,6 +3,7 @@
 //! A method that is not in the table is refused.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use ratoon_core::limits;
 
@@ -36,8 +37,9 @@ pub(super) enum Effect {
 pub(super) struct Method {
     /// With its package.
     pub service: &'static str,
-    /// For metrics.
     pub name: &'static str,
+    /// For metrics.
+    pub label: &'static str,
     pub pace: Pace,
     pub access: Access,
     pub effect: Effect,
@@ -45,10 +47,49 @@ pub(super) struct Method {
     pub limit_ms: u64,
     /// The largest message of a request.
     pub message_bytes_max: usize,
-    /// A method of a standard gRPC service. Its clients expect standard errors, without details.
-    pub is_standard: bool,
+    /// The memory that it needs beside one page of records. It is reserved before the work begins.
+    pub working_bytes: usize,
     /// The service may stop reading requests while the client goes on sending them.
     pub streams_requests: bool,
+}
+
+impl Method {
+    /// The rules for a request until its method is known.
+    pub const UNKNOWN: Method = Method::of_clients("", "unknown", Effect::Nothing);
+
+    /// The usual rules.
+    pub const fn of_clients(service: &'static str, name: &'static str, effect: Effect) -> Method {
+        Method {
+            service,
+            name,
+            label: name,
+            pace: Pace::Prompt,
+            access: Client,
+            effect,
+            limit_ms: limits::API_REQUEST_MS_MAX,
+            message_bytes_max: limits::GRPC_MESSAGE_BYTES_MAX,
+            working_bytes: 0,
+            streams_requests: false,
+        }
+    }
+
+    /// For the content of a file. Only the time between two pieces has a limit that matters.
+    pub fn without_deadline(self) -> Method {
+        Method { pace: Pace::Open, limit_ms: limits::LEASE_TTL_MS_MAX, ..self }
+    }
+
+    /// A method of the gRPC API, like `Records/Get`.
+    pub fn named(name: &str) -> Method {
+        METHODS[&format!("/ratoon.v1.{name}")]
+    }
+
+    /// For the log.
+    pub fn path(&self) -> String {
+        match self.service {
+            "" => self.name.to_owned(),
+            service => format!("/{service}/{}", self.name),
+        }
+    }
 }
 
 type Row = (&'static str, Access, Effect);
@@ -233,36 +274,41 @@ fn message_bytes_max(service: &str) -> usize {
     }
 }
 
-/// All methods by path, `/package.Service/Method`.
-pub(super) fn methods() -> BTreeMap<String, Method> {
-    let mut methods = BTreeMap::new();
-    for (service, rows) in SERVICES {
-        for (name, access, effect) in rows {
-            let limit_ms = match LONG.contains(name) || UPLOADS.contains(name) {
-                // The service limits the time between two messages.
-                true if *name == "PutFile" => limits::LEASE_TTL_MS_MAX,
-                true => limits::API_LONG_REQUEST_MS_MAX,
-                false => limits::API_REQUEST_MS_MAX,
-            };
-            let method = Method {
-                service,
-                message_bytes_max: message_bytes_max(service),
-                name: if service.starts_with("grpc.") { service } else { name },
-                pace: if LONG.iter().chain(&UPLOADS).chain(&WAITING).any(|open| open == name) {
-                    Pace::Open
-                } else {
-                    Pace::Prompt
-                },
-                access: *access,
-                effect: *effect,
-                limit_ms,
-                streams_requests: rows == REFLECTION || UPLOADS.contains(name),
-                is_standard: service.starts_with("grpc."),
-            };
-            methods.insert(format!("/{service}/{name}"), method);
-        }
+fn working_bytes(method: &str) -> usize {
+    match method {
+        // They read two records for each key, or the logs of a thousand collections.
+        "Diff" | "Rehearse" | "Log" => 8 * limits::MIB,
+        // Their lists have no pages.
+        "ListTags" | "ListClients" | "MeasureUsage" => 24 * limits::MIB,
+        _ => 0,
     }
-    methods
+}
+
+/// All methods by path, `/package.Service/Method`.
+pub(super) static METHODS: LazyLock<BTreeMap<String, Method>> = LazyLock::new(|| {
+    let methods =
+        SERVICES.iter().flat_map(|(service, rows)| rows.iter().map(|row| method(service, *row)));
+    methods.map(|method| (method.path(), method)).collect()
+});
+
+fn method(service: &'static str, (name, access, effect): Row) -> Method {
+    let method = Method {
+        access,
+        label: if service.starts_with("grpc.") { service } else { name },
+        message_bytes_max: message_bytes_max(service),
+        working_bytes: working_bytes(name),
+        streams_requests: service.starts_with("grpc.reflection") || UPLOADS.contains(&name),
+        ..Method::of_clients(service, name, effect)
+    };
+    if name == "PutFile" {
+        method.without_deadline()
+    } else if LONG.contains(&name) || UPLOADS.contains(&name) {
+        Method { pace: Pace::Open, limit_ms: limits::API_LONG_REQUEST_MS_MAX, ..method }
+    } else if WAITING.contains(&name) {
+        Method { pace: Pace::Open, ..method }
+    } else {
+        method
+    }
 }
 
 #[cfg(test)]
@@ -292,13 +338,14 @@ mod tests {
                 }
             }
         }
-        let known = methods().into_iter().filter(|(_, method)| !method.is_standard);
+        let known =
+            METHODS.clone().into_iter().filter(|(_, method)| !method.service.starts_with("grpc."));
         assert_eq!(known.map(|(path, _)| path).collect::<BTreeSet<_>>(), paths);
     }
 
     #[test]
     fn only_enrollment_and_probes_are_open_to_everybody() {
-        let open = methods().into_iter().filter(|(_, method)| method.access == Anyone);
+        let open = METHODS.clone().into_iter().filter(|(_, method)| method.access == Anyone);
         let open: Vec<String> = open.map(|(path, _)| path).collect();
         assert_eq!(
             open,

@@ -16,11 +16,11 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 
-use super::authorization::FindClient;
 use super::*;
 use crate::grpc::decoding::decode;
 use crate::grpc::framing::{Framed, frame};
 use crate::grpc::{Call, Messages, Service, only};
+use crate::pipeline::Registry;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::status::failure_in_status;
@@ -31,6 +31,7 @@ use ratoon_core::types::{
     Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
     WriteBatch,
 };
+use ratoon_net::ClientCertificate;
 use ratoon_net::testing::{authority, client, founder, now_unix_ms};
 use ratoon_net::{CertificateAuthority, Validity};
 use ratoon_node::Health;
@@ -38,16 +39,33 @@ use ratoon_node::Health;
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
 /// Knows every client; only `admin` has rights.
-fn find_client(keyring: Keyring) -> FindClient {
-    Box::new(move |certificate| {
-        let name = certificate.name.clone();
-        let key = certificate.key_hash;
-        let validity: Validity = certificate.validity(&keyring, now_unix_ms());
-        let grants = if name.as_str() == "admin" { Grants::admin() } else { Grants::default() };
-        Box::pin(async move {
-            Ok((Arc::new(RegisteredClient { name, key, grants, disabled: false }), validity))
-        })
-    })
+struct Everybody(Keyring);
+
+#[tonic::async_trait]
+impl Registry for Everybody {
+    fn cluster(&self) -> ClusterId {
+        CLUSTER
+    }
+
+    async fn client(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
+        let mut client = RegisteredClient::first(certificate.key_hash);
+        if certificate.name != client.name {
+            client.name = certificate.name.clone();
+            client.grants = Grants::default();
+        }
+        Ok((Arc::new(client), certificate.validity(&self.0, now_unix_ms())))
+    }
+
+    fn confirm_client(&self, _: &RegisteredClient) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn confirm_denial(&self, _: &RegisteredClient) -> Result<(), Failure> {
+        Ok(())
+    }
 }
 
 /// An in-memory collection.
@@ -86,10 +104,10 @@ impl Service for MemoryRecords {
     async fn call(&self, mut call: Call) -> Result<Messages<Framed>, Failure> {
         let request = call.only_message().await?;
         only(match call.method {
-            "Put" => frame(&self.put(decode(request)?)?),
-            "Get" => frame(&self.get(&decode(request)?)?),
+            "Put" => frame(&self.put(decode(request, None)?)?),
+            "Get" => frame(&self.get(&decode(request, None)?)?),
             "Scan" => {
-                ScanOptions::try_from(decode::<v1::ScanRequest>(request)?)?;
+                ScanOptions::try_from(decode::<v1::ScanRequest>(request, None)?)?;
                 frame(&v1::ScanResponse::default())
             }
             "Delete" => std::future::pending().await,
@@ -116,7 +134,8 @@ impl Service for OpenEnrollment {
 struct Bench {
     authority: CertificateAuthority,
     ca_pem: String,
-    server: Server,
+    address: SocketAddr,
+    task: JoinHandle<()>,
     ready: Arc<AtomicBool>,
     shutdown: CancellationToken,
 }
@@ -126,17 +145,8 @@ impl Bench {
         let authority = authority(7);
         let certificate = authority.issue_api(now_unix_ms()).unwrap();
         let tls = ratoon_net::api_tls(move || Some(certificate.clone())).unwrap();
-        let options = ApiOptions {
-            requests: Arc::new(ratoon_node::meters::Requests::new(
-                0,
-                Logger::root(slog::Discard, slog::o!()),
-            )),
-            memory: ratoon_node::MemoryPlan::new(ratoon_core::limits::GIB as u64),
-            listen: "127.0.0.1:0".parse().unwrap(),
-            tls,
-        };
         let ca_pem = ratoon_net::certificate_pem(&authority.keyring().ca_certificate);
-        let routes: Vec<Box<dyn Service>> =
+        let services: Vec<Box<dyn Service>> =
             vec![Box::new(MemoryRecords::default()), Box::new(OpenEnrollment)];
         let ready = Arc::new(AtomicBool::new(true));
         let probe = {
@@ -147,30 +157,25 @@ impl Bench {
         };
         let logger = Logger::root(slog::Discard, slog::o!());
         let shutdown = CancellationToken::new();
-        let middleware = middleware::Middleware::new(
-            authorization::Authorization {
-                cluster: CLUSTER,
-                find_client: find_client(authority.keyring().clone()),
-                confirm_denial: Box::new(|_| Box::pin(async { Ok(()) })),
-            },
-            middleware::NodeHeaders {
-                data_age_ms: Box::new(|| None),
-                endpoints: grpc::endpoints::EndpointsHeader::new(watch::channel(Vec::new()).1),
-            },
-            &options,
-            logger.clone(),
-        );
-        let server = server::serve_routes(
-            options,
-            routes,
-            middleware.into(),
-            probe,
-            logger,
-            shutdown.clone(),
-        )
-        .await
-        .unwrap();
-        Bench { authority, ca_pem, server, ready, shutdown }
+        let requests = Arc::new(ratoon_node::meters::Requests::new(0, logger.clone()));
+        let registry = Box::new(Everybody(authority.keyring().clone()));
+        let pipeline =
+            Pipeline::new(registry, requests, &MemoryPlan::new(limits::GIB as u64), logger);
+        let grpc = Grpc {
+            services,
+            standard: standard_services(&grpc::health::start(probe, shutdown.clone()).await),
+            endpoints: EndpointsHeader::new(watch::channel(Vec::new()).1),
+            data_age_ms: Box::new(|| None),
+        };
+        let transport = Transport {
+            kind: Protocol::Grpc,
+            address: "127.0.0.1:0".parse().unwrap(),
+            tls: Some(tls),
+            cors: None,
+        };
+        let (address, serving) =
+            listen(&pipeline, transport, Arc::new(grpc), &shutdown).await.unwrap();
+        Bench { authority, ca_pem, address, task: tokio::spawn(serving), ready, shutdown }
     }
 
     fn channel(&self, identity: Option<(String, String)>) -> Channel {
@@ -180,7 +185,7 @@ impl Bench {
         if let Some((certificate, key)) = identity {
             tls = tls.identity(tonic::transport::Identity::from_pem(certificate, key));
         }
-        Endpoint::from_shared(format!("https://{}", self.server.address))
+        Endpoint::from_shared(format!("https://{}", self.address))
             .unwrap()
             .tls_config(tls)
             .unwrap()
@@ -301,8 +306,18 @@ async fn invalid_input_returns_a_typed_failure_and_keeps_the_connection() {
     let scan = v1::ScanRequest { limit: u32::MAX, ..Default::default() };
     assert_eq!(code(&records.scan(scan).await.unwrap_err()), Code::InvalidArgument);
 
-    // A panic in a service ends only its own call.
-    assert!(records.batch(v1::BatchRequest::default()).await.is_err());
+    assert!(records.put(put(b"k", vec![])).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_panic_in_a_handler_fails_only_its_request_and_is_counted() {
+    let bench = Bench::start().await;
+    let mut records = bench.records();
+    let before = ratoon_api::panics::contained();
+    let failure =
+        failure_in_status(&records.batch(v1::BatchRequest::default()).await.unwrap_err()).unwrap();
+    assert_eq!(failure.code, Code::Internal);
+    assert_eq!(ratoon_api::panics::contained(), before + 1);
     assert!(records.put(put(b"k", vec![])).await.is_ok());
 }
 
@@ -372,8 +387,8 @@ async fn shutdown_ends_calls_in_progress_and_frees_the_port() {
     let hanging = tokio::spawn(async move { records.delete(v1::DeleteRequest::default()).await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     bench.shutdown.cancel();
-    let ended = tokio::time::timeout(Duration::from_secs(10), bench.server.task).await;
-    assert!(ended.unwrap().unwrap().is_ok());
-    assert!(tokio::net::TcpListener::bind(bench.server.address).await.is_ok());
+    let ended = tokio::time::timeout(Duration::from_secs(10), bench.task).await;
+    assert!(ended.unwrap().is_ok());
+    assert!(tokio::net::TcpListener::bind(bench.address).await.is_ok());
     hanging.abort();
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::limiter::host_of;
 use ratoon_core::limits::KNOWN_SOURCES_MAX;
@@ -31,6 +32,7 @@ pub struct Slot {
     source: IpAddr,
     number: u64,
     evicted: oneshot::Receiver<()>,
+    due: Instant,
 }
 
 #[derive(Default)]
@@ -56,12 +58,17 @@ impl Slots {
     }
 
     pub fn take(&self, address: IpAddr) -> Slot {
+        self.take_within(address, self.slots_max)
+    }
+
+    /// Like `take`, while there are resources for only `slots_max`.
+    pub fn take_within(&self, address: IpAddr, slots_max: usize) -> Slot {
         let source = host_of(address);
         let mut table = self.lock();
         let number = table.next_number();
         let is_known = table.known.contains_key(&source);
         let group = &mut table.groups[usize::from(is_known)];
-        if group.count >= self.slots_max {
+        if group.count >= self.slots_max.min(slots_max) {
             let sources = group.by_source.iter();
             let largest =
                 sources.map(|(source, all)| (all.len(), Reverse(all[0].0), *source)).max();
@@ -72,7 +79,14 @@ impl Slots {
         let (sender, evicted) = oneshot::channel();
         group.by_source.entry(source).or_default().push_back((number, sender));
         group.count += 1;
-        Slot { slots: self.clone(), is_known, source, number, evicted }
+        Slot {
+            slots: self.clone(),
+            is_known,
+            source,
+            number,
+            evicted,
+            due: Instant::now() + self.lifetime,
+        }
     }
 
     /// Notes that a node or client has this address.
@@ -103,10 +117,15 @@ impl Slots {
 impl Slot {
     /// Runs `work` in this slot. None: it was evicted, or its time is over.
     pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Option<T> {
+        self.guard(work).await
+    }
+
+    /// Like `run`, but keeps the slot for more work. After None, it must not be used again.
+    pub async fn guard<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             _ = &mut self.evicted => None,
-            () = tokio::time::sleep(self.slots.lifetime) => None,
+            () = tokio::time::sleep_until(self.due) => None,
             done = work => Some(done),
         }
     }

@@ -28,7 +28,6 @@ use ratoon_core::types::{
     NodeId, RegisteredClient, Reply, Request,
 };
 use ratoon_net::ServedCertificate;
-use ratoon_storage::objects::blocking;
 
 #[derive(Clone)]
 pub struct Handle {
@@ -56,16 +55,6 @@ impl Handle {
     /// The state of this node, which may be stale.
     pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
         self.shared.live.admitted_view()
-    }
-
-    /// Reads a view on the blocking pool.
-    pub async fn inspect<T: Send + 'static>(
-        &self,
-        consistency: Consistency,
-        reading: impl FnOnce(&StateView) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<T, Failure> {
-        let state = self.view(consistency).await?;
-        blocking(move || reading(&state)).await
     }
 
     pub(super) async fn answer_scrub(self, call: ScrubCall) -> Result<ScrubAnswer, Failure> {

@@ -1,10 +1,11 @@
 //! Divides the memory of a node among its caches and buffers. docs/operating/sizing.md has the result.
 
 use ratoon_core::limits::{
-    API_ANSWER_BYTES_MAX, API_REQUEST_BYTES_MAX, CUT_UPLOADS_BYTES_MAX, GIB, MIB,
+    API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_FILE_BYTES_MAX, API_REQUEST_BYTES_MAX,
+    API_REQUESTS_MAX, API_WORKING_BYTES_MAX, GIB, MIB, PARTIALS_OF_OWNER_BYTES_MAX,
 };
 
-/// With this much memory, all buffers have their full size. More goes to the caches.
+/// With this much memory, all buffers have their usual size. More goes mostly to the caches.
 const FULL_BYTES: usize = GIB;
 /// What raft and the program need under load, whatever the setting is. While flushes wait for a slow disk, the
 /// memtables of the state and the log take up to six times their size, and must fit into half of the rest.
@@ -23,8 +24,16 @@ pub struct MemoryPlan {
     pub request_bytes: usize,
     /// Answers that are being read or sent.
     pub answer_bytes: usize,
-    /// Files that the node cuts into chunks itself.
-    pub upload_bytes: usize,
+    /// Buffers of uploads and downloads.
+    pub file_bytes: usize,
+    /// Diffs, listings and other requests that need more than one page.
+    pub working_bytes: usize,
+    /// Interrupted transfers of clients.
+    pub partial_bytes: usize,
+    /// The number of connections of clients.
+    pub connections: usize,
+    /// The number of their requests and open streams.
+    pub requests: usize,
 }
 
 impl MemoryPlan {
@@ -40,7 +49,11 @@ impl MemoryPlan {
             block_cache_bytes: total / 16 + total.saturating_sub(FULL_BYTES) / 2,
             request_bytes: buffer(API_REQUEST_BYTES_MAX),
             answer_bytes: buffer(API_ANSWER_BYTES_MAX),
-            upload_bytes: buffer(CUT_UPLOADS_BYTES_MAX),
+            file_bytes: buffer(API_FILE_BYTES_MAX) + total.saturating_sub(FULL_BYTES) / 32,
+            working_bytes: buffer(API_WORKING_BYTES_MAX) + total.saturating_sub(FULL_BYTES) / 64,
+            partial_bytes: buffer(PARTIALS_OF_OWNER_BYTES_MAX),
+            connections: buffer(API_CONNECTIONS_MAX),
+            requests: buffer(API_REQUESTS_MAX),
         }
     }
 
@@ -84,7 +97,9 @@ mod tests {
                 + plan.block_cache_bytes
                 + plan.request_bytes
                 + plan.answer_bytes
-                + plan.upload_bytes;
+                + plan.file_bytes
+                + plan.working_bytes
+                + plan.partial_bytes;
             assert!(planned <= mebibytes * MIB * 3 / 4, "{plan:?}");
         }
     }
@@ -94,7 +109,7 @@ mod tests {
         let plan = plan(512);
         assert!(
             plan.request_bytes / 2 >= GRPC_MESSAGE_BYTES_MAX
-                && plan.upload_bytes / 2 >= CUT_UPLOAD_BYTES as usize
+                && plan.file_bytes / 2 >= CUT_UPLOAD_BYTES as usize
         );
     }
 }

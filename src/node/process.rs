@@ -26,14 +26,3 @@ fn kib_field(status: &str, name: &str) -> u64 {
     let number = line.and_then(|rest| rest.split_whitespace().next());
     number.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
-
-/// glibc keeps large freed blocks in the heap of each thread, which adds to the memory of a node that
-/// handles large values. After this call, it maps and unmaps each of them.
-pub(super) fn return_large_blocks() {
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code)]
-    // SAFETY: the call takes no pointer, and changes one number under the lock of the allocator.
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 256 * 1024);
-    }
-}

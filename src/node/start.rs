@@ -598,9 +598,7 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
     if data.is_replaced() {
         return Err(NodeError::Replaced);
     }
-    if options.memory.is_tight() {
-        super::process::return_large_blocks();
-    }
+
     let databases = ratoon_storage::Shared::new(&options.storage, logger.clone());
     let reserve_bytes = options.snapshots.disk_reserve_bytes / 2;
     databases.set_reserve(ratoon_storage::Reserve::new(data.path(), reserve_bytes));

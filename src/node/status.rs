@@ -81,6 +81,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         commit_ms: shared.timeline.commit_time(Instant::now()).map(|time| time.as_millis() as u64),
         clients,
         requests,
+        request_panics: ratoon_api::panics::contained(),
         memory_bytes_max: shared.options.memory.bytes_max,
         http_url: shared.options.http_url.clone(),
         certificates: shared

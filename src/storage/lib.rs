@@ -29,7 +29,7 @@ mod wal_check;
 mod tests;
 
 pub use data_dir::{DataDir, free_bytes};
-pub use open_files::raise_open_files_max;
+pub use open_files::{open_files_max, raise_open_files_max};
 pub use options::{Options, Shared};
 pub use raft_log::RaftLog;
 pub use recovery::{

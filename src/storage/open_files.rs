@@ -6,6 +6,11 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// The limit at this moment. An operator can change it while the process runs.
+pub fn open_files_max() -> usize {
+    getrlimit(Resource::Nofile).current.map_or(usize::MAX, |limit| limit as usize)
+}
+
 /// Raises the soft limit to the hard limit; returns the resulting limit.
 pub fn raise_open_files_max() -> u64 {
     let limit = getrlimit(Resource::Nofile);

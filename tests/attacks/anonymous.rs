@@ -81,7 +81,7 @@ fn silent_connections_do_not_exclude_http_probes() {
     let cluster = target();
     let http = cluster.node(1).addresses.http;
     let probe = async {
-        let _open = silent_connections(http, HTTP_CONNECTIONS_MAX + 10).await;
+        let _open = silent_connections(http, NEW_CONNECTIONS_MAX + 10).await;
         let mut probe = TcpStream::connect(http).await.unwrap();
         probe.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.unwrap();
         let mut answer = String::new();

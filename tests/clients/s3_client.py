@@ -119,7 +119,7 @@ class Endpoint(unittest.TestCase):
         self.assertEqual([it["Name"] for it in reader.list_buckets()["Buckets"]], [self.bucket])
         self.refused("AccessDenied", "delete_object", "c/k", client=reader)
         ratoon("client", "disable", "reader")
-        self.refused("InvalidAccessKeyId", "get_object", "c/k", client=reader)
+        self.refused("SignatureDoesNotMatch", "get_object", "c/k", client=reader)
 
     def test_an_upload_needs_no_length_but_must_have_the_signed_content(self):
         content, url = os.urandom(3 * MIB), f"{s3.meta.endpoint_url}/{self.bucket}/c/k"

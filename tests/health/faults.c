@@ -4,6 +4,8 @@
 //   sync_ms          fsync and fdatasync take this much longer
 //   clock_seconds    is added to the real time
 //   ballast_bytes    memory that the process keeps resident
+//
+// Bytes on a socket that begin with PANIC cause a panic in the library that reads them.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -11,6 +13,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -85,4 +88,10 @@ time_t time(time_t *copy) {
     clock_gettime(CLOCK_REALTIME, &now);
     if (copy) *copy = now.tv_sec;
     return now.tv_sec;
+}
+
+// Reports more bytes than the buffer has.
+ssize_t recv(int socket, void *buffer, size_t size, int flags) {
+    ssize_t received = syscall(SYS_recvfrom, socket, buffer, size, flags, NULL, NULL);
+    return received >= 5 && !memcmp(buffer, "PANIC", 5) ? (ssize_t)size + 1 : received;
 }

@@ -118,6 +118,21 @@ def test_a_node_uses_more_memory_than_it_may(lab):
     ends(cluster, "memory_high")
 
 
+@proves("request_panicked")
+def test_a_panic_while_a_request_is_read_ends_only_its_connection(lab):
+    cluster = lab.cluster()
+    node = cluster.nodes[0]
+    for port in ["http", "api"]:
+        with socket.create_connection((node.host, PORTS[port]), timeout=10) as connection:
+            connection.sendall(b"PANIC")
+            assert connection.recv(1) == b""
+    begins(cluster, "request_panicked")
+    cluster.put()
+    node.stop()
+    node.start()
+    ends(cluster, "request_panicked")
+
+
 def send_unfinished_puts(node: Node, token: str) -> None:
     """Together, they exceed the bytes of requests that a small node permits one client."""
     head = f"PUT /v1/records/{COLLECTION}/large HTTP/1.1\r\nHost: {node.http}\r\n"

@@ -18,7 +18,7 @@ async fn a_request_needs_the_signature_of_an_existing_client() {
     reader.secret = "guessed".to_owned();
     assert_eq!(reader.code("GET /media/c/k", "").await, "SignatureDoesNotMatch");
     server.drop_client("reader").await;
-    assert_eq!(reader.code("GET /media/c/k", "").await, "InvalidAccessKeyId");
+    assert_eq!(reader.code("GET /media/c/k", "").await, "SignatureDoesNotMatch");
     server.stop().await;
 }
 

@@ -44,7 +44,7 @@ async fn a_download_ends_when_its_client_is_dropped() {
     let reader = server.create_client("reader", "media=read").await;
     let download = reader.begin_get("/media/a").await.error_for_status().unwrap();
     server.drop_client("reader").await;
-    assert_eq!(reader.code("GET /media/a", "").await, "InvalidAccessKeyId");
+    assert_eq!(reader.code("GET /media/a", "").await, "SignatureDoesNotMatch");
     assert!(download.bytes().await.is_err());
     server.stop().await;
 }

@@ -122,7 +122,7 @@ async fn uploads_are_listed_by_key_in_pages() {
     let rest = s3.ok(&format!("{after_key}&upload-id-marker={id}"), "").await;
     assert_eq!(rest.all("Key"), ["c/a", "c/b"]);
     assert_eq!(s3.ok(after_key, "").await.all("Key"), ["c/b"]);
-    assert_eq!(s3.code("GET /media?uploads&delimiter=/", "").await, "NotImplemented");
+    assert!(s3.ok("GET /media?uploads&delimiter=/", "").await.all("Prefix").contains(&"c/".into()));
     server.stop().await;
 }
 

@@ -46,10 +46,15 @@ impl Chunker {
         let buffered = end.min(self.uncut.len());
         let (taken, rest) = data.split_at(end - buffered);
         let chunk = [&self.uncut[..buffered], taken].concat();
-        self.uncut.drain(..buffered);
+        // A new buffer, so that a slow upload does not keep the memory of its largest chunk.
+        self.uncut = self.uncut[buffered..].to_vec();
         self.search = Search::default();
         *data = rest;
         Some(chunk.into())
+    }
+
+    pub fn uncut_bytes(&self) -> usize {
+        self.uncut.len()
     }
 
     /// The bytes after the last chunk.

@@ -16,6 +16,7 @@ use crate::types::Digest;
 /// Incomplete content by its owner and digest. No owner can see or continue that of another.
 pub struct Partials<Owner> {
     owners: BTreeMap<Owner, BTreeMap<Digest, Partial>>,
+    bytes_max: usize,
 }
 
 /// Consecutive bytes of some content.
@@ -47,7 +48,18 @@ struct Partial {
 
 impl<Owner> Default for Partials<Owner> {
     fn default() -> Self {
-        Partials { owners: BTreeMap::new() }
+        Partials::within(PARTIALS_BYTES_MAX)
+    }
+}
+
+impl<Owner> Partials<Owner> {
+    /// A store of at most `bytes_max`, of which one owner gets at most half.
+    pub fn within(bytes_max: usize) -> Self {
+        Partials { owners: BTreeMap::new(), bytes_max }
+    }
+
+    fn owner_bytes_max(&self) -> usize {
+        (self.bytes_max / 2).clamp(PARTIAL_BYTES_MIN, PARTIALS_OF_OWNER_BYTES_MAX)
     }
 }
 
@@ -76,7 +88,7 @@ impl<Owner: Ord + Clone> Partials<Owner> {
         now_ms: u64,
     ) -> Result<Option<Bytes>, PartialError> {
         let Piece { digest, size, offset, bytes } = piece;
-        if size > PARTIALS_OF_OWNER_BYTES_MAX || offset.saturating_add(bytes.len()) > size {
+        if size > self.owner_bytes_max() || offset.saturating_add(bytes.len()) > size {
             return Err(PartialError::TooLarge);
         }
         let is_new = self.find(owner, &digest).is_none_or(|partial| partial.size != size);
@@ -106,7 +118,7 @@ impl<Owner: Ord + Clone> Partials<Owner> {
     pub fn keep(&mut self, owner: &Owner, digest: Digest, bytes: Vec<u8>, now_ms: u64) {
         let size = bytes.len();
         self.remove(owner, &digest);
-        if size <= PARTIALS_OF_OWNER_BYTES_MAX {
+        if size <= self.owner_bytes_max() {
             self.make_room(owner, charge(size), now_ms);
             let partial = Partial { size, bytes, used_ms: now_ms };
             self.owners.entry(owner.clone()).or_default().insert(digest, partial);
@@ -131,10 +143,10 @@ impl<Owner: Ord + Clone> Partials<Owner> {
     /// When the store is full, the owner with the most gives way, so that none can displace all others.
     fn make_room(&mut self, owner: &Owner, bytes: usize, now_ms: u64) {
         self.expire(now_ms);
-        while self.owners.get(owner).map_or(0, charged) + bytes > PARTIALS_OF_OWNER_BYTES_MAX {
+        while self.owners.get(owner).map_or(0, charged) + bytes > self.owner_bytes_max() {
             self.remove_oldest(owner);
         }
-        while self.owners.values().map(charged).sum::<usize>() + bytes > PARTIALS_BYTES_MAX
+        while self.owners.values().map(charged).sum::<usize>() + bytes > self.bytes_max
             && let Some((largest, _)) = self.owners.iter().max_by_key(|(_, all)| charged(all))
         {
             self.remove_oldest(&largest.clone());

@@ -71,6 +71,11 @@ impl FileWriter {
         Ok(())
     }
 
+    /// The content that it holds because the end of its chunk has not arrived. At most 1 MiB.
+    pub fn uncut_bytes(&self) -> usize {
+        self.chunker.uncut_bytes()
+    }
+
     async fn add_chunk(&mut self, upload: &mut Upload, content: Bytes) -> Result<(), Failure> {
         let reference = upload.add(Chunk::new(content, false)?).await?;
         self.tree.push(upload, reference).await

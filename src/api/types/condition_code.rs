@@ -71,6 +71,9 @@ conditions! {
     /// Writes to the raft log of a node usually take 100 ms or more.
     DiskSlow = "disk_slow", Warning, after 10 s,
         "check the disk, and what else uses it; a leader hands over to a faster voter by itself";
+    /// A request has caused a panic in a node since its start. Only that request failed.
+    RequestPanicked = "request_panicked", Warning, after 0 s,
+        "this is a bug: report it with the lines of the log that say `panic`, then restart the node";
     /// A node uses more memory than its setting permits.
     MemoryHigh = "memory_high", Warning, after 30 s,
         "raise memory.bytes_max, or lower the caches in the section [storage]";

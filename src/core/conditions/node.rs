@@ -156,6 +156,9 @@ impl Node<'_> {
 
     fn requests(&mut self) {
         let status = self.status;
+        if let count @ 1.. = status.request_panics {
+            self.add(Code::RequestPanicked, format!("has had a panic in {count} of its requests"));
+        }
         let leads = status.role() == NodeRole::Leader;
         if leads && status.commit_index < status.last_index {
             let stalled = self.own(

@@ -1,36 +1,38 @@
 //! Decodes the requests of the API.
 //!
-//! It refuses a message with too many fields before decoding it: an empty list item needs only two
-//! bytes in a message, but more memory once it is decoded, and a request may have 16 MiB.
+//! An empty list item has two bytes in a message, but up to two hundred once it is decoded. So the items at
+//! all depths are counted, limited and charged to the client first.
 
 use bytes::Bytes;
 use prost::Name;
 
-use super::unknown_fields;
-
+use super::schema;
+use crate::pipeline::Budget;
 use ratoon_core::limits::MESSAGE_FIELDS_MAX;
-use ratoon_core::proto::fields::{Fields, count_nested};
-use ratoon_core::proto::v1::MultiplexRequest;
+use ratoon_core::proto::fields::Fields;
 use ratoon_core::types::{Code, Failure};
 
-/// The batch in a `MultiplexRequest`, and its writes.
-const BATCH_FIELD: u32 = 3;
-const WRITES_FIELD: u32 = 1;
+/// The memory of a decoded list item.
+const ITEM_BYTES: usize = 256;
 
-pub(crate) fn decode<M: Name + Default>(bytes: Bytes) -> Result<M, Failure> {
-    check(M::NAME, &bytes)?;
+pub(crate) fn decode<M: Name + Default>(
+    bytes: Bytes,
+    budget: Option<&Budget>,
+) -> Result<M, Failure> {
+    check(M::NAME, &bytes, budget)?;
     match M::decode(bytes) {
         Ok(message) => Ok(message),
         Err(error) => Err(malformed(error)),
     }
 }
 
-fn check(name: &str, bytes: &[u8]) -> Result<(), Failure> {
+fn check(name: &str, bytes: &[u8], budget: Option<&Budget>) -> Result<(), Failure> {
     check_fields(bytes)?;
-    if name == MultiplexRequest::NAME {
-        check_nested_writes(bytes)?;
+    let items = schema::count_items(name, bytes)?;
+    match budget {
+        Some(budget) => budget.receive(items * ITEM_BYTES),
+        None => Ok(()),
     }
-    unknown_fields::refuse_in_writes(name, bytes)
 }
 
 /// Rejects a message that is truncated, contains a group, or has more fields than any message of
@@ -47,21 +49,12 @@ pub fn check_fields(bytes: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The same for the batch in a `MultiplexRequest`.
-fn check_nested_writes(bytes: &[u8]) -> Result<(), Failure> {
-    let writes = count_nested(bytes, &[BATCH_FIELD], WRITES_FIELD, MESSAGE_FIELDS_MAX);
-    match writes.map_err(malformed)? {
-        ..=MESSAGE_FIELDS_MAX => Ok(()),
-        _ => Err(too_many_fields()),
-    }
-}
-
 pub(super) fn malformed(problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::InvalidArgument, format!("the message is malformed: {problem}"))
         .hint("the request is not a message of this method; check the client")
 }
 
-fn too_many_fields() -> Failure {
+pub(super) fn too_many_fields() -> Failure {
     let message = format!("the message has more than {MESSAGE_FIELDS_MAX} fields");
     Failure::new(Code::BatchTooLarge, message).hint("send several smaller requests")
 }
@@ -82,11 +75,14 @@ mod tests {
 
     #[test]
     fn so_is_a_batch_on_a_multiplexed_stream() {
-        use ratoon_core::proto::v1::{BatchRequest, Write, multiplex_request::Request};
+        use ratoon_core::proto::v1::{
+            BatchRequest, MultiplexRequest, Write, multiplex_request::Request,
+        };
         let check = |writes| {
             let batch = BatchRequest { writes: vec![Write::default(); writes], session: None };
             let request = MultiplexRequest { id: 1, request: Some(Request::Batch(batch)) };
-            check_nested_writes(&request.encode_to_vec()).map_err(|failure| failure.code)
+            check("MultiplexRequest", &request.encode_to_vec(), None)
+                .map_err(|failure| failure.code)
         };
         assert_eq!(check(MESSAGE_FIELDS_MAX), Ok(()));
         assert_eq!(check(MESSAGE_FIELDS_MAX + 1), Err(Code::BatchTooLarge));

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
@@ -20,10 +21,9 @@ use tonic::Status;
 
 use super::Messages;
 use super::decoding::malformed;
+use crate::pipeline::Budget;
 
 const PREFIX_BYTES: usize = 5;
-/// The allocation for a message of which nothing has arrived yet.
-const INITIAL_BYTES_MAX: usize = 64 * KIB;
 /// Responses that are ready together share a frame of about this size.
 const BATCH_BYTES: usize = 32 * KIB;
 
@@ -55,14 +55,19 @@ fn require_at_most(length: usize, bytes_max: usize) -> Result<(), Failure> {
 }
 
 /// Splits the body of a request into its messages, each of at most `bytes_max`.
-pub(crate) fn split(body: Messages<Bytes>, bytes_max: usize) -> Messages<Bytes> {
-    let reader = Reader { body, unread: Bytes::new() };
+pub(crate) fn split(
+    body: Messages<Bytes>,
+    bytes_max: usize,
+    budget: Option<Arc<Budget>>,
+) -> Messages<Bytes> {
+    let reader = Reader { body, budget, unread: Bytes::new() };
     Box::pin(stream::try_unfold(reader, move |mut reader| async move {
         Ok(reader.message(bytes_max).await?.map(|message| (message, reader)))
     }))
 }
 
 struct Reader {
+    budget: Option<Arc<Budget>>,
     body: Messages<Bytes>,
     unread: Bytes,
 }
@@ -82,12 +87,15 @@ impl Reader {
     }
 
     async fn read_exact(&mut self, length: usize) -> Result<Bytes, Failure> {
-        let mut bytes = Vec::with_capacity(length.min(INITIAL_BYTES_MAX));
+        let mut bytes = Vec::new();
         while bytes.len() < length {
             if !self.fill().await? {
                 return Err(malformed("it is truncated"));
             }
             let count = self.unread.len().min(length - bytes.len());
+            if let Some(budget) = &self.budget {
+                budget.receive(count)?;
+            }
             if bytes.len() + count > bytes.capacity() {
                 bytes.reserve_exact((bytes.len() + count).min(length - bytes.len()));
             }
@@ -168,7 +176,7 @@ mod tests {
     async fn messages_of(body: &[u8], piece_bytes: usize) -> Result<Vec<Bytes>, Code> {
         let pieces = body.chunks(piece_bytes).map(|piece| Ok(Bytes::copy_from_slice(piece)));
         let body = stream::iter(Vec::from_iter(pieces)).boxed();
-        split(body, 3).try_collect().await.map_err(|failure| failure.code)
+        split(body, 3, None).try_collect().await.map_err(|failure| failure.code)
     }
 
     #[tokio::test]

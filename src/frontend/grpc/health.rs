@@ -13,11 +13,17 @@ use ratoon_node::Health;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reports the result of `probe` until `shutdown`, then `NOT_SERVING`.
-pub(crate) async fn report(
-    reporter: HealthReporter,
-    probe: impl Fn() -> Health,
+pub(crate) async fn start(
+    probe: impl Fn() -> Health + Send + 'static,
     shutdown: CancellationToken,
-) {
+) -> HealthReporter {
+    let reporter = HealthReporter::new();
+    set_all(&reporter, probe().not_ready.is_none()).await;
+    tokio::spawn(report(reporter.clone(), probe, shutdown));
+    reporter
+}
+
+async fn report(reporter: HealthReporter, probe: impl Fn() -> Health, shutdown: CancellationToken) {
     let mut reported = None;
     loop {
         let serving = !shutdown.is_cancelled() && probe().not_ready.is_none();
@@ -35,7 +41,7 @@ pub(crate) async fn report(
     }
 }
 
-pub(crate) async fn set_all(reporter: &HealthReporter, serving: bool) {
+async fn set_all(reporter: &HealthReporter, serving: bool) {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     // The empty name stands for the whole server.
     for service in service_names().chain([""]) {

@@ -9,7 +9,8 @@ pub(crate) mod decoding;
 pub(crate) mod endpoints;
 pub(crate) mod framing;
 pub(crate) mod health;
-mod unknown_fields;
+mod schema;
+pub(crate) mod server;
 
 use std::sync::Arc;
 
@@ -22,8 +23,7 @@ use ratoon_core::types::{Code, Failure};
 
 use self::decoding::{decode, malformed};
 use self::framing::{Framed, frame};
-use crate::listener::ConnectionInfo;
-use crate::middleware::Caller;
+use crate::pipeline::{Budget, Caller, Connection};
 
 include!(concat!(env!("OUT_DIR"), "/services.rs"));
 
@@ -48,7 +48,9 @@ pub(crate) struct Call {
     pub method: &'static str,
     /// None: the method is open to anyone.
     pub caller: Option<Caller>,
-    pub connection: Arc<ConnectionInfo>,
+    pub connection: Arc<Connection>,
+    /// None: the request counts against no client.
+    pub budget: Option<Arc<Budget>>,
     pub messages: Messages<Bytes>,
 }
 
@@ -67,10 +69,10 @@ impl Call {
             Some(_) => Err(malformed("the request has several messages")),
         }
     }
-}
 
-fn decode_all<M: Name + Default + 'static>(messages: Messages<Bytes>) -> Messages<M> {
-    messages.map(|bytes| decode(bytes?)).boxed()
+    fn decode_all<M: Name + Default + 'static>(self) -> Messages<M> {
+        self.messages.map(move |bytes| decode(bytes?, self.budget.as_deref())).boxed()
+    }
 }
 
 /// The response of a method that returns no stream.

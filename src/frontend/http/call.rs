@@ -15,7 +15,7 @@ use super::Api;
 use super::json::parse_moment;
 use super::problem::Problem;
 use super::route::{Handled, Parameters};
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use crate::services::Services;
 
 /// What curl and browsers send if the user has named no type.

@@ -59,6 +59,7 @@ pub(super) fn on_conflict(side: Option<Side>) -> i32 {
 #[serde(deny_unknown_fields)]
 pub(super) struct Resolutions {
     /// Exceptions from `on_conflict`; at most 1,000.
+    #[serde(deserialize_with = "super::input::bounded_list")]
     resolutions: Vec<Resolution>,
 }
 

@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 
 use super::call::{Call, Header, entity_tag};
 use super::json::consistency;
-use super::output::{Output, streamed_body, whole_body};
+use super::output::Output;
 use super::problem::Problem;
 use super::route::Handled;
-use crate::budget::Budget;
 use crate::grpc::Records;
+use crate::pipeline::Budget;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -92,11 +92,15 @@ pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content
             Source::File(files.read_content(
                 &call.caller,
                 &call.name("namespace")?,
-                &file,
+                file,
                 wanted,
             )?)
         }
-        None => Source::Value(record.value.slice(wanted.start as usize..wanted.end as usize)),
+        None if range.is_none() => Source::Value(record.value),
+        // A slice would keep the whole value in memory.
+        None => Source::Value(Bytes::copy_from_slice(
+            &record.value[wanted.start as usize..wanted.end as usize],
+        )),
     };
     Ok(Content { version, content_type, size, range, bytes })
 }
@@ -149,8 +153,11 @@ impl Output for Content {
             Source::NotModified => {
                 return Ok(finish(head.status(StatusCode::NOT_MODIFIED), Body::empty()));
             }
-            Source::Value(value) => whole_body(budget, value)?,
-            Source::File(pieces) => streamed_body(budget, pieces),
+            Source::Value(value) => value.into(),
+            Source::File(pieces) => {
+                budget.set_answer_prepaid();
+                Body::from_stream(pieces)
+            }
         };
         if let Some(Range { start, end }) = range {
             let part = format!("bytes {start}-{}/{size}", end - 1);

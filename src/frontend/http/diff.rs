@@ -1,12 +1,12 @@
 //! Diffs: by record, counted by directory, and within one record.
 
+use crate::pipeline::blocking;
 use bytes::BytesMut;
 use futures::TryStreamExt;
 use ratoon_api::diff::{Patch, Side, Stat, qualify_keys};
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, CollectionName, KeyBounds};
-use ratoon_storage::objects::blocking;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,11 +17,12 @@ use super::input::Json;
 use super::json::{Key, Stored, cursor_text, full_name, parse_cursor};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::grpc::Changes;
-use crate::grpc::Records;
+use crate::grpc::{Changes, Records};
 
 /// The pages of a diff that one request counts.
 const STAT_PAGES_MAX: usize = 200;
+/// For one comparison or count, beside its records.
+pub(super) const WORKING_BYTES: usize = 24 * MIB;
 /// Larger content counts as binary. The command line compares more, with the memory of its own machine.
 const COMPARED_BYTES_MAX: u64 = MIB as u64;
 
@@ -120,7 +121,7 @@ pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<D
 pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<Value>> {
     let mut request = request_of(&call, query).await?;
     let is_namespace = call.scope()?.name.is_none();
-    let mut stat = Stat::default();
+    let mut stat = Stat::within(WORKING_BYTES);
     let mut to_index = 0;
     for _ in 0..STAT_PAGES_MAX {
         let mut page = call.services().changes.diff(call.caller(), request.clone()).await?;
@@ -159,8 +160,10 @@ pub(super) async fn patch(call: Call, query: PatchQuery, (): ()) -> Handled<Json
     let from = side(&call, &from, query.from_at.as_deref()).await?;
     let to = side(&call, &to, query.at.as_deref()).await?;
     let comparing = blocking(move || {
+        // The comparison goes on if its caller disconnects, so it keeps the budget.
+        let _caller = call.caller;
         let mut document = json!({});
-        Patch::new(&from, &to).describe(&mut document);
+        Patch::within(&from, &to, WORKING_BYTES).describe(&mut document);
         Ok(Json(document))
     });
     Ok(comparing.await?)
@@ -185,7 +188,7 @@ async fn side(call: &Call, collection: &CollectionName, at: Option<&str>) -> Han
         Some(file) => {
             let files = &call.services().files;
             let pieces =
-                files.read_content(&call.caller, &collection.namespace, &file, 0..file.size)?;
+                files.read_content(&call.caller, &collection.namespace, file, 0..u64::MAX)?;
             Some(pieces.try_collect::<BytesMut>().await?.freeze())
         }
     };

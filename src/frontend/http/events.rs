@@ -4,9 +4,10 @@
 //! cursors only between its responses, so an id is a cursor and the number of events after it. From one
 //! cursor, every node sends the same events in the same order.
 
-use std::fmt::Write;
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -21,10 +22,10 @@ use serde_json::{Value, json};
 
 use super::call::{Call, Header};
 use super::json::{Key, Stored, cursor_text, parse_cursor, text_or_base64};
-use super::output::{Output, streamed_body};
+use super::output::{Output, write_json};
 use super::problem::Problem;
 use super::route::Handled;
-use crate::budget::Budget;
+use crate::pipeline::Budget;
 
 const EVENT_STREAM: &str = "text/event-stream";
 /// The last header keeps nginx from holding events back.
@@ -113,16 +114,20 @@ impl Position {
     }
 
     /// The text for a response of the feed, which begins at this position's cursor. Moves the position.
-    fn render(&mut self, response: v1::WatchResponse, namespace: &Name) -> String {
+    fn render(
+        &mut self,
+        response: v1::WatchResponse,
+        namespace: &Name,
+        budget: &Budget,
+    ) -> Handled<Bytes> {
         let start = cursor_text(&self.cursor).unwrap_or_default();
         let count = response.events.len();
-        let mut text = String::new();
+        let mut text = budget.answer_buffer();
         for (number, event) in response.events.into_iter().enumerate().skip(self.events_after) {
-            let data =
-                serde_json::to_string(&Event::of(event, namespace)).expect("an event has no maps");
-            write!(text, "id: {start}.{}\ndata: {data}\n\n", number + 1)
-                .expect("a string grows as needed");
+            let head = format!("id: {start}.{}\ndata: ", number + 1);
+            write_json(&mut text, &head, &Event::of(event, namespace), "\n\n")?;
         }
+        let mut text = text.finish();
         *self = Position {
             cursor: response.cursor,
             events_after: self.events_after.saturating_sub(count),
@@ -130,13 +135,13 @@ impl Position {
         if text.is_empty() {
             // An id without data is no event, but keeps an idle watch within the history.
             let cursor = cursor_text(&self.cursor).unwrap_or_default();
-            text = format!(": heartbeat\nid: {cursor}.{}\n\n", self.events_after);
+            text = format!(": heartbeat\nid: {cursor}.{}\n\n", self.events_after).into();
         }
-        text
+        Ok(text)
     }
 }
 
-pub(super) struct Events(BoxStream<'static, String>);
+pub(super) struct Events(BoxStream<'static, Bytes>);
 
 pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Events> {
     let namespace = call.name("namespace")?;
@@ -161,20 +166,20 @@ pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Even
     let (cursor, responses) =
         call.services().changes.open_watch(call.caller.clone(), request).await?;
     let mut position = received.unwrap_or(Position { cursor, events_after: 0 });
-    let Call { api, token, .. } = call;
-    let rendered = responses.map(move |response| -> Handled<String> {
+    let Call { api, token, caller, .. } = call;
+    let rendered = responses.map(move |response| -> Handled<Bytes> {
         // The services notice every end of a token but its expiry.
         api.handle.known_bearer(&token)?;
-        Ok(position.render(response?, &namespace))
+        position.render(response?, &namespace, &caller.budget)
     });
     let until_failure = stream::unfold(Some(rendered), async |rendered| {
         let mut rendered = rendered?;
         Some(match rendered.next().await? {
             Ok(text) => (text, Some(rendered)),
-            Err(problem) => (failure_event(&problem), None),
+            Err(problem) => (failure_event(&problem).into(), None),
         })
     });
-    Ok(Events(stream::iter([RETRY_LINE.to_owned()]).chain(until_failure).boxed()))
+    Ok(Events(stream::iter([RETRY_LINE.into()]).chain(until_failure).boxed()))
 }
 
 impl Output for Events {
@@ -187,8 +192,8 @@ impl Output for Events {
         json!({"200": {"description": description, "content": content}})
     }
 
-    fn respond(self, budget: &Arc<Budget>) -> Handled<Response> {
-        Ok((HEADERS, streamed_body(budget, self.0.map(|text| Ok(text.into())))).into_response())
+    fn respond(self, _: &Arc<Budget>) -> Handled<Response> {
+        Ok((HEADERS, Body::from_stream(self.0.map(Ok::<_, Infallible>))).into_response())
     }
 }
 
@@ -217,6 +222,14 @@ fn failure_event(problem: &Problem) -> String {
 mod tests {
     use super::*;
 
+    fn render(position: &mut Position, response: v1::WatchResponse) -> String {
+        let namespace = Name::parse("namespace", "a").unwrap();
+        String::from_utf8(
+            position.render(response, &namespace, &Budget::for_tests()).unwrap().into(),
+        )
+        .unwrap()
+    }
+
     /// Reads a feed of six events from a position, in responses of a fixed size. Returns the ids with the index
     /// of their event; 0 for a heartbeat.
     fn read(id: &str, per_response: u8) -> Vec<(String, u64)> {
@@ -231,7 +244,7 @@ mod tests {
                 cursor: vec![end].into(),
                 ..Default::default()
             };
-            text += &position.render(response, &Name::parse("namespace", "a").unwrap());
+            text += &render(&mut position, response);
         }
         let parse = |block: &str| {
             let field = |name| block.lines().find_map(|line| line.strip_prefix(name));
@@ -268,9 +281,7 @@ mod tests {
         let event =
             v1::Event { kind: Kind::Put.into(), record: Some(record), ..Default::default() };
         let response = v1::WatchResponse { events: vec![event], ..Default::default() };
-        let text = Position::parse("AQ.0")
-            .unwrap()
-            .render(response, &Name::parse("namespace", "a").unwrap());
+        let text = render(&mut Position::parse("AQ.0").unwrap(), response);
         assert_eq!(text.matches(['\n', '\r']).count(), 3);
     }
 }

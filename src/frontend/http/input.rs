@@ -1,46 +1,30 @@
 //! The query and the body of a request. What a route does not understand is refused.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
-use futures::{Stream, TryStreamExt, stream};
-use http_body_util::BodyExt;
-use hyper::Version;
-use hyper::body::{Body, Incoming};
+use futures::TryStreamExt;
 use percent_encoding::percent_decode_str;
 
-use ratoon_core::limits::{API_IDLE_MS_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_core::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
 use schemars::{JsonSchema, SchemaGenerator};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::route::Handled;
-use crate::budget::Metered;
+
+use crate::pipeline::{Budget, RequestBody};
 use ratoon_net::shortened;
 
+const PARSED_LISTS_BYTES_MAX: usize = 512 * BATCH_WRITES_MAX;
 const SEE_DOCUMENT: &str = "/openapi.json describes the request";
-
-pub(super) struct RequestBody {
-    pub frames: Metered<Incoming>,
-    pub version: Version,
-}
-
-impl RequestBody {
-    /// Call it after the last frame. hyper ends the body of a reset HTTP/2 stream like a complete one, if the
-    /// reset has no error code. For HTTP/1, it reports every early end as an error.
-    fn is_complete(&self) -> bool {
-        self.version != Version::HTTP_2 || self.frames.body.is_end_stream()
-    }
-}
 
 pub(super) trait Input: Sized + Send {
     /// The `requestBody` of an OpenAPI operation.
     fn describe(generator: &mut SchemaGenerator) -> Option<Value>;
 
-    fn read(body: RequestBody) -> impl Future<Output = Handled<Self>> + Send;
+    fn read(body: RequestBody, budget: &Budget) -> impl Future<Output = Handled<Self>> + Send;
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -57,7 +41,7 @@ pub(super) struct Optional<T>(pub T);
 pub(super) struct RawValue(pub Bytes);
 
 /// The body is the content of a file, and is not read yet.
-pub(super) struct Upload(RequestBody);
+pub(super) struct Upload(pub RequestBody);
 
 pub(super) fn parse_query<T: DeserializeOwned>(query: Option<&str>) -> Handled<T> {
     let query = query.unwrap_or_default();
@@ -78,10 +62,10 @@ impl Input for () {
         None
     }
 
-    async fn read(body: RequestBody) -> Handled<()> {
+    async fn read(body: RequestBody, budget: &Budget) -> Handled<()> {
         let refusal =
             || Failure::new(Code::InvalidArgument, "this request takes no body").hint(SEE_DOCUMENT);
-        collect(body, 0, refusal).await.map(drop)
+        collect(body, budget, 0, refusal).await.map(drop)
     }
 }
 
@@ -91,8 +75,8 @@ impl<T: DeserializeOwned + JsonSchema + Send> Input for Json<T> {
         Some(json!({"required": true, "content": {"application/json": {"schema": schema}}}))
     }
 
-    async fn read(body: RequestBody) -> Handled<Self> {
-        parse_document(&collect_document(body).await?).map(Json)
+    async fn read(body: RequestBody, budget: &Budget) -> Handled<Self> {
+        parse_document(&collect_document(body, budget).await?).map(Json)
     }
 }
 
@@ -103,19 +87,22 @@ impl<T: DeserializeOwned + JsonSchema + Default + Send> Input for Optional<T> {
         Some(body)
     }
 
-    async fn read(body: RequestBody) -> Handled<Self> {
-        let bytes = collect_document(body).await?;
+    async fn read(body: RequestBody, budget: &Budget) -> Handled<Self> {
+        let bytes = collect_document(body, budget).await?;
         if bytes.is_empty() { Ok(T::default()) } else { parse_document(&bytes) }.map(Optional)
     }
 }
 
 /// Ignores the content type, which curl and `fetch` do not set to JSON by themselves.
-async fn collect_document(body: RequestBody) -> Handled<Bytes> {
+async fn collect_document(body: RequestBody, budget: &Budget) -> Handled<Bytes> {
     let refusal = || {
         let message = format!("the body has more than {HTTP_DOCUMENT_BYTES_MAX} bytes");
         Failure::new(Code::BatchTooLarge, message)
     };
-    collect(body, HTTP_DOCUMENT_BYTES_MAX, refusal).await
+    let document = collect(body, budget, HTTP_DOCUMENT_BYTES_MAX, refusal).await?;
+    // A list item may take ten times its size once it is parsed, but lists are limited.
+    budget.receive((10 * document.len()).min(PARSED_LISTS_BYTES_MAX))?;
+    Ok(document)
 }
 
 fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Handled<T> {
@@ -132,7 +119,7 @@ impl Input for RawValue {
         )
     }
 
-    async fn read(body: RequestBody) -> Handled<Self> {
+    async fn read(body: RequestBody, budget: &Budget) -> Handled<Self> {
         let refusal = || {
             Failure::new(
                 Code::ValueTooLarge,
@@ -140,7 +127,7 @@ impl Input for RawValue {
             )
             .hint("PUT /v1/files/... stores files of any size")
         };
-        collect(body, VALUE_BYTES_MAX, refusal).await.map(RawValue)
+        collect(body, budget, VALUE_BYTES_MAX, refusal).await.map(RawValue)
     }
 }
 
@@ -149,61 +136,58 @@ impl Input for Upload {
         RawValue::describe(generator)
     }
 
-    async fn read(body: RequestBody) -> Handled<Self> {
+    async fn read(body: RequestBody, _: &Budget) -> Handled<Self> {
         Ok(Upload(body))
     }
 }
 
-impl Upload {
-    pub fn bytes_max(&self) -> u64 {
-        self.0.frames.body.size_hint().exact().unwrap_or(u64::MAX)
-    }
+/// For every list in a document. A short item takes several times its size, so the count is checked while it is parsed.
+pub(super) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
+    struct Items<T>(Vec<T>);
 
-    /// Each piece leaves the budget of the request when the next one is read.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
-        let budget = self.0.frames.budget.clone();
-        pieces(self.0)
-            .inspect_ok(move |_| budget.iter().for_each(|budget| budget.release_request()))
-    }
-}
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Items<T> {
+        type Value = Vec<T>;
 
-/// Fails if the body ends early, so that no part of it is ever stored as the whole.
-fn pieces(body: RequestBody) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
-    let incomplete = || {
-        Failure::new(Code::InvalidArgument, "the body is incomplete, so nothing was written")
-            .hint("send it again")
-    };
-    stream::try_unfold(body, move |mut body| async move {
-        let next =
-            tokio::time::timeout(Duration::from_millis(API_IDLE_MS_MAX), body.frames.frame()).await;
-        match next.map_err(|_| incomplete())? {
-            None if body.is_complete() => Ok(None),
-            None => Err(incomplete()),
-            // Trailers mean nothing here.
-            Some(Ok(frame)) => Ok(Some((frame.into_data().unwrap_or_default(), body))),
-            Some(Err(failure)) if failure.code == Code::Overloaded => Err(failure),
-            Some(Err(_)) => Err(incomplete()),
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("a list")
         }
-    })
+
+        fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Vec<T>, A::Error> {
+            while let Some(item) = items.next_element()? {
+                if self.0.len() == BATCH_WRITES_MAX {
+                    return Err(A::Error::custom(format!(
+                        "a list has at most {BATCH_WRITES_MAX} items"
+                    )));
+                }
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+
+    deserializer.deserialize_seq(Items(Vec::new()))
 }
 
 async fn collect(
     body: RequestBody,
+    budget: &Budget,
     bytes_max: usize,
-    too_large: impl Fn() -> Failure,
+    too_large: fn() -> Failure,
 ) -> Handled<Bytes> {
-    if body.frames.body.is_end_stream() {
-        return Ok(Bytes::new());
+    match body.length() {
+        Some(0) => return Ok(Bytes::new()),
+        Some(length) if length > bytes_max as u64 => return Err(too_large().into()),
+        _ => {}
     }
-    if body.frames.body.size_hint().lower() > bytes_max as u64 {
-        return Err(too_large().into());
-    }
-    let mut pieces = std::pin::pin!(pieces(body));
+    let mut pieces = body.into_pieces();
     let mut all = BytesMut::new();
     while let Some(piece) = pieces.try_next().await? {
         if all.len() + piece.len() > bytes_max {
             return Err(too_large().into());
         }
+        budget.receive(piece.len())?;
         all.extend_from_slice(&piece);
     }
     Ok(all.freeze())

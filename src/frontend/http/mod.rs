@@ -1,13 +1,12 @@
 //! The HTTP API with JSON, and the metrics and probes on the same port.
 //!
-//! A route only translates: it calls the gRPC services in this process, and passes the same middleware. So
+//! A route only translates: it calls the gRPC services in this process, on the same pipeline. So
 //! both protocols have the same rights, limits and failures.
 //!
 //! | to | see |
 //! |---|---|
 //! | add a route, which also adds it to `/openapi.json` | `routes.rs` |
 //! | serve the files of the console | `console.rs` |
-//! | accept connections | `listener.rs` |
 //! | read paths, headers and bodies | `call.rs`, `input.rs` |
 //! | write responses and failures | `output.rs`, `problem.rs` |
 
@@ -20,7 +19,6 @@ mod diff;
 mod events;
 mod input;
 mod json;
-mod listener;
 mod monitoring;
 mod openapi;
 mod output;
@@ -29,110 +27,89 @@ mod records;
 mod route;
 mod routes;
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
+use ratoon_core::limits::MIB;
 use ratoon_core::types::{BearerToken, Code, Failure, RegisteredClient};
-use slog::{Logger, info};
-use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use ratoon_node::Handle;
+use tokio::sync::Semaphore;
 
 use self::call::Call;
-use self::input::RequestBody;
-use self::listener::Connection;
 pub use self::openapi::openapi;
 use self::problem::Problem;
 use self::route::{Matched, Route};
-use super::budget::{Budget, Metered};
-use super::methods::Effect;
-use super::middleware::{Caller, Middleware};
-use super::services::Services;
-use super::{ApiError, Server};
-use ratoon_node::Handle;
-use ratoon_node::meters::{Protocol, trace};
+use crate::Options;
+use crate::pipeline::{Admission, Connection, Exchange, Protocol, RequestBody, exhausted, holding};
+use crate::services::Services;
 
+/// The headers that pages of other origins may read.
+pub(crate) const EXPOSED_HEADERS: [HeaderName; 4] =
+    [header::ETAG, header::CONTENT_RANGE, header::ACCEPT_RANGES, header::RETRY_AFTER];
+/// Answers with metrics that are not taken yet. Their callers may be anonymous, and so have no budget.
+const METRICS_BYTES_MAX: usize = 16 * MIB;
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const INDEX: &str = "ratoon: /console/, /openapi.json, /v1/..., /metrics, /healthz, /readyz\n";
 
-#[derive(Clone)]
-pub struct HttpOptions {
-    /// TCP address; port 0 selects a free one.
-    pub listen: SocketAddr,
-    /// None: plain HTTP.
-    pub tls: Option<Arc<rustls::ServerConfig>>,
-    pub is_behind_tls_proxy: bool,
-    /// As browsers send them.
-    pub cors_origins: Vec<String>,
-}
+pub(crate) struct Http(Arc<Api>);
 
 /// What all requests share.
 struct Api {
-    options: HttpOptions,
+    is_encrypted: bool,
+    is_on_loopback: bool,
     handle: Handle,
     services: Services,
-    middleware: Arc<Middleware>,
     routes: Vec<Route>,
+    metrics_bytes: Arc<Semaphore>,
 }
 
-/// Listens, and serves until `shutdown`.
-pub(super) async fn serve(
-    options: HttpOptions,
-    handle: Handle,
-    services: Services,
-    middleware: Arc<Middleware>,
-    logger: &Logger,
-    shutdown: CancellationToken,
-) -> Result<Server, ApiError> {
-    let refused = |cause| ApiError::ListenHttp { address: options.listen, cause };
-    let tcp = TcpListener::bind(options.listen).await.map_err(refused)?;
-    let address = tcp.local_addr().map_err(refused)?;
-    info!(logger, "HTTP listens"; "address" => address.to_string(), "tls" => options.tls.is_some());
-    let api = Arc::new(Api { options, handle, services, middleware, routes: routes::all() });
-    let task = tokio::spawn(async move {
-        listener::serve(tcp, api, shutdown).await;
-        Ok(())
-    });
-    Ok(Server { address, task })
+impl Http {
+    pub fn new(options: &Options, handle: Handle, services: Services) -> Http {
+        Http(Arc::new(Api {
+            is_encrypted: options.http.tls.is_some() || options.is_behind_tls_proxy,
+            is_on_loopback: options.http.address.ip().is_loopback(),
+            handle,
+            services,
+            routes: routes::all(),
+            metrics_bytes: Semaphore::new(METRICS_BYTES_MAX).into(),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Protocol for Http {
+    async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response {
+        let api = &self.0;
+        let connection = &*exchange.connection;
+        let (head, body) = request.into_parts();
+        if let Some(page) = api.page(connection, &head).await {
+            return page.unwrap_or_else(Problem::into_response);
+        }
+        let matched = route::find(&api.routes, &head.method, head.uri.path());
+        let is_event_stream = matched.as_ref().is_ok_and(|matched| matched.route.is_event_stream);
+        let expects_events = is_event_stream && events::are_accepted(&head.headers);
+        let serve = async |admission: Admission| {
+            let Matched { route, parameters } = matched?;
+            admission.set_method(route.rule);
+            let (token, client) = api.authenticate(connection, &head, is_event_stream).await?;
+            let caller = admission.admit(Arc::new(client)).await?;
+            route.run(Call { api: api.clone(), caller, token, head, parameters }, body).await
+        };
+        match exchange.run(serve).await {
+            Ok(response) => response,
+            Err(problem) if expects_events => events::refusal(problem),
+            Err(problem) => problem.into_response(),
+        }
+    }
 }
 
 impl Api {
-    async fn answer(
-        self: Arc<Self>,
-        connection: Arc<Connection>,
-        request: Request<Incoming>,
-    ) -> Response {
-        let (head, body) = request.into_parts();
-        if let Some(page) = self.page(&connection, &head).await {
-            return page.unwrap_or_else(Problem::into_response);
-        }
-        let expects_events = events::are_accepted(&head.headers);
-        let serving = async {
-            let matched = route::find(&self.routes, &head.method, head.uri.path())
-                .inspect_err(note_problem)?;
-            let is_event_stream = matched.route.is_event_stream;
-            match self
-                .clone()
-                .call(&connection, matched, head, body)
-                .await
-                .inspect_err(note_problem)
-            {
-                Err(problem) if is_event_stream && expects_events => Ok(events::refusal(problem)),
-                answer => answer,
-            }
-        };
-        self.middleware
-            .requests
-            .measure(Protocol::Http, serving)
-            .await
-            .unwrap_or_else(Problem::into_response)
-    }
-
     /// The paths outside the API. None: the request is for none of them.
     async fn page(
         &self,
@@ -164,48 +141,17 @@ impl Api {
         })
     }
 
-    /// Metrics name collections and backups. So they need a token once the listener is set up for the public.
+    /// Metrics name collections and backups. So they need a token once the listener is set up for the public. So does
+    /// a foreign host name on loopback: a web page can make its own name resolve to that address (DNS rebinding).
     async fn metrics(&self, connection: &Connection, head: &Parts) -> Result<Response, Problem> {
-        if self.is_encrypted() {
+        if self.is_encrypted || (self.is_on_loopback && !names_this_machine(head)) {
             self.authenticate(connection, head, false).await?.1.require_operate()?;
         }
-        Ok(([(CONTENT_TYPE, METRICS_TYPE)], self.handle.metrics()).into_response())
-    }
-
-    /// Authenticates a request, runs its route, and logs the result.
-    async fn call(
-        self: Arc<Self>,
-        connection: &Connection,
-        Matched { route, parameters }: Matched<'_>,
-        head: Parts,
-        body: Incoming,
-    ) -> Result<Response, Problem> {
-        let middleware = &self.middleware;
-        let from = connection.info.address;
-        let method = middleware.methods[&route.rule];
-        trace::note_method(route.name, method.pace);
-        let authenticating = self.authenticate(connection, &head, route.is_event_stream);
-        let (token, client) = authenticating.await.inspect_err(|failure| {
-            middleware.log_request(from, None, &route.rule, Effect::Nothing, Some(failure));
-        })?;
-        trace::note_client(&client.name);
-        let share = middleware.shares.of(&client.name);
-        connection.count_in(&share)?;
-        let budget = Budget::new(&share, connection.info.clone())?;
-        let caller = Caller::new(Arc::new(client), budget.clone());
-        let frames = Metered { body, budget: Some(budget.clone()) };
-        let body = RequestBody { frames, version: head.version };
-        let call = Call { api: self.clone(), caller: caller.clone(), token, head, parameters };
-        let work = route.run(call, body);
-        let is_denied = |done: &Result<_, Problem>| {
-            done.as_ref().is_err_and(|problem| problem.failure().code == Code::PermissionDenied)
-        };
-        let done = middleware.perform(Some(&caller), method, work, is_denied).await;
-        let done = done.unwrap_or_else(|failure| Err(failure.into()));
-        budget.release_request();
-        let failure = done.as_ref().err().map(Problem::failure);
-        middleware.log_request(from, Some(&caller.name), &route.rule, method.effect, failure);
-        done
+        let text = self.handle.metrics();
+        let bytes = text.len().min(METRICS_BYTES_MAX) as u32;
+        let reserved =
+            self.metrics_bytes.clone().try_acquire_many_owned(bytes).map_err(|_| exhausted())?;
+        Ok(([(CONTENT_TYPE, METRICS_TYPE)], holding(text.into(), reserved)).into_response())
     }
 
     /// `may_be_in_query`: an `EventSource` of a browser cannot send headers.
@@ -215,7 +161,7 @@ impl Api {
         head: &Parts,
         may_be_in_query: bool,
     ) -> Result<(BearerToken, RegisteredClient), Failure> {
-        if !self.is_encrypted() && !connection.info.address.ip().to_canonical().is_loopback() {
+        if !self.is_encrypted && !connection.address.ip().to_canonical().is_loopback() {
             let message =
                 "this node accepts access tokens over plain HTTP only from its own machine";
             let hint = "set http.certificate_file and http.key_file, or http.behind_tls_proxy; revoke a token \
@@ -226,14 +172,19 @@ impl Api {
         let client = self.handle.bearer(&token).await?;
         Ok((token, client))
     }
-
-    fn is_encrypted(&self) -> bool {
-        self.options.tls.is_some() || self.options.is_behind_tls_proxy
-    }
 }
 
-fn note_problem(problem: &Problem) {
-    trace::note_failure(Some(problem.failure().code));
+fn names_this_machine(head: &Parts) -> bool {
+    let authority = match (head.uri.authority(), head.headers.get(header::HOST)) {
+        (Some(authority), _) => Ok(authority.clone()),
+        (None, Some(host)) => Authority::try_from(host.as_bytes()),
+        // Browsers always send one.
+        (None, None) => return true,
+    };
+    authority.is_ok_and(|authority| {
+        let host = authority.host().trim_matches(['[', ']']);
+        host == "localhost" || host.parse::<IpAddr>().is_ok()
+    })
 }
 
 fn token_of(head: &Parts, may_be_in_query: bool) -> Result<BearerToken, Failure> {

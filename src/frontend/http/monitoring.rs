@@ -10,10 +10,7 @@ use super::call::Call;
 use super::input::{Json, NoQuery};
 use super::json::consistency;
 use super::route::Handled;
-use crate::grpc::Changes;
-use crate::grpc::Cluster;
-use crate::grpc::Collections;
-use crate::grpc::Links;
+use crate::grpc::{Changes, Cluster, Collections, Links};
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Status {

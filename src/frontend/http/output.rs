@@ -1,11 +1,9 @@
 //! The responses of routes. Their bytes count against the client's share until it has taken them.
 
+use std::io::Write;
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use futures::{Stream, TryStreamExt};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use ratoon_core::types::Failure;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -14,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::input::Json;
 use super::route::Handled;
-use crate::budget::{Budget, exhausted};
+use crate::pipeline::{AnswerBuffer, Budget, exhausted};
 
 pub(super) trait Output {
     const IS_EVENT_STREAM: bool = false;
@@ -32,25 +30,26 @@ impl<T: Serialize + JsonSchema> Output for Json<T> {
     }
 
     fn respond(self, budget: &Arc<Budget>) -> Handled<Response> {
-        let mut document = serde_json::to_vec(&self.0).expect("the keys of all maps are strings");
+        let mut document = budget.answer_buffer();
         // The prompt of a shell then begins on a new line.
-        document.push(b'\n');
+        write_json(&mut document, "", &self.0, "\n")?;
         let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
-        Ok((headers, whole_body(budget, document.into())?).into_response())
+        Ok((headers, document.finish()).into_response())
     }
 }
 
-pub(super) fn whole_body(budget: &Arc<Budget>, bytes: Bytes) -> Handled<Body> {
-    Ok(budget.send(bytes).ok_or_else(exhausted)?.into())
-}
-
-/// After a failure, the connection is closed before the end of the body, which every client notices.
-pub(super) fn streamed_body(
-    budget: &Arc<Budget>,
-    pieces: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static,
-) -> Body {
-    let budget = budget.clone();
-    Body::from_stream(
-        pieces.and_then(move |piece| std::future::ready(budget.send(piece).ok_or_else(exhausted))),
-    )
+/// Writes a document between two texts. JSON needs up to six characters for a byte.
+pub(super) fn write_json(
+    buffer: &mut AnswerBuffer<'_>,
+    before: &str,
+    document: &impl Serialize,
+    after: &str,
+) -> Result<(), Failure> {
+    let mut write = || {
+        buffer.write_all(before.as_bytes())?;
+        serde_json::to_writer(&mut *buffer, document)?;
+        buffer.write_all(after.as_bytes())
+    };
+    // The keys of all maps are strings, so only the buffer can fail.
+    write().map_err(|_| exhausted())
 }

@@ -123,6 +123,12 @@ impl Problem {
     }
 }
 
+impl std::borrow::Borrow<Failure> for Problem {
+    fn borrow(&self) -> &Failure {
+        self.failure()
+    }
+}
+
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Problem {
         let status =

@@ -7,11 +7,9 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::header::ETAG;
 use ratoon_core::files::{FILE_TYPE, File};
-use ratoon_core::limits::BATCH_WRITES_MAX;
 use ratoon_core::proto::v1::{self, condition, write::Action};
 use ratoon_core::types::CollectionName;
 use schemars::{JsonSchema, SchemaGenerator};
-use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -21,9 +19,8 @@ use super::json::{Key, Stored, consistency, cursor_text, parse_cursor, parse_exp
 use super::output::Output;
 use super::problem::Problem;
 use super::route::Handled;
-use crate::budget::Budget;
 use crate::grpc::Records;
-use ratoon_node::spawn;
+use crate::pipeline::{Budget, spawn};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -112,7 +109,11 @@ async fn execute(call: &Call, writes: Vec<v1::Write>) -> Handled<v1::BatchRespon
     Ok(call.services().records.batch(call.caller(), request).await?)
 }
 
-pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Handled<Written> {
+pub(super) async fn put_file(
+    call: Call,
+    query: PutQuery,
+    Upload(body): Upload,
+) -> Handled<Written> {
     let put = v1::PutRequest {
         collection: call.collection()?,
         key: call.parameter("key"),
@@ -123,8 +124,8 @@ pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Han
     let attributes = File { content_type: call.content_type()?, ..File::default() };
     let storing = async move {
         let files = &call.services().files;
-        let bytes_max = upload.bytes_max();
-        files.store_file(&call.caller, put, attributes, bytes_max, upload.into_stream()).await
+
+        files.store_file(&call.caller, put, attributes, body.into_pieces()).await
     };
     Ok(Written { version: spawn(storing).await?.version, existed: None, value: None })
 }
@@ -134,7 +135,7 @@ pub(super) async fn put_file(call: Call, query: PutQuery, upload: Upload) -> Han
 #[serde(deny_unknown_fields)]
 pub(super) struct Batch {
     /// At most 10,000.
-    #[serde(deserialize_with = "bounded_writes")]
+    #[serde(deserialize_with = "super::input::bounded_list")]
     #[schemars(with = "Vec<BatchWrite>", length(min = 1))]
     writes: Vec<BatchWrite>,
 }
@@ -188,34 +189,6 @@ pub(super) struct BatchResult {
     existed: Vec<bool>,
     /// For each increment: the new value.
     sums: Vec<i64>,
-}
-
-/// A short write takes several times its size in memory, so the count is checked while it is parsed.
-fn bounded_writes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchWrite>, D::Error> {
-    struct Bounded;
-
-    impl<'de> Visitor<'de> for Bounded {
-        type Value = Vec<BatchWrite>;
-
-        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            formatter.write_str("a list of writes")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-            let mut writes = Vec::new();
-            while let Some(write) = items.next_element()? {
-                if writes.len() == BATCH_WRITES_MAX {
-                    return Err(A::Error::custom(format!(
-                        "a batch has at most {BATCH_WRITES_MAX} writes"
-                    )));
-                }
-                writes.push(write);
-            }
-            Ok(writes)
-        }
-    }
-
-    deserializer.deserialize_seq(Bounded)
 }
 
 /// `null` is a document, too; serde would read it as an absent field.

@@ -14,9 +14,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::call::{Call, Header};
-use super::input::{Input, RequestBody, parse_query};
+use super::input::{Input, parse_query};
 use super::output::Output;
 use super::problem::Problem;
+use crate::methods;
+use crate::pipeline::RequestBody;
 
 pub(super) type Handled<T> = Result<T, Problem>;
 type Handler =
@@ -29,8 +31,8 @@ pub(super) struct Route {
     /// The name of the operation in generated clients.
     pub name: &'static str,
     pub summary: &'static str,
-    /// The path of the gRPC method whose rules apply.
-    pub rule: String,
+    /// Those of the gRPC method that it calls.
+    pub rule: methods::Method,
     /// The headers that it honours.
     pub headers: &'static [Header],
     pub is_event_stream: bool,
@@ -71,7 +73,7 @@ impl Route {
             Box::pin(async move {
                 let query = parse_query(call.head.uri.query())?;
                 let budget = call.caller.budget.clone();
-                let input = In::read(body).await?;
+                let input = In::read(body, &budget).await?;
                 let is_read = call.head.method.is_safe();
                 let response = handler(call, query, input).await?.respond(&budget);
                 response.map_err(|problem| if is_read { problem } else { lost_answer() })
@@ -82,7 +84,7 @@ impl Route {
             path,
             name: "",
             summary: "",
-            rule: format!("/ratoon.v1.{rule}"),
+            rule: methods::Method::named(rule),
             headers: &[],
             is_event_stream: Out::IS_EVENT_STREAM,
             describe: |generator| Description {
@@ -95,7 +97,12 @@ impl Route {
     }
 
     pub fn named(self, name: &'static str, summary: &'static str) -> Route {
-        Route { name, summary, ..self }
+        Route { name, summary, rule: methods::Method { label: name, ..self.rule }, ..self }
+    }
+
+    /// For a route that needs more memory than the method that it calls.
+    pub fn working_bytes(self, working_bytes: usize) -> Route {
+        Route { rule: methods::Method { working_bytes, ..self.rule }, ..self }
     }
 
     pub fn headers(self, headers: &'static [Header]) -> Route {

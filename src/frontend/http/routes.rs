@@ -90,11 +90,11 @@ fn changes() -> Vec<Route> {
             .named("diff", "One page of the records that differ between two collections or moments."),
         Route::new("GET /v1/diff/{namespace}", "Changes/Diff", diff::diff)
             .named("namespaceDiff", "One page of the records that differ between two namespaces or moments."),
-        Route::new("GET /v1/diffstat/{namespace}/{collection}", "Changes/Diff", diff::stat)
+        Route::new("GET /v1/diffstat/{namespace}/{collection}", "Changes/Diff", diff::stat).working_bytes(diff::WORKING_BYTES)
             .named("diffStat", "Count differences by directory, as `ratoon diff --stat --json` does."),
-        Route::new("GET /v1/diffstat/{namespace}", "Changes/Diff", diff::stat)
+        Route::new("GET /v1/diffstat/{namespace}", "Changes/Diff", diff::stat).working_bytes(diff::WORKING_BYTES)
             .named("namespaceDiffStat", "Count the differences of a namespace by collection or directory."),
-        Route::new("GET /v1/patch/{namespace}/{collection}/{key}", "Records/Get", diff::patch)
+        Route::new("GET /v1/patch/{namespace}/{collection}/{key}", "Records/Get", diff::patch).working_bytes(diff::WORKING_BYTES)
             .named("patch", "What has changed within a record of up to 1 MiB: JSON by field, text by line."),
         Route::new("POST /v1/merge/{namespace}/{collection}", "Changes/Merge", changes::merge)
             .named("merge", "Write the changes of a clone to its source. Readers see all or none.").headers(ONCE),
@@ -132,13 +132,12 @@ mod tests {
     use hyper::Method;
 
     use super::*;
-    use crate::methods::{Effect, methods};
+    use crate::methods::Effect;
 
     #[test]
     fn every_route_has_the_rules_of_a_method_and_only_get_changes_nothing() {
-        let methods = methods();
         for route in all() {
-            let is_read = methods[&route.rule].effect == Effect::Nothing;
+            let is_read = route.rule.effect == Effect::Nothing;
             assert_eq!(route.method == Method::GET, is_read, "{}", route.name);
             assert!(!route.name.is_empty() && !route.summary.is_empty(), "{}", route.path);
         }

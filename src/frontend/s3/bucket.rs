@@ -7,7 +7,6 @@
 //! "The library" is the crate `s3s`, which parses requests and writes responses.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -17,14 +16,15 @@ use s3s::header::X_AMZ_DELETE_MARKER;
 
 use super::error::{Outcome, Refusal, refusal};
 use super::keys::{Location, PastKey, Reserved, VersionId};
-use super::{listing, versions};
-use ratoon_core::files::{FILE_TYPE, File, User};
+use super::{listing, owner, private_acl, versions};
+use crate::pipeline::Caller;
+use ratoon_core::files::{FILE_TYPE, File};
 use ratoon_core::kv::View;
 use ratoon_core::proto::internal::v1::DropBucket;
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{
     Action, Code, CollectionName, Command, Failure, FileCommand, Index, Moment, Name, Record,
-    RegisteredClient, Request, Right, SettingsChange, Write,
+    Request, Right, SettingsChange, Write,
 };
 use ratoon_node::{Chunks, Handle};
 
@@ -34,7 +34,7 @@ const DROPPED_AT_ONCE: usize = ratoon_core::limits::CLONES_PER_COMMAND_MAX / 4;
 /// A namespace, opened for one request. `new` has checked that the client has the right for it.
 pub(super) struct Bucket {
     pub handle: Handle,
-    pub client: Arc<RegisteredClient>,
+    pub client: Caller,
     pub name: Name,
 }
 
@@ -78,12 +78,7 @@ impl Stored {
 impl Bucket {
     /// Checks the right without a look at the state, so that a refusal does not reveal which
     /// namespaces exist.
-    pub fn new(
-        handle: &Handle,
-        client: Arc<RegisteredClient>,
-        name: &str,
-        right: Right,
-    ) -> Outcome<Bucket> {
+    pub fn new(handle: &Handle, client: Caller, name: &str, right: Right) -> Outcome<Bucket> {
         let name = Name::parse("bucket", name)?;
         client.require(&name, right)?;
         Ok(Bucket { handle: handle.clone(), client, name })
@@ -96,7 +91,7 @@ impl Bucket {
 
     /// Access to the content of files, with the rights of the client.
     pub fn chunks(&self) -> Chunks {
-        self.handle.chunks(User { namespace: self.name.clone(), client: Some(self.client.clone()) })
+        self.handle.chunks(self.client.user(self.name.clone()))
     }
 
     /// The record that a write of this key changes. Fails for a key in the past.
@@ -202,6 +197,26 @@ impl Bucket {
         _: S3Request<GetBucketVersioningInput>,
     ) -> Outcome<GetBucketVersioningOutput> {
         Ok(GetBucketVersioningOutput::default())
+    }
+
+    pub async fn get_bucket_acl(
+        self,
+        _: S3Request<GetBucketAclInput>,
+    ) -> Outcome<GetBucketAclOutput> {
+        Ok(GetBucketAclOutput {
+            owner: Some(owner(&self.client)),
+            grants: Some(private_acl(&self.client)),
+        })
+    }
+
+    pub async fn get_bucket_cors(
+        self,
+        _: S3Request<GetBucketCorsInput>,
+    ) -> Outcome<GetBucketCorsOutput> {
+        Err(refusal!(
+            NoSuchCORSConfiguration,
+            "the setting http.cors_origins holds for all buckets"
+        ))
     }
 
     /// One entry checks that nothing was written since the bucket was found empty, and drops it. If it has

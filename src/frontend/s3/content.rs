@@ -6,30 +6,25 @@
 //!
 //! "The library" is the crate `s3s`, which parses requests and verifies their signatures.
 
-use std::sync::Arc;
-
 use aws_lc_rs::digest;
-use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
 use futures::{StreamExt, TryStreamExt, stream};
-use hyper::body::{Body, Incoming};
+use hyper::HeaderMap;
 use hyper::header::HeaderValue;
-use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, Request};
-use parking_lot::Mutex;
-use s3s::S3Request;
+use hyper::http::Extensions;
 use s3s::dto::{Metadata, StreamingBlob};
+use s3s::{S3Request, TrailingHeaders};
 
-use super::admission::CONTENT_SHA256;
 use super::bucket::Bucket;
 use super::checksums::{self, Algorithm, Hasher};
-use super::error::{Outcome, Refusal, refusal};
+use super::error::{Outcome, refusal};
+use super::guard::CONTENT_SHA256;
 use super::header_text;
-use super::listener::IDLE_TIMEOUT;
+use crate::content::upload;
 use ratoon_core::files::File;
 
 /// A download returns these as the upload has sent them.
-const STORED_HEADERS: [&str; 5] =
+pub(super) const STORED_HEADERS: [&str; 5] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 const MD5_BYTES: usize = 16;
 
@@ -39,22 +34,20 @@ pub(super) struct Payload {
     pub length: Option<i64>,
 }
 
-/// The body of an upload that announces no length. The library has not seen it.
+/// Marks an upload that announces no length. The library does not compare it with its signed hash.
 #[derive(Clone)]
-struct UnsizedBody(Arc<Mutex<Option<StreamingBlob>>>);
+pub(super) struct UnsizedBody;
 
-/// Works around the library's refusal of uploads without a length. The library gets an empty body,
-/// and the real one reaches `Bucket::receive` in the extensions of the request.
-pub(super) fn divert_unsized_body(mut head: Parts, body: Incoming) -> Request<s3s::Body> {
-    // A body in the encoding `aws-chunked` announces its length in a header of its own.
-    let is_framed = header_text(&head.headers, CONTENT_SHA256)
-        .is_some_and(|hash| hash.starts_with("STREAMING"));
-    if head.method != Method::PUT || body.size_hint().exact().is_some() || is_framed {
-        return Request::from_parts(head, body.into());
+/// The `STORED_HEADERS` of a request. They pass the library in the extensions, because it refuses UTF-8 and `Expires: 0`.
+#[derive(Clone)]
+pub(super) struct StoredHeaders(pub HeaderMap);
+
+impl StoredHeaders {
+    pub fn restore(extensions: &mut Extensions, headers: &mut HeaderMap) {
+        if let Some(StoredHeaders(stored)) = extensions.remove() {
+            headers.extend(stored);
+        }
     }
-    let body = StreamingBlob::from(s3s::Body::from(body));
-    head.extensions.insert(UnsizedBody(Arc::new(Mutex::new(Some(body)))));
-    Request::from_parts(head, s3s::Body::empty())
 }
 
 /// A `File` with the content type, metadata and headers of a request, but no content yet.
@@ -77,32 +70,27 @@ impl Bucket {
     /// Stores the chunks of a body. Fails unless it has the announced length and checksums. A
     /// checksum in `attributes` chooses the algorithm, unless the request does.
     pub async fn receive(&self, request: S3Request<Payload>, attributes: File) -> Outcome<File> {
-        let S3Request { input, headers, trailing_headers, extensions, .. } = request;
+        let S3Request { input, headers, extensions, .. } = request;
         let mut verifier = Verifier::new(&headers, &attributes)?;
-        let body = match extensions.get().and_then(|UnsizedBody(body)| body.lock().take()) {
-            Some(body) => {
-                verifier.sha256 = SignedHash::of(&headers);
-                Some(body)
-            }
-            None => {
-                verifier.length = input.length.map(i64::unsigned_abs);
-                input.body
-            }
-        };
-        let bytes_max = verifier.length.unwrap_or(u64::MAX);
-        let pieces = stream::iter(body)
-            .flat_map(|body| stream::try_unfold(body, next_piece))
+        match extensions.get() {
+            Some(UnsizedBody) => verifier.sha256 = SignedHash::of(&headers),
+            None => verifier.length = input.length.map(i64::unsigned_abs),
+        }
+
+        let pieces = stream::iter(input.body)
+            .flatten()
+            .map_err(|error| refusal!(IncompleteBody, "{error}"))
             .inspect_ok(|piece| verifier.update(piece));
-        let file = self.chunks().write::<Refusal>(attributes, bytes_max, pieces.boxed()).await?;
+        let file = upload(&self.chunks(), &self.client.budget, attributes, pieces.boxed()).await?;
         let file = verifier.finish(file)?;
         checksums::verify(&file, &headers)?;
-        match trailing_headers.and_then(|trailers| trailers.take()) {
-            Some(trailers) => checksums::verify(&file, &trailers)?,
-            None if headers.contains_key("x-amz-trailer") => {
-                return Err(refusal!(IncompleteBody, "the trailer is missing"));
-            }
-            None => {}
+        let trailers = extensions.get().and_then(TrailingHeaders::take).unwrap_or_default();
+        let mut announced =
+            header_text(&headers, "x-amz-trailer").into_iter().flat_map(|names| names.split(','));
+        if !announced.all(|name| trailers.contains_key(name.trim())) {
+            return Err(refusal!(IncompleteBody, "the trailer is missing"));
         }
+        checksums::verify(&file, &trailers)?;
         Ok(file)
     }
 }
@@ -180,14 +168,6 @@ fn parse_md5(header: &HeaderValue) -> Outcome<Vec<u8>> {
 fn without_framing(list: &str) -> Option<String> {
     let items: Vec<_> = list.split(',').filter(|item| item.trim() != "aws-chunked").collect();
     (!items.is_empty()).then(|| items.join(",").trim().to_owned())
-}
-
-async fn next_piece(mut body: StreamingBlob) -> Outcome<Option<(Bytes, StreamingBlob)>> {
-    match tokio::time::timeout(IDLE_TIMEOUT, body.try_next()).await {
-        Ok(Ok(piece)) => Ok(piece.map(|piece| (piece, body))),
-        Ok(Err(error)) => Err(refusal!(IncompleteBody, "{error}")),
-        Err(_elapsed) => Err(refusal!(RequestTimeout, "the body does not arrive")),
-    }
 }
 
 #[cfg(test)]

@@ -12,11 +12,12 @@ use s3s::dto::Range;
 
 use super::conditions::{Preconditions, select};
 use super::error::Outcome;
+use super::guard::{self, Credential};
 use super::keys::{Location, Reserved, VersionId};
 use super::listing::{KeyEncoding, decode_token, encode_token};
 use super::multipart::parse_copy_range;
 use super::testing::parse_head;
-use super::{admission, checksums, content, header_text};
+use super::{checksums, content, features, header_text};
 use ratoon_core::files::File;
 use ratoon_core::types::Name;
 use ratoon_fuzz::{Target, Verdict, bounded};
@@ -45,30 +46,33 @@ const EXAMPLES: [(&str, &str); 6] = [
     (
         "put",
         "PUT /media/c/k\n\
-         authorization: AWS4-HMAC-SHA256 Credential=c, SignedHeaders=host;x-amz-date, Signature=0\n\
+         authorization: AWS4-HMAC-SHA256 Credential=c/d/r/s3/aws4_request, SignedHeaders=x-amz-date, Signature=0\n\
          x-amz-date: 19700112T134640Z\n\
          x-amz-content-sha256: UNSIGNED-PAYLOAD\n\
          content-encoding: gzip, aws-chunked",
     ),
     (
         "range",
-        "GET /media/c/k?X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature=0\n\
+        "GET /media/c/k?X-Amz-Expires=60&X-Amz-Credential=c/d/r/s3/aws4_request&X-Amz-SignedHeaders=range&X-Amz-Signature=0\n\
          range: bytes=2-40\n\
          if-match: \"other\", \"abc\"\n\
          if-modified-since: Thu, 01 Jan 1970 00:00:09 GMT",
     ),
-    ("part", "GET /media/readme?partNumber=2&versionId=17&Expires=1000060&Signature=0"),
-    ("listing", "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r"),
+    ("part", "GET /media/readme?partNumber=2&versionId=17&Expires=1&AWSAccessKeyId=c&Signature=0"),
+    (
+        "listing",
+        "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r&Expires=1&AWSAccessKeyId=c&Signature=0",
+    ),
     (
         "upload",
-        "POST /media/c/k?uploads\n\
+        "POST /media/c/k?uploads&Expires=1&AWSAccessKeyId=c&Signature=0\n\
          x-amz-checksum-algorithm: CRC32\n\
          x-amz-checksum-type: FULL_OBJECT\n\
          x-amz-checksum-crc32: AAAAAA==",
     ),
     (
         "copy",
-        "PUT /media/c/k?partNumber=1\n\
+        "PUT /media/c/k?partNumber=1&Expires=1&AWSAccessKeyId=c&Signature=0\n\
          x-amz-copy-source: media/c/source\n\
          x-amz-copy-source-range: bytes=0-4\n\
          x-amz-copy-source-if-none-match: other",
@@ -80,14 +84,14 @@ fn heads_of_requests() {
     let examples = EXAMPLES.map(|(name, head)| (name, head.as_bytes().to_vec()));
     let target = Target { words: WORDS, ..Target::new("s3-request", examples.into()) };
     target.run(|input| match parse_head(input) {
-        Some(head) => Verdict::of(&bounded(input, || check_request(&head))),
+        Some(mut head) => Verdict::of(&bounded(input, || check_request(&mut head))),
         None => Verdict::Refused,
     });
 }
 
-fn check_request(head: &Parts) -> Outcome<()> {
-    admission::screen(head, NOW_UNIX_SECONDS)?;
-    admission::check_signed(&head.uri, &head.headers)?;
+fn check_request(head: &mut Parts) -> Outcome<()> {
+    guard::prepare(&Credential::parse(head, NOW_UNIX_SECONDS)?, head)?;
+    features::require_supported(head)?;
     let path = head.uri.path();
     check_key(path.strip_prefix("/media/").unwrap_or(path));
     let query = head.uri.query().unwrap_or_default();

@@ -29,7 +29,7 @@ use s3s::dto::*;
 use super::bucket::{Bucket, Stored, or_empty, require_past};
 use super::error::{Outcome, refusal};
 use super::keys::{Location, PastKey, Reserved, VersionId};
-use super::{etag, owner, timestamp};
+use super::{etag, owner, summary, timestamp};
 use ratoon_core::files::File;
 use ratoon_core::kv::View;
 use ratoon_core::limits::MIB;
@@ -72,7 +72,7 @@ pub(super) struct ListedObject {
     pub key: String,
     pub version: Index,
     pub id: VersionId,
-    /// Without content: a listing must not keep a thousand values in memory.
+    /// Only its `summary`.
     pub file: File,
     pub record_bytes: usize,
 }
@@ -101,7 +101,7 @@ impl<'a> Query<'a> {
     }
 
     /// The key up to and including the first delimiter after the prefix.
-    fn common_prefix<'key>(&self, key: &'key str) -> Option<&'key str> {
+    pub fn common_prefix<'key>(&self, key: &'key str) -> Option<&'key str> {
         let delimiter = self.delimiter?;
         let position = key.strip_prefix(self.prefix)?.find(delimiter)?;
         Some(&key[..self.prefix.len() + position + delimiter.len()])
@@ -155,7 +155,7 @@ impl Page {
                 page.is_truncated = true;
                 break;
             }
-            bytes += found.record.value.len();
+            bytes += cost(key, found.record.value.len());
             page.entries.push(match common_prefix {
                 Some(common_prefix) => Entry::CommonPrefix(common_prefix.to_owned()),
                 None => {
@@ -225,7 +225,7 @@ impl Page {
 
 impl Entry {
     pub fn object(key: &str, id: VersionId, stored: Stored) -> Entry {
-        let file = stored.file.without_content();
+        let file = summary(stored.file);
         let version = stored.version;
         let record_bytes = stored.record_bytes;
         Entry::Object(Box::new(ListedObject {
@@ -237,10 +237,10 @@ impl Entry {
         }))
     }
 
-    pub fn record_bytes(&self) -> usize {
+    pub fn cost(&self) -> usize {
         match self {
-            Entry::Object(object) => object.record_bytes,
-            Entry::CommonPrefix(_) => 0,
+            Entry::Object(object) => cost(&object.key, object.record_bytes),
+            Entry::CommonPrefix(prefix) => cost(prefix, 0),
         }
     }
 }
@@ -332,6 +332,11 @@ impl Bucket {
         // A page can take many reads from the disk.
         tokio::task::block_in_place(|| Page::read(&*view, &self.name, query))
     }
+}
+
+/// What an entry counts for `PAGE_BYTES_MAX`. Its key is copied and escaped on the way to the response.
+pub(super) fn cost(key: impl AsRef<[u8]>, record_bytes: usize) -> usize {
+    16 * key.as_ref().len() + record_bytes
 }
 
 pub(super) fn page_size(wanted: Option<i32>) -> Outcome<usize> {

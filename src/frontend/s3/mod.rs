@@ -3,26 +3,26 @@
 //! "The library" in this module is the crate `s3s`, which parses requests and verifies their
 //! signatures. A request takes this path:
 //!
-//! 1. `listener` receives it, and `admission` refuses it if it is unsafe.
-//! 2. The library gets the client's secret from `S3Auth`, and verifies the signature.
-//! 3. `S3Access` attaches the client to the request.
-//! 4. The table `operations!` checks the client's right, and calls the method of `Bucket`.
+//! 1. `server` gets it from the pipeline. `guard` reads its credential, and has the library verify it.
+//! 2. The library finds its operation. `S3Access` admits it by that row of `operations!`, before its body is read.
+//! 3. The library parses it, and calls the method of `Bucket`.
 //!
-//! The rules of the protocol in `admission`, `checksums`, `conditions` and `keys` do no IO.
+//! The rules of the protocol in `checksums`, `conditions`, `features` and `keys` do no IO.
 
-mod admission;
 mod bucket;
 mod checksums;
 mod conditions;
 mod content;
 mod error;
+mod features;
 #[cfg(test)]
 mod fuzz;
+mod guard;
 mod keys;
-mod listener;
 mod listing;
 mod multipart;
 mod reads;
+mod server;
 #[cfg(test)]
 mod testing;
 mod versions;
@@ -32,45 +32,69 @@ use std::sync::Arc;
 
 use hyper::HeaderMap;
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::auth::{S3Auth, SecretKey};
+
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
 use time::OffsetDateTime;
 
 use self::bucket::Bucket;
+use self::content::StoredHeaders;
 use self::error::{Outcome, Refusal, refusal};
-use self::listener::Authenticated;
+use crate::methods::{Effect, Method};
+use crate::pipeline::{Admission, Caller};
 use ratoon_core::files::File;
-use ratoon_core::state::{files, read};
-use ratoon_core::types::{Consistency, Name, RegisteredClient, Right};
+use ratoon_core::limits::MIB;
+use ratoon_core::state::read;
+use ratoon_core::types::{Name, RegisteredClient, Right};
 use ratoon_node::Handle;
-use ratoon_node::meters::trace::{self, Pace};
 
-pub use listener::{S3Options, serve};
+pub(crate) use server::Server;
 
-/// What the library calls to look up a secret, to admit a request, and to execute it.
+/// What the library calls to admit a request, and to execute it.
 #[derive(Clone)]
 struct Endpoint {
     handle: Handle,
 }
 
-/// The owner of an access key.
-struct Account {
-    client: RegisteredClient,
-    secret: String,
+/// The client whose signature a request has. It travels in the extensions of the request.
+#[derive(Clone)]
+struct Signer {
+    client: Arc<RegisteredClient>,
+    admission: Admission,
+}
+
+/// What an operation does, as far as the pipeline cares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Lookup,
+    /// It reads ahead in several collections.
+    Listing,
+    Change,
+    /// It takes as long as its content needs.
+    Copy,
+    Upload,
+    Administration,
+}
+
+impl Kind {
+    fn method(self, name: &'static str) -> Method {
+        let method = |effect| Method::of_clients("s3", name, effect);
+        match self {
+            Kind::Lookup => method(Effect::Nothing),
+            Kind::Listing => Method { working_bytes: 12 * MIB, ..method(Effect::Nothing) },
+            Kind::Change => method(Effect::Data),
+            Kind::Copy => method(Effect::Data).without_deadline(),
+            Kind::Upload => {
+                Method { streams_requests: true, ..method(Effect::Data).without_deadline() }
+            }
+            Kind::Administration => {
+                Method { working_bytes: 12 * MIB, ..method(Effect::Administration) }
+            }
+        }
+    }
 }
 
 impl Endpoint {
-    /// An access key is the name of a client.
-    fn account(&self, access_key: &str) -> Outcome<Account> {
-        let unknown =
-            || refusal!(InvalidAccessKeyId, "`ratoon client s3-key NAME` creates credentials");
-        let name = Name::parse("client", access_key).map_err(|_| unknown())?;
-        let view = self.handle.state()?;
-        let (client, secret) = files::s3_client(&*view, &name)?.ok_or_else(unknown)?;
-        Ok(Account { client, secret })
-    }
-
     /// The namespaces that the client may read. The continuation token is the last name of a page.
     fn readable_buckets(
         &self,
@@ -103,43 +127,57 @@ impl Endpoint {
 }
 
 #[tonic::async_trait]
-impl S3Auth for Endpoint {
-    /// Every signed request comes here first, so this one wait makes all its reads linearizable.
-    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        self.handle.wait_for(Consistency::Linearizable).await.map_err(Refusal::from)?;
-        Ok(self.account(access_key)?.secret.into())
-    }
-}
-
-#[tonic::async_trait]
 impl S3Access for Endpoint {
-    /// The library has verified the signature, if the request has one.
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let has_body = matches!(*context.method(), hyper::Method::PUT | hyper::Method::POST);
-        trace::note_method(
-            context.s3_op().name().to_owned(),
-            if has_body { Pace::Open } else { Pace::Prompt },
-        );
-        let credentials = context.credentials().ok_or_else(not_signed)?;
-        let client = self.account(&credentials.access_key)?.client;
-        trace::note_client(&client.name);
-        admission::check_signed(context.uri(), context.headers())?;
-        let extensions = context.extensions_mut();
-        if let Some(connection) = extensions.get::<Authenticated>() {
-            connection.set();
-        }
-        extensions.insert(Arc::new(client));
-        Ok(())
+        Ok(admit(context).await?)
     }
 }
 
-/// Implements the trait `S3` from a table. Each line names an operation, and the right that it
-/// needs in the namespace. The generated method calls the method of `Bucket` with the same name.
+async fn admit(context: &mut S3AccessContext<'_>) -> Outcome<()> {
+    let Signer { client, admission } =
+        context.extensions_mut().remove().ok_or_else(not_admitted)?;
+    let wanted = context.s3_op().name();
+    let Some((name, right, kind)) = operation(wanted) else {
+        admission.admit(client).await?;
+        return Err(refusal!(NotImplemented, "{wanted} is not supported"));
+    };
+    admission.set_method(kind.method(name));
+    let caller = admission.admit(client).await?;
+    features::require_plain(name, context.uri())?;
+    if let Some(bucket) = context.s3_path().get_bucket_name() {
+        caller.require(&Name::parse("bucket", bucket)?, right)?;
+    }
+    if matches!(kind, Kind::Lookup | Kind::Listing) {
+        caller.budget.reserve_read().await;
+    }
+    context.extensions_mut().insert(caller);
+    Ok(())
+}
+
+/// The row of an operation, like `GetObject`.
+fn operation(name: &str) -> Option<(&'static str, Right, Kind)> {
+    let rows = OPERATIONS
+        .iter()
+        .map(|(input, right, kind)| (input.trim_end_matches("Input"), *right, *kind));
+    let without_bucket = [
+        ("CreateBucket", Right::Read, Kind::Administration),
+        ("ListBuckets", Right::Read, Kind::Listing),
+    ];
+    rows.chain(without_bucket).find(|(known, ..)| *known == name)
+}
+
+/// Implements the trait `S3` from a table. Each line names an operation, the right that it needs
+/// in the namespace, and its kind. The generated method calls the method of `Bucket`
+/// with the same name.
 macro_rules! operations {
-    ($($method:ident($right:ident): $input:ident => $output:ident;)*) => {
+    ($($method:ident($right:ident, $kind:ident): $input:ident => $output:ident;)*) => {
+        const OPERATIONS: &[(&str, Right, Kind)] =
+            &[$((stringify!($input), Right::$right, Kind::$kind)),*];
+
         #[tonic::async_trait]
         impl S3 for Endpoint {
-            $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+            $(async fn $method(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                StoredHeaders::restore(&mut request.extensions, &mut request.headers);
                 let client = caller(&request)?;
                 let bucket = Bucket::new(&self.handle, client, &request.input.bucket, Right::$right)?;
                 bucket.require_existing()?;
@@ -169,42 +207,68 @@ macro_rules! operations {
 }
 
 operations! {
-    head_bucket(Read): HeadBucketInput => HeadBucketOutput;
-    get_bucket_location(Read): GetBucketLocationInput => GetBucketLocationOutput;
-    get_bucket_versioning(Read): GetBucketVersioningInput => GetBucketVersioningOutput;
-    delete_bucket(Own): DeleteBucketInput => DeleteBucketOutput;
-    list_objects(Read): ListObjectsInput => ListObjectsOutput;
-    list_objects_v2(Read): ListObjectsV2Input => ListObjectsV2Output;
-    list_object_versions(Read): ListObjectVersionsInput => ListObjectVersionsOutput;
-    head_object(Read): HeadObjectInput => HeadObjectOutput;
-    get_object(Read): GetObjectInput => GetObjectOutput;
-    get_object_attributes(Read): GetObjectAttributesInput => GetObjectAttributesOutput;
-    get_object_tagging(Read): GetObjectTaggingInput => GetObjectTaggingOutput;
-    put_object(Write): PutObjectInput => PutObjectOutput;
-    copy_object(Write): CopyObjectInput => CopyObjectOutput;
-    delete_object(Write): DeleteObjectInput => DeleteObjectOutput;
-    delete_objects(Write): DeleteObjectsInput => DeleteObjectsOutput;
-    create_multipart_upload(Write): CreateMultipartUploadInput => CreateMultipartUploadOutput;
-    upload_part(Write): UploadPartInput => UploadPartOutput;
-    upload_part_copy(Write): UploadPartCopyInput => UploadPartCopyOutput;
-    complete_multipart_upload(Write): CompleteMultipartUploadInput => CompleteMultipartUploadOutput;
-    abort_multipart_upload(Write): AbortMultipartUploadInput => AbortMultipartUploadOutput;
-    list_parts(Read): ListPartsInput => ListPartsOutput;
-    list_multipart_uploads(Read): ListMultipartUploadsInput => ListMultipartUploadsOutput;
+    head_bucket(Read, Lookup): HeadBucketInput => HeadBucketOutput;
+    get_bucket_location(Read, Lookup): GetBucketLocationInput => GetBucketLocationOutput;
+    get_bucket_versioning(Read, Lookup): GetBucketVersioningInput => GetBucketVersioningOutput;
+    get_bucket_acl(Read, Lookup): GetBucketAclInput => GetBucketAclOutput;
+    get_bucket_cors(Read, Lookup): GetBucketCorsInput => GetBucketCorsOutput;
+    delete_bucket(Own, Administration): DeleteBucketInput => DeleteBucketOutput;
+    list_objects(Read, Listing): ListObjectsInput => ListObjectsOutput;
+    list_objects_v2(Read, Listing): ListObjectsV2Input => ListObjectsV2Output;
+    list_object_versions(Read, Listing): ListObjectVersionsInput => ListObjectVersionsOutput;
+    head_object(Read, Lookup): HeadObjectInput => HeadObjectOutput;
+    get_object(Read, Lookup): GetObjectInput => GetObjectOutput;
+    get_object_attributes(Read, Lookup): GetObjectAttributesInput => GetObjectAttributesOutput;
+    get_object_acl(Read, Lookup): GetObjectAclInput => GetObjectAclOutput;
+    get_object_tagging(Read, Lookup): GetObjectTaggingInput => GetObjectTaggingOutput;
+    put_object(Write, Upload): PutObjectInput => PutObjectOutput;
+    copy_object(Write, Copy): CopyObjectInput => CopyObjectOutput;
+    delete_object(Write, Change): DeleteObjectInput => DeleteObjectOutput;
+    delete_objects(Write, Change): DeleteObjectsInput => DeleteObjectsOutput;
+    create_multipart_upload(Write, Change): CreateMultipartUploadInput => CreateMultipartUploadOutput;
+    upload_part(Write, Upload): UploadPartInput => UploadPartOutput;
+    upload_part_copy(Write, Copy): UploadPartCopyInput => UploadPartCopyOutput;
+    complete_multipart_upload(Write, Copy): CompleteMultipartUploadInput => CompleteMultipartUploadOutput;
+    abort_multipart_upload(Write, Change): AbortMultipartUploadInput => AbortMultipartUploadOutput;
+    list_parts(Read, Listing): ListPartsInput => ListPartsOutput;
+    list_multipart_uploads(Read, Listing): ListMultipartUploadsInput => ListMultipartUploadsOutput;
 }
 
-fn not_signed() -> Refusal {
-    refusal!(AccessDenied, "the request is not signed")
+fn not_admitted() -> Refusal {
+    refusal!(InternalError, "the sender of the request is unknown")
 }
 
 /// The client that `S3Access::check` has admitted.
-fn caller<T>(request: &S3Request<T>) -> Outcome<Arc<RegisteredClient>> {
-    request.extensions.get().cloned().ok_or_else(not_signed)
+fn caller<T>(request: &S3Request<T>) -> Outcome<Caller> {
+    request.extensions.get().cloned().ok_or_else(not_admitted)
 }
 
 /// Objects have no owners, but some clients expect one.
 fn owner(client: &RegisteredClient) -> Owner {
     Owner { id: Some(client.name.to_string()), display_name: Some(client.name.to_string()) }
+}
+
+/// The ACL `private`. Only the grants of ratoon give access.
+fn private_acl(client: &RegisteredClient) -> Vec<Grant> {
+    let Owner { id, display_name } = owner(client);
+    let grantee = Grantee {
+        id,
+        display_name,
+        type_: Type::from_static(Type::CANONICAL_USER),
+        email_address: None,
+        uri: None,
+    };
+    vec![Grant {
+        grantee: Some(grantee),
+        permission: Some(Permission::from_static(Permission::FULL_CONTROL)),
+    }]
+}
+
+/// What a listing shows of a file. A page has a thousand, so it keeps neither content nor metadata.
+fn summary(file: File) -> File {
+    let etag = file.entity_tag();
+    let File { size, modified_unix_ms, checksum, .. } = file.without_content();
+    File { size, etag, modified_unix_ms, checksum, ..File::default() }
 }
 
 fn etag(file: &File) -> ETag {

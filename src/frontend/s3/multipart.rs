@@ -23,8 +23,10 @@ use super::checksums::{self, Algorithm, with_checksum};
 use super::content::{Payload, attributes};
 use super::error::{Outcome, refusal};
 use super::keys::{Location, Reserved};
-use super::listing::{KeyEncoding, first_record, page_size, successor};
-use super::{etag, timestamp};
+use super::listing::{
+    KeyEncoding, PAGE_BYTES_MAX, Query, cost, first_record, page_size, successor,
+};
+use super::{etag, summary, timestamp};
 use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
 use ratoon_core::limits::MIB;
 use ratoon_core::types::{Action, Consistency, Expiry, Index, Moment, Write};
@@ -53,7 +55,7 @@ impl OpenUpload {
     }
 }
 
-/// One page of the pending uploads, or of the parts of one.
+/// One page of the parts of an upload.
 #[derive(Default)]
 struct PendingPage {
     /// The keys of their records, and their files without content.
@@ -194,34 +196,84 @@ impl Bucket {
         request: S3Request<ListMultipartUploadsInput>,
     ) -> Outcome<ListMultipartUploadsOutput> {
         let input = request.input;
-        if input.delimiter.is_some_and(|delimiter| !delimiter.is_empty()) {
-            return Err(refusal!(NotImplemented, "uploads are listed without a delimiter"));
-        }
         let encoding = KeyEncoding::of(input.encoding_type.as_ref());
-        let prefix = format!("{UPLOADS_PREFIX}{}", input.prefix.unwrap_or_default());
-        let after_id = input.upload_id_marker.as_deref().unwrap_or(AFTER_ALL_IDS);
-        let after = input.key_marker.map(|key| upload_key(&key, after_id));
-        let page = self.pending_page(&prefix, after.as_deref(), page_size(input.max_uploads)?)?;
-        let uploads = page.files.iter().filter_map(|(record_key, file)| {
-            let (key, id) = record_key.strip_prefix(UPLOADS_PREFIX)?.rsplit_once('\0')?;
-            Some(MultipartUpload {
-                key: Some(encoding.encode(key)),
-                upload_id: Some(id.to_owned()),
-                initiated: Some(timestamp(file.modified_unix_ms)),
-                ..Default::default()
-            })
-        });
-        let uploads: Vec<_> = uploads.collect();
-        Ok(ListMultipartUploadsOutput {
-            bucket: Some(input.bucket),
-            is_truncated: Some(page.is_truncated),
-            next_key_marker: uploads.last().and_then(|last| last.key.clone()),
-            next_upload_id_marker: uploads.last().and_then(|last| last.upload_id.clone()),
-            uploads: Some(uploads),
-            max_uploads: input.max_uploads,
-            encoding_type: input.encoding_type,
-            ..Default::default()
-        })
+        let query = Query::new(
+            input.prefix.as_deref(),
+            input.delimiter.as_deref(),
+            input.key_marker.as_deref(),
+            input.max_uploads,
+        )?;
+        let mut output =
+            self.page_of_uploads(&query, input.upload_id_marker.as_deref(), encoding)?;
+        output.bucket = Some(input.bucket);
+        output.prefix = Some(encoding.encode(query.prefix));
+        output.delimiter = query.delimiter.map(|delimiter| encoding.encode(delimiter));
+        output.max_uploads = input.max_uploads;
+        output.encoding_type = input.encoding_type;
+        Ok(output)
+    }
+
+    /// The uploads, the common prefixes, and the markers for the next page.
+    fn page_of_uploads(
+        &self,
+        query: &Query<'_>,
+        after_id: Option<&str>,
+        encoding: KeyEncoding,
+    ) -> Outcome<ListMultipartUploadsOutput> {
+        let view = self.handle.state()?;
+        let collection = Reserved::Uploads.collection(&self.name);
+        let prefix = format!("{UPLOADS_PREFIX}{}", query.prefix);
+        let after_id = after_id.filter(|id| !id.is_empty()).unwrap_or(AFTER_ALL_IDS);
+        let mut start = query
+            .after
+            .map_or_else(Vec::new, |key| successor(upload_key(key, after_id).as_bytes()));
+        let mut page =
+            ListMultipartUploadsOutput { is_truncated: Some(false), ..Default::default() };
+        let mut count = 0;
+        let mut bytes = 0;
+        while let Some(record) =
+            first_record(&*view, &collection, &Moment::Now, prefix.as_bytes(), &start)?
+        {
+            start = successor(&record.key);
+            // Other interfaces can write any key to the collection.
+            let text = std::str::from_utf8(&record.key[UPLOADS_PREFIX.len()..]).unwrap_or_default();
+            let Some((key, id)) = text.rsplit_once('\0') else {
+                return Err(refusal!(
+                    InvalidRequest,
+                    "{collection} has a record that is no upload"
+                ));
+            };
+            let common_prefix = query.common_prefix(key);
+            if let Some(common_prefix) = common_prefix {
+                // This skips all keys with the prefix, because UTF-8 has no byte FF.
+                start = [UPLOADS_PREFIX.as_bytes(), common_prefix.as_bytes(), &[0xff]].concat();
+                if query.after.is_some_and(|after| common_prefix <= after) {
+                    continue;
+                }
+            }
+            if count == query.count || bytes >= PAGE_BYTES_MAX {
+                page.is_truncated = Some(true);
+                break;
+            }
+            count += 1;
+            bytes += cost(text, record.value.len());
+            let listed = Some(encoding.encode(common_prefix.unwrap_or(key)));
+            page.next_key_marker.clone_from(&listed);
+            page.next_upload_id_marker = Some(id.to_owned());
+            match common_prefix {
+                Some(_) => page
+                    .common_prefixes
+                    .get_or_insert_default()
+                    .push(CommonPrefix { prefix: listed }),
+                None => page.uploads.get_or_insert_default().push(MultipartUpload {
+                    key: listed,
+                    upload_id: Some(id.to_owned()),
+                    initiated: Some(timestamp(File::of(&record)?.modified_unix_ms)),
+                    ..Default::default()
+                }),
+            }
+        }
+        Ok(page)
     }
 
     async fn put_part(&self, key: &str, id: &str, number: i32, file: &File) -> Outcome<()> {
@@ -247,7 +299,14 @@ impl Bucket {
         let end_upload = upload.write_if_open(Action::Delete);
         let parts = choose_parts(listed, |number| {
             let stored = self.find(&self.pending(part_key(&input.upload_id, number)))?;
-            Ok(stored.map(|stored| stored.file))
+            let Some(stored) = stored else { return Ok(None) };
+            self.client.budget.keep(size_of::<File>() + stored.record_bytes)?;
+            Ok(Some(File {
+                metadata: Default::default(),
+                headers: Default::default(),
+                part_sizes: Vec::new(),
+                ..stored.file
+            }))
         })?;
         let chunks = parts.iter().flat_map(|part| part.chunks.clone()).collect();
         // The parts may have been uploaded by another client, so this one must be allowed to use
@@ -326,7 +385,7 @@ impl Bucket {
                 break;
             }
             let record_key = String::from_utf8_lossy(&record.key).into_owned();
-            page.files.push((record_key, File::of(&record)?.without_content()));
+            page.files.push((record_key, summary(File::of(&record)?)));
             start = successor(&record.key);
         }
         Ok(page)

@@ -17,8 +17,9 @@ use super::checksums::{self, with_checksum};
 use super::conditions::select;
 use super::error::Outcome;
 use super::listing::page_size;
-use super::{etag, timestamp};
-use ratoon_core::files::{File, FileReader};
+use super::{etag, owner, private_acl, timestamp};
+use crate::content::download;
+use ratoon_core::files::File;
 
 impl Bucket {
     pub async fn get_object(self, request: S3Request<GetObjectInput>) -> Outcome<GetObjectOutput> {
@@ -26,8 +27,9 @@ impl Bucket {
         let file = self.object(&input.key, input.version_id.as_deref())?.file;
         let span = select(&file, &headers, input.range, input.part_number)?;
         let output = describe(&file, span.as_ref(), input);
-        let reader = FileReader::new(&file, span.unwrap_or(0..file.size));
-        let mut content = self.chunks().stream(reader).boxed();
+        let span = span.unwrap_or(0..file.size);
+        let mut content = download(&self.chunks(), &self.client.budget, file, span)?;
+        self.client.budget.set_answer_prepaid();
         // A failure here still becomes an error response. A later one can only break the connection.
         let first = content.try_next().await?;
         let body = SyncStream::new(stream::iter(first.map(Ok)).chain(content));
@@ -62,6 +64,18 @@ impl Bucket {
             storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
             object_parts: page_of_parts(&file, &input)?,
             version_id: input.version_id,
+            ..Default::default()
+        })
+    }
+
+    pub async fn get_object_acl(
+        self,
+        request: S3Request<GetObjectAclInput>,
+    ) -> Outcome<GetObjectAclOutput> {
+        self.object(&request.input.key, request.input.version_id.as_deref())?;
+        Ok(GetObjectAclOutput {
+            owner: Some(owner(&self.client)),
+            grants: Some(private_acl(&self.client)),
             ..Default::default()
         })
     }

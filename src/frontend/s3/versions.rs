@@ -19,7 +19,7 @@ use s3s::dto::*;
 use super::bucket::{Bucket, Stored, or_empty};
 use super::error::Outcome;
 use super::keys::{Location, VersionId};
-use super::listing::{Entry, KeyEncoding, PAGE_BYTES_MAX, Page, Query};
+use super::listing::{Entry, KeyEncoding, PAGE_BYTES_MAX, Page, Query, cost};
 use super::{etag, owner, timestamp};
 use ratoon_core::kv::View;
 use ratoon_core::state::read;
@@ -105,7 +105,7 @@ impl VersionListing<'_> {
             Some(History { key, below }) => self.earlier(key, below, wanted)?,
             None => Vec::new(),
         };
-        let bytes_of = |entries: &[Entry]| entries.iter().map(Entry::record_bytes).sum::<usize>();
+        let bytes_of = |entries: &[Entry]| entries.iter().map(Entry::cost).sum::<usize>();
         let mut bytes = bytes_of(&entries);
         for entry in current.entries {
             if bytes >= PAGE_BYTES_MAX {
@@ -118,7 +118,7 @@ impl VersionListing<'_> {
                 }
                 _ => Vec::new(),
             };
-            bytes += entry.record_bytes() + bytes_of(&earlier);
+            bytes += entry.cost() + bytes_of(&earlier);
             entries.push(entry);
             entries.extend(earlier);
         }
@@ -173,7 +173,7 @@ fn history<T>(
         let page = or_empty(read::history(view, &location.collection, &options))?;
         let records = page.versions.into_iter().filter_map(|version| version.record);
         for record in records.filter(|record| record.version < below).take(count - found.len()) {
-            bytes += record.value.len();
+            bytes += cost(&location.key, record.value.len());
             found.push(convert(Stored::new(view, &location.collection, &record)?));
         }
         if page.cursor.is_empty() || found.len() == count || bytes >= PAGE_BYTES_MAX {

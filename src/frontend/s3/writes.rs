@@ -19,8 +19,9 @@ use super::content::{Payload, attributes};
 use super::error::{Outcome, Refusal, refusal};
 use super::keys::VersionId;
 use super::{etag, timestamp};
+use crate::content::upload;
 use ratoon_core::files::{FILE_TYPE, File, FileReader};
-use ratoon_core::limits::{BATCH_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_core::limits::{BATCH_READ_BYTES_MAX, CHUNKS_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_core::types::{Action, Right, Write};
 
 const DELETIONS_MAX: usize = 1_000;
@@ -119,6 +120,7 @@ impl Bucket {
         bucket.require_existing()?;
         let stored = bucket.object(key, version_id.as_deref())?;
         Preconditions::of_copy_source(headers).require(&stored.file)?;
+        self.client.budget.keep(stored.record_bytes)?;
         Ok(Source { bucket, stored })
     }
 
@@ -129,9 +131,11 @@ impl Bucket {
         if span.end > file.size {
             return Err(refusal!(InvalidRange, "the range is outside of the source"));
         }
+        // A download could wait for the memory that this very upload holds.
+        self.client.budget.keep(file.size.min(CHUNKS_READ_BYTES_MAX) as usize)?;
         let content = source.bucket.chunks().stream(FileReader::new(&file, span));
         let attributes = File { content_type: file.content_type, ..File::default() };
-        Ok(self.chunks().write(attributes, file.size, content).await?)
+        Ok(upload(&self.chunks(), &self.client.budget, attributes, Box::pin(content)).await?)
     }
 
     /// The copy of a file shares the chunks of the source. An ordinary record has no chunks, so its

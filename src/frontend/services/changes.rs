@@ -17,9 +17,8 @@ use super::collections::may_read;
 use super::reads::Reads;
 use super::watch::{SharedFeeds, Watcher};
 use super::{commands, execute, unexpected};
-use crate::grpc::Changes;
-use crate::grpc::Messages;
-use crate::middleware::Caller;
+use crate::grpc::{Changes, Messages};
+use crate::pipeline::Caller;
 use ratoon_node::{Handle, StateView};
 
 pub(crate) struct ChangesService {

@@ -8,7 +8,7 @@ use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, Index, Rep
 use super::reads::Reads;
 use super::unexpected;
 use crate::grpc::Clients;
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 
 use ratoon_net::PublicKey;
 use ratoon_node::{Handle, StateView};
@@ -72,7 +72,7 @@ impl Clients for ClientsService {
         caller: Caller,
         _: RenewCertificateRequest,
     ) -> Result<RenewCertificateResponse, Failure> {
-        let own = caller.budget.connection().certificate()?;
+        let own = caller.connection.certificate()?;
         let certificates = Some(self.handle.issue_client(&own.name, &own.key)?);
         Ok(RenewCertificateResponse { certificates })
     }

@@ -5,7 +5,7 @@ use data_encoding::HEXLOWER;
 use super::reads::Reads;
 use super::unexpected;
 use crate::grpc::Cluster;
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::read;

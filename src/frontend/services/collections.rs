@@ -10,7 +10,7 @@ use ratoon_core::types::{Failure, Index, Name, RegisteredClient, Reply, Right};
 use super::reads::Reads;
 use super::{commands, execute, unexpected};
 use crate::grpc::Collections;
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use ratoon_node::{Handle, StateView};
 
 pub(crate) struct CollectionsService {

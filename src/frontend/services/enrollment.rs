@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::grpc::Enrollment;
-use crate::listener::ConnectionInfo;
+use crate::pipeline::Connection;
 use ratoon_core::proto::addresses_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{ClusterId, Code, Failure};
@@ -50,7 +50,7 @@ pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joinin
 impl Enrollment for EnrollmentService {
     async fn join(
         &self,
-        connection: Arc<ConnectionInfo>,
+        connection: Arc<Connection>,
         request: JoinRequest,
     ) -> Result<JoinResponse, Failure> {
         let caller = connection.address.ip();
@@ -61,7 +61,7 @@ impl Enrollment for EnrollmentService {
 
     async fn request_token(
         &self,
-        _: Arc<ConnectionInfo>,
+        _: Arc<Connection>,
         request: RequestTokenRequest,
     ) -> Result<RequestTokenResponse, Failure> {
         self.handle.grant_token(&request).await
@@ -69,7 +69,7 @@ impl Enrollment for EnrollmentService {
 
     async fn announce_take_over(
         &self,
-        _: Arc<ConnectionInfo>,
+        _: Arc<Connection>,
         request: AnnounceTakeOverRequest,
     ) -> Result<AnnounceTakeOverResponse, Failure> {
         let notices = &request.notices;

@@ -4,12 +4,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use ratoon_core::files::{
-    Chunk, ChunkSink, FILE_TYPE, FileReader, chunk_pieces, chunks_of, first_chunks,
-};
+use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, first_chunks};
 use ratoon_core::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
 };
@@ -26,11 +24,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::pieces::{Incoming, NodePartials, Purpose, next, too_many};
 use super::reads::Reads;
-use crate::grpc::Backups;
-use crate::grpc::Files;
-use crate::grpc::Messages;
-use crate::middleware::Caller;
-use ratoon_node::{Chunks, Handle, StateView, spawn};
+use crate::content::{download, upload};
+use crate::grpc::{Backups, Files, Messages};
+use crate::pipeline::{Caller, spawn};
+use ratoon_node::{Chunks, Handle, StateView};
 use ratoon_storage::objects::Store;
 
 #[derive(Clone)]
@@ -111,40 +108,41 @@ impl FilesService {
             data,
             last,
         } = next(&mut messages).await?.ok_or_else(incomplete)?;
-        let bytes_max = if last { data.len() as u64 } else { u64::MAX };
+
         let budget = &client.budget;
         let rest = stream::try_unfold((messages, last), |(mut messages, has_ended)| async move {
             if has_ended {
                 return Ok::<_, Failure>(None);
             }
             budget.release_request();
-            budget.reserve_window()?;
+
             let PutFileRequest { data, last, .. } =
                 next(&mut messages).await?.ok_or_else(incomplete)?;
             Ok(Some((data, (messages, last))))
         });
+        // A slice would keep the whole first message in memory.
+        let key = Bytes::copy_from_slice(&key);
         let attributes = File { content_type, metadata, ..File::default() };
         let put = PutRequest { collection, key, condition, expiry, ..PutRequest::default() };
-        let content = stream::iter([Ok(data)]).chain(rest);
-        self.store_file(&client, put, attributes, bytes_max, content).await
+        let content = stream::iter([Ok(data)]).chain(rest).boxed();
+        self.store_file(&client, put, attributes, content).await
     }
 
-    /// Stores content of at most `bytes_max`, and executes `put` with the file as its value. Call it through
-    /// `spawn`.
+    /// Stores the content, and executes `put` with the file as its value. Call it through `spawn`.
     pub async fn store_file(
         &self,
         client: &Caller,
         put: PutRequest,
         attributes: File,
-        bytes_max: u64,
-        content: impl futures::Stream<Item = Result<Bytes, Failure>>,
+
+        content: BoxStream<'_, Result<Bytes, Failure>>,
     ) -> Result<PutFileResponse, Failure> {
         let name = collection_from(put.collection.clone())?;
         let chunks = self.chunks(client, name.namespace.as_str(), Right::Write)?;
         validate_key(&put.key)?;
         self.handle.host().catch_up().await?;
         read::describe(&*self.handle.state()?, &name)?;
-        let file = chunks.write(attributes, bytes_max, content).await?;
+        let file = upload(&chunks, &client.budget, attributes, content).await?;
         let value = file.encode_to_vec().into();
         let content_type = FILE_TYPE.to_owned();
         let put = PutRequest { value, content_type, ..put };
@@ -198,28 +196,11 @@ impl FilesService {
         &self,
         client: &Caller,
         namespace: &Name,
-        file: &File,
+        file: File,
         range: Range<u64>,
     ) -> Result<Messages<Bytes>, Failure> {
         let chunks = self.chunks(client, namespace.as_str(), Right::Read)?;
-        let content = chunks.stream(FileReader::new(file, range));
-        self.download(client, file.size, content)
-    }
-
-    /// A stream of content holds the chunks of one read for as long as it is open.
-    fn download<T: Send + 'static>(
-        &self,
-        client: &Caller,
-        bytes: u64,
-        messages: impl futures::Stream<Item = Result<T, Failure>> + Send + 'static,
-    ) -> Result<Messages<T>, Failure> {
-        client.budget.release_read();
-        let memory = client.budget.hold(bytes.min(CHUNKS_READ_BYTES_MAX) as usize)?;
-        let messages = messages.map_err(move |failure| {
-            let _held = &memory;
-            failure
-        });
-        Ok(self.reads.until_shutdown(messages))
+        Ok(self.reads.until_shutdown(download(&chunks, &client.budget, file, range)?))
     }
 }
 
@@ -242,18 +223,16 @@ impl Files for FilesService {
         let (chunks, record, index) = self.record(&client, record.unwrap_or_default()).await?;
         let version = record.version;
         let file = spawn(async move { File::of(&record) }).await?;
-        let size = file.size;
-        let reader =
-            FileReader::new(&file, offset..offset.saturating_add(length.unwrap_or(u64::MAX)));
+        let range = offset..offset.saturating_add(length.unwrap_or(u64::MAX));
+        let content = download(&chunks, &client.budget, file.clone(), range)?;
         let first = ReadFileResponse {
             file: Some(file.without_content()),
             version,
             index,
             ..Default::default()
         };
-        let content =
-            chunks.stream(reader).map_ok(|data| ReadFileResponse { data, ..Default::default() });
-        self.download(&client, size, stream::iter([Ok(first)]).chain(content))
+        let content = content.map_ok(|data| ReadFileResponse { data, ..Default::default() });
+        Ok(self.reads.until_shutdown(stream::iter([Ok(first)]).chain(content)))
     }
 
     async fn share_file(
@@ -299,7 +278,8 @@ impl Files for FilesService {
         request: ChunksRequest,
     ) -> Result<Messages<Piece>, Failure> {
         let source = self.requested(&client, &request, Right::Read)?;
-        let bytes = request.chunks.iter().map(ChunkRef::bytes_max).sum();
+        let bytes = request.chunks.iter().map(ChunkRef::bytes_max).fold(0, u64::saturating_add);
+        client.budget.keep(bytes.min(CHUNKS_READ_BYTES_MAX) as usize)?;
         // The next chunks are read while these are sent.
         let mut wanted = &request.chunks[..];
         let groups = std::iter::from_fn(|| {
@@ -319,7 +299,7 @@ impl Files for FilesService {
         let cut = move |chunk| {
             stream::iter(chunk_pieces(chunk, std::mem::take(&mut offset), accepts_zstd).map(Ok))
         };
-        self.download(&client, bytes, reads.buffered(2).try_flatten().map_ok(cut).try_flatten())
+        Ok(self.reads.until_shutdown(reads.buffered(2).try_flatten().map_ok(cut).try_flatten()))
     }
 
     async fn set_file_store(

@@ -20,9 +20,8 @@ use ratoon_core::types::{
 use super::pieces::NodePartials;
 use super::reads::Reads;
 use super::{commands, execute};
-use crate::grpc::Links;
-use crate::grpc::Messages;
-use crate::middleware::Caller;
+use crate::grpc::{Links, Messages};
+use crate::pipeline::Caller;
 use ratoon_node::{Handle, StateView};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
@@ -63,7 +62,7 @@ impl LinksService {
                 return Ok(link_request(&self.handle.host(), &upload.scope, HERE).await?.0);
             }
             upload.client.budget.release_request();
-            upload.client.budget.reserve_window()?;
+
             chunk = next_chunk(&mut chunks).await?;
         }
     }

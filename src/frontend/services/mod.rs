@@ -10,7 +10,7 @@ mod files;
 #[cfg(test)]
 mod fuzz;
 mod links;
-pub(super) mod multiplexer;
+mod multiplexer;
 mod pages;
 mod pieces;
 mod reads;
@@ -41,9 +41,9 @@ use self::reads::Reads;
 use self::records::RecordsService;
 use self::snapshots::SnapshotsService;
 use self::watch::SharedFeeds;
-use super::middleware::{Caller, Middleware};
 use crate::grpc::{self, Service};
-use ratoon_node::Handle;
+use crate::pipeline::Caller;
+use ratoon_node::{Handle, MemoryPlan};
 
 /// The services that the HTTP API also calls.
 pub(super) struct Services {
@@ -56,13 +56,13 @@ pub(super) struct Services {
 }
 
 /// All public services of a node.
-pub(super) fn routes(
+pub(super) fn all(
     handle: &Handle,
-    middleware: Arc<Middleware>,
+    memory: &MemoryPlan,
 
     shutdown: CancellationToken,
 ) -> (Vec<Box<dyn Service>>, Services) {
-    let partials = NodePartials::new();
+    let partials = NodePartials::new(memory.partial_bytes);
     tokio::spawn(partials.clone().expire_until(shutdown.clone()));
     let reads = Reads::new(handle.clone(), shutdown.clone());
     let feeds = SharedFeeds::new(handle.clone());
@@ -84,8 +84,7 @@ pub(super) fn routes(
         links: Arc::new(links),
         records: Arc::new(records),
     };
-    let multiplexer =
-        MultiplexerService { records: services.records.clone(), middleware, shutdown };
+    let multiplexer = MultiplexerService::new(services.records.clone(), handle.clone(), shutdown);
     let files = Arc::new(files);
     let routes: Vec<Box<dyn Service>> = vec![
         Box::new(grpc::BackupsServer(files.clone())),

@@ -1,4 +1,4 @@
-//! A stream of independent gets and batches. Each passes the middleware and its service like a call.
+//! A stream of independent gets and batches. Each passes the pipeline and its service like a call.
 //!
 //! One task serves a stream. It never stops reading, so no requests wait in the transport, where no budget
 //! would count them: a request beyond the limits of its client is refused, like a call.
@@ -8,71 +8,70 @@ use std::sync::Arc;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use ratoon_client::status::with_usual_hint;
-use ratoon_core::limits::API_REQUESTS_MAX;
+use ratoon_core::limits::KIB;
 use ratoon_core::proto::failure_to_proto;
 use ratoon_core::proto::v1::{
     MultiplexRequest, MultiplexResponse, multiplex_request, multiplex_response,
 };
 use ratoon_core::types::{Code, Failure};
+use ratoon_node::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Budget;
-use crate::grpc::Messages;
-use crate::grpc::Multiplexer;
-use crate::grpc::Records;
+use crate::grpc::{Messages, Multiplexer, Records};
+use crate::methods::Method;
+use crate::pipeline::{Admission, Caller, Exchange, Units};
 
-use crate::middleware::{Caller, Middleware};
+/// The memory of a refusal that waits for the transport.
+const REFUSAL_BYTES: usize = KIB;
 
-const GET: &str = "/ratoon.v1.Records/Get";
-const BATCH: &str = "/ratoon.v1.Records/Batch";
-
+#[derive(Clone)]
 pub(crate) struct MultiplexerService {
-    pub records: Arc<dyn Records>,
-    pub middleware: Arc<Middleware>,
-    pub shutdown: CancellationToken,
-}
-
-/// One open stream.
-struct Exchange {
     records: Arc<dyn Records>,
-    middleware: Arc<Middleware>,
-    /// That of the call. It counts the bytes of a request until they are decoded.
-    budget: Arc<Budget>,
+    handle: Handle,
+    get: Method,
+    batch: Method,
     shutdown: CancellationToken,
 }
 
-/// A response that waits for the transport. Until then, its request counts against its client.
+/// A response that waits for the transport. Until then, it counts against its client.
 struct Answered {
     response: MultiplexResponse,
-    _budget: Option<Arc<Budget>>,
+    _exchange: Arc<Exchange>,
+    /// For a request that has got no budget of its own.
+    _refusal: Option<Units>,
 }
 
-type Responses = mpsc::Sender<Result<Answered, Failure>>;
+type Responses = mpsc::UnboundedSender<Result<Answered, Failure>>;
 
 #[tonic::async_trait]
 impl Multiplexer for MultiplexerService {
     async fn multiplex(
         &self,
         client: Caller,
-        request: Messages<MultiplexRequest>,
+        requests: Messages<MultiplexRequest>,
     ) -> Result<Messages<MultiplexResponse>, Failure> {
-        let exchange = Exchange {
-            records: self.records.clone(),
-            middleware: self.middleware.clone(),
-            budget: client.budget,
-            shutdown: self.shutdown.clone(),
-        };
-        // No client may have that many requests, so only refusals that it does not read can fill the queue.
-        let (responses, mut queue) = mpsc::channel(API_REQUESTS_MAX);
-        tokio::spawn(exchange.serve(request, responses));
+        let (responses, mut queue) = mpsc::unbounded_channel();
+        let connection = client.connection.clone();
+        connection.spawn(Box::pin(self.clone().serve(client, requests, responses)));
         let queue = stream::poll_fn(move |context| queue.poll_recv(context));
         Ok(queue.map(|answered| Ok(answered?.response)).boxed())
     }
 }
 
-impl Exchange {
-    async fn serve(self, mut requests: Messages<MultiplexRequest>, responses: Responses) {
+impl MultiplexerService {
+    pub fn new(records: Arc<dyn Records>, handle: Handle, shutdown: CancellationToken) -> Self {
+        let get = Method::named("Records/Get");
+        let batch = Method::named("Records/Batch");
+        MultiplexerService { records, handle, get, batch, shutdown }
+    }
+
+    async fn serve(
+        self,
+        client: Caller,
+        mut requests: Messages<MultiplexRequest>,
+        responses: Responses,
+    ) {
         let mut running = FuturesUnordered::new();
         let mut is_reading = true;
         let mut client_gone = std::pin::pin!(responses.closed());
@@ -81,12 +80,12 @@ impl Exchange {
             let next = tokio::select! {
                 // A new request is thus admitted or refused before the next one is read.
                 biased;
-                Some(answered) = running.next() => Ok(answered),
+                Some(answered) = running.next() => answered,
                 () = &mut shutdown, if running.is_empty() => return,
                 request = requests.next(), if is_reading => match request {
                     Some(Ok(request)) => {
-                        self.budget.release_request();
-                        running.push(self.answer(request));
+                        let bytes = client.budget.release_request();
+                        running.push(self.answer(&client, request, bytes));
                         continue;
                     }
                     None => {
@@ -98,19 +97,25 @@ impl Exchange {
                 () = &mut client_gone => return,
             };
             let is_last = next.is_err();
-            if responses.try_send(next).is_err() || is_last {
+            if responses.send(next).is_err() || is_last {
                 return;
             }
         }
     }
 
-    async fn answer(&self, request: MultiplexRequest) -> Answered {
+    async fn answer(
+        &self,
+        client: &Caller,
+        request: MultiplexRequest,
+        bytes: usize,
+    ) -> Result<Answered, Failure> {
         use multiplex_request::Request::{Batch, Get};
         use multiplex_response::Result as Outcome;
 
-        let bytes = request.encoded_len();
-        let path = if matches!(request.request, Some(Get(_))) { GET } else { BATCH };
-        let work = async |caller| {
+        let work = async |admission: Admission| {
+            let is_get = matches!(request.request, Some(Get(_)));
+            admission.set_method(if is_get { self.get } else { self.batch });
+            let (caller, _) = admission.admit_by_certificate().await?;
             if self.shutdown.is_cancelled() {
                 return Err(Failure::new(Code::ShuttingDown, "the node is shutting down"));
             }
@@ -123,16 +128,18 @@ impl Exchange {
                 }
             }
         };
-        let (result, budget) =
-            self.middleware.answer_multiplexed(self.budget.connection(), (path, bytes), work).await;
+        let exchange = Exchange::multiplexed(client, bytes);
+        let result = exchange.run(work).await;
         let result = result.unwrap_or_else(|failure| {
             Outcome::Failure(failure_to_proto(&with_usual_hint(failure)))
         });
-        let data_age_ms = self.middleware.data_age_ms();
+        let data_age_ms = self.handle.data_age_ms();
         let response = MultiplexResponse { id: request.id, result: Some(result), data_age_ms };
-        if let Some(budget) = &budget {
-            budget.shrink_read(response.encoded_len());
+        let mut refusal = None;
+        match exchange.budget() {
+            Some(budget) => budget.shrink_read(response.encoded_len()),
+            None => refusal = Some(client.budget.hold(REFUSAL_BYTES)?),
         }
-        Answered { response, _budget: budget }
+        Ok(Answered { response, _exchange: exchange, _refusal: refusal })
     }
 }

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use futures::stream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use ratoon_core::files::{chunks_of_pages, damaged_content, digest_from, pieces};
-use ratoon_core::host::Priority;
-use ratoon_core::limits::{ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, LINK_HEARTBEAT_MS, PIECE_BYTES};
+
+use ratoon_core::limits::{
+    ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, LINK_HEARTBEAT_MS, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,
+};
 use ratoon_core::links::{
     note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
 };
@@ -21,8 +23,7 @@ use super::links::LinksService;
 use super::pieces::{ClientPartials, Incoming, Purpose, interrupted, next};
 use super::reads::Poll;
 use crate::grpc::Messages;
-use crate::middleware::Caller;
-use crate::shares::Units;
+use crate::pipeline::{Caller, Resource, Units, spawn};
 use ratoon_node::StateView;
 
 /// One call of `ReadPages`.
@@ -43,7 +44,7 @@ struct Packed {
     offset: usize,
     waited_ms: u64,
     following: Option<Asked>,
-    memory: Units,
+    memory: Option<Units>,
 }
 
 #[derive(Clone)]
@@ -99,7 +100,7 @@ impl LinksService {
         }
         let partials = self.partials.of(&client.name, Purpose::WritePages(&scope));
         let reading = async move { push_state(&host, &scope, Consistency::Linearizable).await };
-        let state = self.handle.host().spawn(Priority::Normal, reading).await?;
+        let state = spawn(reading).await?;
         Ok(PushState { offset: partials.offset(&request.digest), ..state })
     }
 
@@ -137,12 +138,12 @@ impl LinksService {
         packed: Bytes,
     ) -> Result<PushState, Failure> {
         // For the decompressed pages.
-        let _memory = client.budget.take_answer_bytes().await;
+        let _memory = client.budget.take(Resource::WorkingBytes, PACKED_PAGES_BYTES_MAX).await;
         let host = self.handle.host();
         let client = client.principal();
         let scope = scope.clone();
         let receiving = async move { receive_pushed(&host, client, &scope, step, packed).await };
-        self.handle.host().spawn(Priority::Normal, receiving).await
+        spawn(receiving).await
     }
 }
 
@@ -153,7 +154,7 @@ impl Source {
         let client = self.client.clone();
         let preparing =
             async move { prepare_pages(&host, &client, &mut request).await.map(|()| request) };
-        self.service.handle.host().spawn(Priority::Normal, preparing).await
+        spawn(preparing).await
     }
 
     /// The rest of an interrupted answer, if this node still has one.

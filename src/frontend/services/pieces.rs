@@ -23,9 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::grpc::Messages;
-use crate::middleware::Caller;
-use crate::shares::Units;
-use ratoon_node::spawn;
+use crate::pipeline::{Caller, Units, spawn};
 use ratoon_storage::objects::ended;
 
 /// Time limit for the next message of a stream. Several streams may share a slow connection.
@@ -73,8 +71,11 @@ pub(super) struct Incoming {
 }
 
 impl NodePartials {
-    pub(super) fn new() -> NodePartials {
-        NodePartials { partials: Arc::default(), began: Instant::now() }
+    pub(super) fn new(bytes_max: usize) -> NodePartials {
+        NodePartials {
+            partials: Arc::new(Partials::within(bytes_max).into()),
+            began: Instant::now(),
+        }
     }
 
     /// Frees the memory of abandoned transfers.
@@ -239,7 +240,7 @@ mod tests {
     #[test]
     fn content_is_visible_only_to_its_client_and_for_its_purpose() {
         let name = |text| Name::parse("name", text).unwrap();
-        let node = NodePartials::new();
+        let node = NodePartials::new(PACK_BYTES_MAX);
         let digest = Digest::of(b"pages");
         let a = Scope::from(&name("a"));
         let b = Scope::from(&name("b"));

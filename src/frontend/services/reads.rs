@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
+use crate::pipeline::{Caller, blocking};
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
-use ratoon_storage::objects::blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::grpc::Messages;
-use crate::middleware::Caller;
 use ratoon_core::backoff::Backoff;
 use ratoon_core::proto::{consistency_from, v1};
 use ratoon_core::types::{Code, Consistency, Failure, Index, Record, RegisteredClient};

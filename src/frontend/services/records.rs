@@ -11,7 +11,7 @@ use ratoon_core::types::{
 use super::reads::Reads;
 use super::{execute, unexpected};
 use crate::grpc::Records;
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use ratoon_node::{Handle, StateView};
 
 pub(crate) struct RecordsService {

@@ -2,7 +2,7 @@
 
 use super::cluster::node;
 use crate::grpc::Snapshots;
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{Code, Failure, SnapshotId};
 use ratoon_node::Handle;

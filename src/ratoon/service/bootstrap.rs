@@ -15,13 +15,13 @@ use slog::{Logger, info};
 use tokio::net::TcpListener;
 
 use super::JOIN_TIMEOUT;
-use super::failure::{of_api, of_storage};
+use super::failure::{of_listener, of_storage};
 use crate::config::Config;
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::proto::v1::RequestTokenRequest;
 use ratoon_core::storage::Generations;
 use ratoon_core::types::{Code, Failure, JoinToken};
-use ratoon_frontend::ApiError;
+use ratoon_frontend::ListenError;
 use ratoon_net::{BootstrapSecret, Machine, PresentedCluster, certificate_pem, probe_cluster};
 use ratoon_storage::DataDir;
 
@@ -50,7 +50,8 @@ pub async fn find_place(config: &Config, logger: &Logger) -> Result<Place, Failu
     let address = config.listen.api;
     let own = &config.advertise.api;
     let listener = TcpListener::bind(address).await;
-    let listener = listener.map_err(|cause| of_api(ApiError::Listen { address, cause }))?;
+    let listener =
+        listener.map_err(|cause| of_listener(ListenError { protocol: "grpc", address, cause }))?;
     let peers: Vec<&str> = config.bootstrap.peers().collect();
     tokio::select! {
         never = secret.announce_emptiness(listener, Machine::among(&peers, own)) => match never {},

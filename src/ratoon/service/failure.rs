@@ -13,7 +13,7 @@ use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::StateError;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Code, Failure};
-use ratoon_frontend::ApiError;
+use ratoon_frontend::ListenError;
 use ratoon_net::NetError;
 use ratoon_node::NodeError;
 
@@ -144,14 +144,8 @@ fn of_fault(fault: StoreFault, error: &NodeError) -> Failure {
     }
 }
 
-/// Errors of the API listener.
-pub(super) fn of_api(error: ApiError) -> Failure {
-    match &error {
-        ApiError::Listen { .. } | ApiError::ListenHttp { .. } => {
-            failure(Code::LocalFault, &error, FREE_PORT)
-        }
-        ApiError::Stopped(_) => failure(Code::Internal, &error, ""),
-    }
+pub(super) fn of_listener(error: ListenError) -> Failure {
+    failure(Code::LocalFault, &error, FREE_PORT)
 }
 
 fn is_address(cause: &io::Error) -> bool {
@@ -180,8 +174,7 @@ mod tests {
             of_storage(failed),
             of_net(io(io::ErrorKind::AddrInUse)),
             of_net(io(io::ErrorKind::PermissionDenied)),
-            of_api(ApiError::Listen { address, cause: listen() }),
-            of_api(ApiError::ListenHttp { address, cause: listen() }),
+            of_listener(ListenError { protocol: "grpc", address, cause: listen() }),
         ];
         for failure in failures {
             assert_eq!(

@@ -2,6 +2,7 @@
 //!
 //! Connects config, identity, node, API and HTTP.
 
+mod allocators;
 mod bootstrap;
 mod failure;
 mod profile;
@@ -23,7 +24,7 @@ use slog::{Discard, Logger, info, o, warn};
 use tokio_util::sync::CancellationToken;
 
 pub use self::bootstrap::{Place, find_place};
-use self::failure::{of_api, of_net, of_node, of_storage};
+use self::failure::{of_listener, of_net, of_node, of_storage};
 pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
 pub use self::replace::{Replaced, replace};
@@ -42,7 +43,7 @@ use ratoon_core::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
     RegisteredClient, Release, Retry,
 };
-use ratoon_frontend::s3::{self, S3Options};
+use ratoon_frontend::{Endpoint, Listeners};
 use ratoon_net::{
     CertificateAuthority, CertificateFiles, Identity, NetError, PrivateKey, advertised, api_tls,
     encryption_key, probe_ca,
@@ -346,6 +347,9 @@ pub async fn start(
             "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
     }
     let options = Options { peers, ..node_options(&config, &data)? };
+    if options.memory.is_tight() {
+        allocators::return_freed_memory();
+    }
     let runtimes = ChannelRuntimes::start()?;
     let result = match Node::start(options, data, identity, &runtimes, logger.clone()).await {
         Ok(node) => serve(node, &config, &logger, shutdown).await,
@@ -362,88 +366,58 @@ async fn serve(
     shutdown: CancellationToken,
 ) -> Result<Ended, Failure> {
     let listeners = CancellationToken::new();
-    let handle = node.handle();
-    // This fails only for a node that was removed, and that is about to stop.
-    let tls = api_tls(move || handle.api_certificate().ok()).map_err(of_net)?;
-    let api_options = ratoon_frontend::ApiOptions {
-        listen: config.listen.api,
-        tls,
-        requests: node.handle().requests().clone(),
-        memory: config.memory_plan(),
-    };
-    let serving = ratoon_frontend::serve(
-        api_options,
-        http_options(config, &node.handle(), logger)?,
-        node.handle(),
-        logger.clone(),
-        listeners.clone(),
-    );
-    let ratoon_frontend::Servers { grpc: api, http } = serving.await.map_err(of_api)?;
-    let s3 = match s3_options(config) {
-        Some(options) => Some(s3::serve(options, node.handle(), logger.clone()).await?),
-        None => None,
-    };
-    info!(logger, "serving"; "api" => %api.address, "http" => %http.address);
-    let mut api_task = api.task;
-    let mut http_task = http.task;
-    let ended = |listener: &str, result: String| {
-        Failure::new(Code::Internal, format!("the {listener} listener closed: {result}"))
-    };
-    let failure = tokio::select! {
-        () = shutdown.cancelled() => None,
-        error = node.failed() => match error {
-            NodeError::Rebuilt => return Ok(Ended::Rebuilt),
-            error => Some(of_node(error)),
-        },
-        result = &mut api_task => Some(ended("API", format!("{result:?}"))),
-        result = &mut http_task => Some(ended("HTTP", format!("{result:?}"))),
-    };
+    let options = frontend_options(config, &node.handle(), logger)?;
+    let serving = ratoon_frontend::serve(options, node.handle(), logger.clone(), listeners.clone());
+    let Listeners { grpc, http, task } = serving.await.map_err(of_listener)?;
+    info!(logger, "serving"; "api" => %grpc, "http" => %http);
+    let failed = shutdown.run_until_cancelled(node.failed()).await;
     listeners.cancel();
-    drop(s3);
-    match failure {
+    match failed {
+        Some(NodeError::Rebuilt) => Ok(Ended::Rebuilt),
         // After a failure, exit without an orderly shutdown, which could write more to the disk.
-        Some(failure) => Err(failure),
+        Some(error) => Err(of_node(error)),
         None => {
-            if let Err(error) = tokio::try_join!(api_task, http_task) {
-                info!(logger, "the task of a listener failed during shutdown"; "error" => %error);
+            if let Err(error) = task.await {
+                info!(logger, "the listeners failed during shutdown"; "error" => %error);
             }
             node.stop().await.map(|()| Ended::Stopped).map_err(of_node)
         }
     }
 }
 
-fn http_options(
+fn frontend_options(
     config: &Config,
     handle: &Handle,
     logger: &Logger,
-) -> Result<ratoon_frontend::HttpOptions, Failure> {
-    let settings = &config.http;
-    let files = CertificateFiles::of(&settings.certificate_file, &settings.key_file);
-    let certificate =
-        files.map(|files| files.load(logger.clone())).transpose().map_err(|problem| {
+) -> Result<ratoon_frontend::Options, Failure> {
+    let Config { listen, http, s3, .. } = config;
+    let issuer = handle.clone();
+    // There is no certificate only for a node that was removed, and that is about to stop.
+    let grpc_tls = api_tls(move || issuer.api_certificate().ok()).map_err(of_net)?;
+    let tls = |section: &str, chain: &str, key: &str, protocols: &[&[u8]]| {
+        let Some(files) = CertificateFiles::of(chain, key) else { return Ok(None) };
+        let certificate = files.load(logger.clone()).map_err(|problem| {
             Failure::new(Code::LocalFault, format!("cannot serve HTTPS: {problem}"))
-                .hint("check the section [http] of ratoon.toml")
+                .hint(format!("check the section [{section}] of ratoon.toml"))
         })?;
-    certificate.iter().for_each(|certificate| handle.watch_certificate(certificate.clone()));
-    let tls = certificate.map(|certificate| certificate.server_tls(&[b"h2", b"http/1.1"]));
-    Ok(ratoon_frontend::HttpOptions {
-        listen: config.listen.http,
-        tls,
-        is_behind_tls_proxy: settings.behind_tls_proxy,
-        cors_origins: settings.origins().map(str::to_owned).collect(),
-    })
-}
-
-/// None: the endpoint is not configured.
-fn s3_options(config: &Config) -> Option<S3Options> {
-    let settings = &config.s3;
-    if settings.listen.is_empty() {
-        return None;
-    }
-    Some(S3Options {
-        listen: settings.listen.clone(),
-        certificate: CertificateFiles::of(&settings.certificate_file, &settings.key_file),
-        cors_origins: config.http.origins().map(str::to_owned).collect(),
+        handle.watch_certificate(certificate.clone());
+        Ok::<_, Failure>(Some(certificate.server_tls(protocols)))
+    };
+    let http_tls = tls("http", &http.certificate_file, &http.key_file, &[b"h2", b"http/1.1"])?;
+    // The setting is an address, or empty.
+    let s3 = match s3.listen.parse() {
+        Ok(address) => {
+            Some(Endpoint { address, tls: tls("s3", &s3.certificate_file, &s3.key_file, &[])? })
+        }
+        Err(_) => None,
+    };
+    Ok(ratoon_frontend::Options {
+        grpc: Endpoint { address: listen.api, tls: Some(grpc_tls) },
+        http: Endpoint { address: listen.http, tls: http_tls },
+        s3,
+        is_behind_tls_proxy: http.behind_tls_proxy,
+        cors_origins: http.origins().map(str::to_owned).collect(),
+        memory: config.memory_plan(),
     })
 }
 

@@ -23,7 +23,7 @@ pub(super) use self::shared::SharedFeeds;
 use self::shared::Subscription;
 use self::subscribers::Delivery;
 use super::reads::{Poll, Reads};
-use crate::middleware::Caller;
+use crate::pipeline::Caller;
 use ratoon_node::StateView;
 
 /// One response of a watch.

@@ -10,15 +10,17 @@ use ratoon_core::limits::MIB;
 use ratoon_core::proto::internal::v1::FeedCursor;
 use ratoon_core::state::read::{self, ScanBudget};
 use ratoon_core::types::{CollectionId, Consistency, Failure, Scope};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::HEARTBEAT;
 use super::subscribers::{Delivery, SubscriberId, Subscribers};
+use crate::pipeline::blocking;
 use ratoon_node::Handle;
 
 /// With more changes in one round, the watches read them by themselves.
 const ROUND_SIZE: ScanBudget = ScanBudget { rows: 20_000, bytes: 4 * MIB as u64 };
+const CONCURRENT_ROUNDS_MAX: usize = 2;
 /// The pause after a round grows with its work, so that watches take a bounded share of the processor:
 /// a busy feed then sends several events in each response.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -39,6 +41,8 @@ struct FeedId {
 pub(in crate::services) struct SharedFeeds {
     handle: Handle,
     running: Arc<Mutex<BTreeMap<FeedId, Arc<Mutex<Subscribers>>>>>,
+    /// A round belongs to no client, so no budget limits its memory.
+    rounds: Arc<Semaphore>,
 }
 
 /// Ends when it is dropped.
@@ -50,7 +54,11 @@ pub(super) struct Subscription {
 
 impl SharedFeeds {
     pub fn new(handle: Handle) -> SharedFeeds {
-        SharedFeeds { handle, running: Arc::default() }
+        SharedFeeds {
+            handle,
+            running: Arc::default(),
+            rounds: Semaphore::new(CONCURRENT_ROUNDS_MAX).into(),
+        }
     }
 
     /// The subscription gets the events after some index that this node has already applied. `cursor` must
@@ -102,7 +110,9 @@ impl SharedFeeds {
             return Ok(Duration::ZERO);
         };
         waited?;
-        let reading = self.handle.inspect(next_entry, move |state| {
+        let _turn = self.rounds.acquire().await;
+        let state = self.handle.current_view(next_entry)?;
+        let reading = blocking(move || {
             Ok((read::watch(&*state.view, &scope, &mut cursor, false, ROUND_SIZE)?, cursor))
         });
         let (page, next) = reading.await?;

@@ -1,18 +1,21 @@
-//! Refuses requests that change something and have a field that this release does not know.
+//! Walks over an encoded request by the schema of the API, without decoding it.
 //!
-//! Protobuf would drop such a field. A newer client would then believe that, for example, a condition was checked.
-//! Reads may have unknown fields.
+//! A request that changes something must have no field that this release does not know. Protobuf would drop it,
+//! and a newer client would then believe that, for example, a condition was checked. Reads may have such fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use prost::Message;
 use prost_types::FileDescriptorSet;
+use prost_types::field_descriptor_proto::Label;
+use ratoon_core::limits::MESSAGE_FIELDS_MAX;
 use ratoon_core::proto::fields::Fields;
 use ratoon_core::types::{Code, Failure, Release};
 
 use super::FILE_DESCRIPTOR_SET;
-use crate::methods::{Effect, methods};
+use super::decoding::{malformed, too_many_fields};
+use crate::methods::{Effect, METHODS};
 
 /// No message of the API is nested more deeply.
 const DEPTH_MAX: usize = 16;
@@ -30,16 +33,16 @@ struct KnownMessage {
     name: String,
     /// By their numbers, each with the position of its type if that is a message.
     fields: BTreeMap<u32, Option<usize>>,
+    /// The numbers of its repeated fields and maps.
+    lists: BTreeSet<u32>,
     /// It is the request of a method that changes something.
     is_write: bool,
 }
 
-/// `name` is that of the message, without its package. Malformed bytes are left to the decoder.
-pub(super) fn refuse_in_writes(name: &str, bytes: &[u8]) -> Result<(), Failure> {
-    match SCHEMA.positions.get(name) {
-        Some(position) => SCHEMA.check(*position, bytes, false, 0),
-        None => Ok(()),
-    }
+/// The number of list items at all depths of a message. `name` is that of the message, without its package.
+/// Fails if there are too many, or if a write has an unknown field.
+pub(super) fn count_items(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
+    SCHEMA.count(SCHEMA.positions[name], bytes, false, 0)
 }
 
 fn without_package(name: &str) -> &str {
@@ -59,39 +62,49 @@ impl Schema {
             fields: (message.field.iter())
                 .map(|field| (field.number().cast_unsigned(), position(field.type_name())))
                 .collect(),
+            lists: (message.field.iter())
+                .filter(|field| field.label() == Label::Repeated)
+                .map(|field| field.number().cast_unsigned())
+                .collect(),
             is_write: false,
         });
         let mut messages: Vec<KnownMessage> = known.collect();
-        let rules = methods();
+
         for service in descriptors.file.iter().flat_map(|file| &file.service) {
             for method in &service.method {
                 let path = format!("/ratoon.v1.{}/{}", service.name(), method.name());
                 let request = position(method.input_type()).expect("it is a message of the API");
-                messages[request].is_write |= rules[&path].effect != Effect::Nothing;
+                messages[request].is_write |= METHODS[&path].effect != Effect::Nothing;
             }
         }
         Schema { positions, messages }
     }
 
-    fn check(
+    fn count(
         &self,
         position: usize,
         bytes: &[u8],
         is_in_write: bool,
         depth: usize,
-    ) -> Result<(), Failure> {
+    ) -> Result<usize, Failure> {
         let message = &self.messages[position];
         let is_in_write = is_in_write || message.is_write;
-        for (number, content) in Fields::of(bytes).flatten() {
+        let mut items = 0;
+        for field in Fields::of(bytes) {
+            let (number, content) = field.map_err(malformed)?;
+            items += usize::from(message.lists.contains(&number));
             match message.fields.get(&number) {
                 Some(Some(nested)) if depth < DEPTH_MAX => {
-                    self.check(*nested, content, is_in_write, depth + 1)?;
+                    items += self.count(*nested, content, is_in_write, depth + 1)?;
                 }
                 None if is_in_write => return Err(unknown(&message.name, number)),
                 Some(_) | None => {}
             }
+            if items > MESSAGE_FIELDS_MAX {
+                return Err(too_many_fields());
+            }
         }
-        Ok(())
+        Ok(items)
     }
 }
 
@@ -134,7 +147,7 @@ mod tests {
         let mut refusals = 0;
         for (position, KnownMessage { name, .. }) in writes {
             for path in paths(position, Vec::new()) {
-                let refusal = refuse_in_writes(name, &unknown_below(&path)).unwrap_err();
+                let refusal = count_items(name, &unknown_below(&path)).unwrap_err();
                 assert_eq!(refusal.code, Code::Incompatible, "{name} {path:?}");
                 refusals += 1;
             }
@@ -143,10 +156,25 @@ mod tests {
     }
 
     #[test]
+    fn a_list_is_limited_however_deeply_it_is_nested() {
+        use ratoon_core::proto::v1::{MergeRequest, MergeRules, Resolution};
+        let count = |items| {
+            let rules = MergeRules {
+                resolutions: vec![Resolution::default(); items],
+                ..Default::default()
+            };
+            let request = MergeRequest { rules: Some(rules), ..Default::default() };
+            count_items("MergeRequest", &request.encode_to_vec()).map_err(|failure| failure.code)
+        };
+        assert_eq!(count(7), Ok(7));
+        assert_eq!(count(MESSAGE_FIELDS_MAX + 1), Err(Code::BatchTooLarge));
+    }
+
+    #[test]
     fn on_a_multiplexed_stream_a_batch_refuses_it_and_a_get_does_not() {
         let get = 2;
         let batch = 3;
-        assert!(refuse_in_writes("MultiplexRequest", &unknown_below(&[get])).is_ok());
-        assert!(refuse_in_writes("MultiplexRequest", &unknown_below(&[batch])).is_err());
+        assert!(count_items("MultiplexRequest", &unknown_below(&[get])).is_ok());
+        assert!(count_items("MultiplexRequest", &unknown_below(&[batch])).is_err());
     }
 }

@@ -8,34 +8,38 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use ratoon_core::limits;
 use ratoon_core::types::Name;
 use ratoon_node::MemoryPlan;
 
 #[derive(Clone, Copy)]
-pub(super) enum Resource {
+pub(crate) enum Resource {
     Connections,
     Requests,
     RequestBytes,
     /// Separate from requests, so that unread answers never stop writes.
     AnswerBytes,
+    FileBytes,
+    WorkingBytes,
 }
+
+const RESOURCES: usize = 6;
 
 pub(super) struct Shares {
     /// In the order of `Resource`.
-    totals: [usize; 4],
-    all: Arc<[Semaphore; 4]>,
+    totals: [usize; RESOURCES],
+    all: Arc<[Semaphore; RESOURCES]>,
     by_client: Mutex<BTreeMap<Name, Weak<Share>>>,
 }
 
 /// What one client may still take.
 pub(super) struct Share {
-    all: Arc<[Semaphore; 4]>,
-    own: [Semaphore; 4],
+    totals: [usize; RESOURCES],
+    all: Arc<[Semaphore; RESOURCES]>,
+    own: [Semaphore; RESOURCES],
 }
 
 /// Units of a resource that were taken. Dropping them returns them.
-pub(super) struct Units {
+pub(crate) struct Units {
     share: Arc<Share>,
     resource: Resource,
     count: usize,
@@ -44,10 +48,12 @@ pub(super) struct Units {
 impl Shares {
     pub fn new(memory: &MemoryPlan) -> Self {
         let totals = [
-            limits::API_CONNECTIONS_MAX,
-            limits::API_REQUESTS_MAX,
+            memory.connections,
+            memory.requests,
             memory.request_bytes,
             memory.answer_bytes,
+            memory.file_bytes,
+            memory.working_bytes,
         ];
         Shares { totals, all: Arc::new(totals.map(Semaphore::new)), by_client: Mutex::default() }
     }
@@ -57,7 +63,7 @@ impl Shares {
         shares.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
             shares.retain(|_, share| share.strong_count() > 0);
             let own = self.totals.map(|total| Semaphore::new(total / 2));
-            let share = Arc::new(Share { all: self.all.clone(), own });
+            let share = Arc::new(Share { totals: self.totals, all: self.all.clone(), own });
             shares.insert(client.clone(), Arc::downgrade(&share));
             share
         })
@@ -65,15 +71,36 @@ impl Shares {
 }
 
 impl Share {
+    /// A reservation that can grow.
+    pub fn none_of(self: &Arc<Self>, resource: Resource) -> Units {
+        Units { share: self.clone(), resource, count: 0 }
+    }
+
+    /// Connections of clients also get at most half of the process's file descriptors.
+    pub fn take_connection(self: &Arc<Self>, descriptors: usize) -> Option<Units> {
+        let position = Resource::Connections as usize;
+        let of_all = self.totals[position] - self.all[position].available_permits();
+        let own = self.totals[position] / 2 - self.own[position].available_permits();
+        if of_all >= descriptors / 2 || own >= descriptors / 4 {
+            return None;
+        }
+        self.try_take(Resource::Connections, 1)
+    }
+
     /// Takes units without waiting; None if there are not enough.
     pub fn try_take(self: &Arc<Self>, resource: Resource, count: usize) -> Option<Units> {
-        let mut units = Units { share: self.clone(), resource, count: 0 };
+        let mut units = self.none_of(resource);
         units.resize(count).then_some(units)
     }
 
     /// Waits for units. A client that waits for its share does not delay the others.
-    pub async fn take(self: &Arc<Self>, resource: Resource, count: u32) -> Units {
+    pub async fn take(self: &Arc<Self>, resource: Resource, count: usize) -> Units {
         const OPEN: &str = "the semaphores are never closed";
+        assert!(
+            count <= self.totals[resource as usize] / 2,
+            "the share has room for the largest wait"
+        );
+        let count = count as u32;
         let own = self.own[resource as usize].acquire_many(count).await.expect(OPEN);
         self.all[resource as usize].acquire_many(count).await.expect(OPEN).forget();
         own.forget();
@@ -82,7 +109,7 @@ impl Share {
 }
 
 impl Units {
-    pub fn share(&self) -> &Arc<Share> {
+    pub(super) fn share(&self) -> &Arc<Share> {
         &self.share
     }
 
@@ -101,7 +128,7 @@ impl Units {
             let Ok(all) = all.try_acquire_many(more) else { return false };
             own.forget();
             all.forget();
-        } else {
+        } else if count < self.count {
             all.add_permits(self.count - count);
             own.add_permits(self.count - count);
         }
@@ -124,7 +151,7 @@ mod tests {
     #[test]
     fn one_client_leaves_half_to_the_others() {
         let shares = Shares::new(&ratoon_node::MemoryPlan::new(ratoon_core::limits::GIB as u64));
-        let half = limits::API_REQUESTS_MAX / 2;
+        let half = ratoon_core::limits::API_REQUESTS_MAX / 2;
         let take = |client: &str, count| {
             shares.of(&Name::parse("client", client).unwrap()).try_take(Resource::Requests, count)
         };

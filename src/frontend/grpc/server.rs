@@ -1,0 +1,119 @@
+//! gRPC as a protocol of the pipeline, with the standard services for health and reflection.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use hyper::Request;
+use hyper::header::{CONTENT_TYPE, HeaderName};
+use ratoon_client::status::{DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_to_status};
+use ratoon_core::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
+use ratoon_core::types::Failure;
+use ratoon_net::Validity;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+use tower::ServiceExt;
+
+use super::endpoints::EndpointsHeader;
+use super::framing::{self, ResponseBody};
+use super::{Call, FILE_DESCRIPTOR_SET, Service, no_such_method};
+use crate::methods::{Access, METHODS, Method};
+use crate::pipeline::{Admission, Caller, Exchange, Protocol, RequestBody};
+
+pub(crate) struct Grpc {
+    pub services: Vec<Box<dyn Service>>,
+    /// See `standard_services`.
+    pub standard: Router,
+    pub endpoints: EndpointsHeader,
+    /// See `Handle::data_age_ms`. It is for callers with stale reads.
+    pub data_age_ms: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+}
+
+#[tonic::async_trait]
+impl Protocol for Grpc {
+    async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response {
+        // None: the caller is anonymous.
+        let mut validity = None;
+        let serve = async |admission: Admission| {
+            let method = METHODS.get(request.uri().path()).ok_or_else(no_such_method)?;
+            admission.set_method(*method);
+            if method.access == Access::Anyone {
+                admission.admit_anyone()?;
+                return self.call(exchange, method, None, request).await;
+            }
+            let (caller, of_certificate) = admission.admit_by_certificate().await?;
+            validity = Some(of_certificate);
+            self.call(exchange, method, Some(caller), request).await
+        };
+        let result = exchange.run(serve).await;
+        let mut response = result.unwrap_or_else(|failure| failure_to_status(&failure).into_http());
+        let headers = response.headers_mut();
+        if let Some(age_ms) = (self.data_age_ms)() {
+            headers.insert(const { HeaderName::from_static(DATA_AGE_HEADER) }, age_ms.into());
+        }
+        // Anonymous callers do not learn where the other nodes are.
+        if validity.is_some()
+            && let Some(endpoints) = self.endpoints.value()
+        {
+            headers.insert(const { HeaderName::from_static(ENDPOINTS_HEADER) }, endpoints);
+        }
+        if validity == Some(Validity::RenewalDue) {
+            headers.insert(RENEW_HEADER, 1.into());
+        }
+        response
+    }
+}
+
+impl Grpc {
+    async fn call(
+        &self,
+        exchange: &Exchange,
+        method: &Method,
+        caller: Option<Caller>,
+        request: Request<RequestBody>,
+    ) -> Result<Response, Failure> {
+        let budget = exchange.budget().cloned();
+        let Some(service) = self.services.iter().find(|service| service.name() == method.service)
+        else {
+            if let Some(budget) = budget {
+                budget.keep(ENROLLMENT_MESSAGE_BYTES_MAX)?;
+            }
+            let request = request.map(|body| Body::from_stream(body.into_pieces()));
+            let Ok(response) = Box::pin(self.standard.clone().oneshot(request)).await;
+            return Ok(response);
+        };
+        let pieces = request.into_body().into_pieces();
+        let messages = framing::split(pieces, method.message_bytes_max, budget.clone());
+        let connection = exchange.connection.clone();
+        let responses = service
+            .call(Call { method: method.name, caller, connection, budget, messages })
+            .await?;
+        let body = Body::new(ResponseBody::Messages(responses));
+        Ok(([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], body).into_response())
+    }
+}
+
+/// Health and reflection. Their clients expect standard errors, without details.
+pub(crate) fn standard_services(reporter: &HealthReporter) -> Router {
+    const VALID: &str = "the build has encoded the descriptors";
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            // Each version of the reflection service lists both versions.
+            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(
+                tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+            )
+            .include_reflection_service(false)
+    };
+    let bytes_max = ENROLLMENT_MESSAGE_BYTES_MAX;
+    let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()))
+        .max_decoding_message_size(bytes_max);
+    let v1 = reflection().build_v1().expect(VALID).max_decoding_message_size(bytes_max);
+    let v1alpha = reflection().build_v1alpha().expect(VALID).max_decoding_message_size(bytes_max);
+    let routes = tonic::service::Routes::new(health).add_service(v1).add_service(v1alpha);
+    routes.prepare().into_axum_router()
+}

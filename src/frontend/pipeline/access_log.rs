@@ -1,0 +1,84 @@
+//! Logs administrative requests, refused access and defects, at a rate that no caller can raise.
+
+use std::net::SocketAddr;
+
+use ratoon_core::limits::CLIENT_REFUSALS_LOGGED_MAX;
+use ratoon_core::types::{Code, Failure, Name};
+use ratoon_net::{LogLimit, shortened};
+use slog::{Logger, error, info, warn};
+
+use crate::methods::{Effect, Method};
+
+pub(super) struct AccessLog {
+    pub logger: Logger,
+    pub anonymous: LogLimit,
+    /// Each client has its own kinds of lines, so that none can hide those of another.
+    clients: LogLimit,
+}
+
+impl AccessLog {
+    pub fn new(logger: Logger) -> AccessLog {
+        AccessLog {
+            anonymous: LogLimit::new(logger.clone(), 1),
+            clients: LogLimit::new(logger.clone(), CLIENT_REFUSALS_LOGGED_MAX),
+            logger,
+        }
+    }
+
+    pub fn succeeded(&self, from: SocketAddr, client: Option<&Name>, method: &Method) {
+        if method.effect == Effect::Administration {
+            info!(self.logger, "administrative request"; "method" => method.path(),
+                "from" => %from, "client" => client.map(Name::as_str));
+        }
+    }
+
+    pub fn failed(
+        &self,
+        from: SocketAddr,
+        client: Option<&Name>,
+        method: &Method,
+        failure: &Failure,
+    ) {
+        let is_denied = matches!(
+            failure.code,
+            Code::Unauthenticated | Code::PermissionDenied | Code::CertificateOutdated
+        );
+        let is_notable = method.effect == Effect::Administration || failure.code == Code::Internal;
+        let logger = match client {
+            Some(name) if is_denied => self.clients.admit(&format!("access of {name}")),
+            Some(name) if is_notable => self.clients.admit(&format!("requests of {name}")),
+            Some(_) => None,
+            None => self.anonymous.admit(failure.code.as_str()),
+        };
+        if let Some(logger) = logger {
+            warn!(logger, "refused a request"; "method" => method.path(), "from" => %from,
+                "client" => client.map(Name::as_str), "code" => failure.code.as_str(),
+                "reason" => shortened(&failure.message));
+        }
+    }
+
+    /// A peer must not be able to choose `reason`, but it may choose `detail`.
+    pub fn closed(
+        &self,
+        from: SocketAddr,
+        client: Option<&Name>,
+        reason: &'static str,
+        detail: Option<String>,
+    ) {
+        let logger = match client {
+            Some(name) => self.clients.admit(&format!("connections of {name}")),
+            None => self.anonymous.admit(reason),
+        };
+        if let Some(logger) = logger {
+            warn!(logger, "closed a connection"; "from" => %from, "client" => client.map(Name::as_str),
+                "reason" => reason, "detail" => detail.as_ref().map(shortened));
+        }
+    }
+
+    /// For a panic outside of `Exchange::run`.
+    pub fn panicked(&self, from: SocketAddr, failure: &Failure) {
+        if let Some(logger) = self.clients.admit("panics") {
+            error!(logger, "a connection has failed"; "from" => %from, "reason" => &failure.message);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The bodies of requests and responses.
+//!
+//! Their bytes own their reservation. A body must not: the HTTP library drops it as soon as the client accepts
+//! one byte, and queues the rest.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use http_body_util::BodyExt;
+use hyper::Version;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use ratoon_client::status::failure_to_status;
+use ratoon_core::limits::API_IDLE_MS_MAX;
+use ratoon_core::types::{Code, Failure};
+use ratoon_node::meters::Protocol;
+
+use super::{Exchange, Units};
+use crate::grpc::framing::trailers;
+
+const IDLE: Duration = Duration::from_millis(API_IDLE_MS_MAX);
+/// What a piece of a request takes beside its bytes, of which it may have only one.
+const PIECE_OVERHEAD_BYTES: usize = 256;
+
+/// The same bytes, which keep `owned` until their last slice is dropped.
+pub(crate) fn holding(data: Bytes, owned: impl Send + 'static) -> Bytes {
+    struct Holding<T> {
+        data: Bytes,
+        _owned: T,
+    }
+
+    impl<T> AsRef<[u8]> for Holding<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.data
+        }
+    }
+
+    Bytes::from_owner(Holding { data, _owned: owned })
+}
+
+pub(crate) struct RequestBody {
+    pub(super) incoming: Incoming,
+    pub(super) version: Version,
+    pub(super) exchange: Arc<Exchange>,
+}
+
+impl RequestBody {
+    /// The announced number of bytes.
+    pub fn length(&self) -> Option<u64> {
+        self.incoming.size_hint().exact()
+    }
+
+    /// Each piece counts against the client until it is dropped. Who keeps a copy calls `Budget::receive`.
+    ///
+    /// Fails if the body ends early, so that no part of it is ever taken for the whole.
+    pub fn into_pieces(self) -> BoxStream<'static, Result<Bytes, Failure>> {
+        Box::pin(stream::try_unfold(self, |mut body| async move {
+            Ok(body.next_piece().await?.map(|piece| (piece, body)))
+        }))
+    }
+
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, Failure> {
+        let frame = match self.exchange.connection.protocol {
+            // Its streams may be idle, and its connections have pings.
+            Protocol::Grpc => self.incoming.frame().await,
+            _ => tokio::time::timeout(IDLE, self.incoming.frame()).await.map_err(|_| {
+                Failure::new(Code::Unavailable, "the body of the request does not arrive")
+            })?,
+        };
+        let Some(frame) = frame else {
+            // hyper ends the body of a reset HTTP/2 stream like a complete one, if the reset has no error code.
+            let is_reset = self.version == Version::HTTP_2 && !self.incoming.is_end_stream();
+            return if is_reset { Err(self.incomplete()) } else { Ok(None) };
+        };
+        // Trailers mean nothing here.
+        let data = frame.map_err(|_| self.incomplete())?.into_data().unwrap_or_default();
+        let Some(budget) = self.exchange.budget() else { return Ok(Some(data)) };
+        let reserved = budget.hold(data.len() + PIECE_OVERHEAD_BYTES)?;
+        // A slice of one byte would keep the whole buffer of the HTTP library. Only S3 collects pieces uncopied.
+        let data = match self.exchange.connection.protocol {
+            Protocol::S3 => Bytes::copy_from_slice(&data),
+            Protocol::Grpc | Protocol::Http => data,
+        };
+        Ok(Some(holding(data, reserved)))
+    }
+
+    fn incomplete(&self) -> Failure {
+        let code = match self.exchange.connection.protocol {
+            // Its messages have lengths, so only a broken stream gets here.
+            Protocol::Grpc => Code::Unavailable,
+            Protocol::Http | Protocol::S3 => Code::InvalidArgument,
+        };
+        Failure::new(code, "the body of the request is incomplete").hint("send it again")
+    }
+}
+
+/// After a failure, gRPC sends it as the status. The other protocols break off, which every client notices.
+pub(super) struct ResponseBody {
+    pub body: axum::body::Body,
+    pub exchange: Arc<Exchange>,
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
+        Poll::Ready(polled.map(|frame| self.count(frame?)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl ResponseBody {
+    fn count(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, axum::Error> {
+        let Some(data) = frame.data_ref() else { return Ok(frame) };
+        match Unsent::new(&self.exchange, data.len()) {
+            Ok(unsent) => Ok(frame.map_data(|data| holding(data, unsent))),
+            Err(failure) if self.exchange.connection.protocol == Protocol::Grpc => {
+                Ok(Frame::trailers(trailers(&failure_to_status(&failure))))
+            }
+            Err(failure) => Err(axum::Error::new(failure)),
+        }
+    }
+}
+
+/// A part of an answer that the client has not taken yet.
+struct Unsent {
+    exchange: Arc<Exchange>,
+    bytes: usize,
+    _reserved: Option<Units>,
+}
+
+impl Unsent {
+    fn new(exchange: &Arc<Exchange>, bytes: usize) -> Result<Unsent, Failure> {
+        let reserved = match exchange.budget() {
+            Some(budget) => budget.send(bytes)?,
+            None => None,
+        };
+        let unsent = Unsent { exchange: exchange.clone(), bytes, _reserved: reserved };
+        exchange.connection.deadlines.add(unsent.request_id(), bytes, Instant::now());
+        Ok(unsent)
+    }
+
+    /// Unique for as long as the request has unsent bytes, because those keep it in memory.
+    fn request_id(&self) -> usize {
+        Arc::as_ptr(&self.exchange).addr()
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.exchange.connection.deadlines.note_taken(
+            self.request_id(),
+            self.bytes,
+            Instant::now(),
+        );
+    }
+}

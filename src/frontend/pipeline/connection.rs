@@ -1,0 +1,238 @@
+//! One connection of any protocol.
+//!
+//! It is *anonymous* until it shows a credential: a registered key in its TLS handshake, or a token or a
+//! signature in a request. Until then it is short-lived, has two requests at a time, and competes only with
+//! other anonymous ones. Afterwards it counts against the share of that client. That gives it no permission:
+//! each request is authenticated.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use ratoon_api::panics;
+use ratoon_core::limits;
+use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
+use ratoon_net::{ClientCertificate, Validity};
+use ratoon_node::meters;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::Pipeline;
+use super::shares::{Share, Units};
+
+/// Time for requests in flight when the node shuts down, or when a client has lost its access.
+pub(super) const GRACE: Duration = Duration::from_secs(5);
+/// Interval between checks that a client takes its answers and is still registered.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// Time to find the client of a certificate. This waits for the leader if the client is unknown here.
+const LOOKUP: Duration = Duration::from_secs(1);
+
+pub(crate) struct Connection {
+    /// That of the peer.
+    pub address: SocketAddr,
+    pub(super) protocol: meters::Protocol,
+    pub(super) pipeline: Arc<Pipeline>,
+    pub(super) deadlines: Deadlines,
+    /// Tells the peer to send further requests on a new connection.
+    pub(super) drain: CancellationToken,
+    /// Cancelled when `owner` is set.
+    pub(super) authenticated: CancellationToken,
+    certificate: OnceLock<Result<ClientCertificate, Failure>>,
+    /// The first client that has used it, and its place in the share of that client.
+    owner: OnceLock<(Arc<RegisteredClient>, Units)>,
+    anonymous_turns: Arc<Semaphore>,
+}
+
+impl Connection {
+    pub(super) fn new(
+        pipeline: Arc<Pipeline>,
+        protocol: meters::Protocol,
+        address: SocketAddr,
+        drain: CancellationToken,
+    ) -> Arc<Connection> {
+        Arc::new(Connection {
+            address,
+            protocol,
+            pipeline,
+            deadlines: Deadlines::default(),
+            drain,
+            authenticated: CancellationToken::new(),
+            certificate: OnceLock::new(),
+            owner: OnceLock::new(),
+            anonymous_turns: Arc::new(Semaphore::new(limits::ANONYMOUS_STREAMS_MAX as usize)),
+        })
+    }
+
+    /// Runs a task of this connection. A panic ends only the task.
+    pub fn spawn(self: &Arc<Self>, mut task: BoxFuture<'static, ()>) {
+        let connection = self.clone();
+        tokio::spawn(async move {
+            if let Err(failure) = panics::contain_future(task.as_mut()).await {
+                connection.pipeline.log.panicked(connection.address, &failure);
+            }
+        });
+    }
+
+    /// Whether the credential belongs to the connection instead of each request.
+    pub(super) fn uses_certificate(&self) -> bool {
+        self.protocol == meters::Protocol::Grpc
+    }
+
+    pub fn certificate(&self) -> Result<&ClientCertificate, Failure> {
+        match self.certificate.get() {
+            Some(certificate) => certificate.as_ref().map_err(Failure::clone),
+            None => Err(wrong_certificate("the call has no client certificate")),
+        }
+    }
+
+    /// The client that has the key of the certificate.
+    pub(super) async fn certified_client(
+        &self,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
+        self.pipeline.registry.client(self.certificate()?).await
+    }
+
+    /// Takes the certificate (DER) of the handshake. If it is refused, the peer learns why with its first request.
+    pub(super) async fn present(&self, der: &[u8]) {
+        let parsed = ClientCertificate::parse(der, self.pipeline.registry.cluster());
+        self.certificate.get_or_init(|| parsed.map_err(wrong_certificate));
+        if let Ok(Ok((client, _))) = timeout(LOOKUP, self.certified_client()).await
+            && self.count_for(&client).is_err()
+        {
+            self.pipeline.log.closed(self.address, Some(&client.name), "too many are open", None);
+        }
+    }
+
+    /// Ends the anonymity of the connection.
+    pub(super) fn count_for(&self, client: &Arc<RegisteredClient>) -> Result<(), Failure> {
+        if self.owner.get().is_none() {
+            let share = self.pipeline.shares.of(&client.name);
+            let place = share.take_connection(ratoon_storage::open_files_max());
+            let too_many = || Failure::new(Code::Overloaded, "the client has too many connections");
+            let place = place.ok_or_else(too_many)?;
+            self.owner.get_or_init(|| (client.clone(), place));
+            self.pipeline.newcomers.add_known(self.address.ip());
+            self.authenticated.cancel();
+        }
+        Ok(())
+    }
+
+    pub(super) fn owner(&self) -> Option<&Name> {
+        self.owner.get().map(|(client, _)| &client.name)
+    }
+
+    pub(super) fn share_of(&self, client: &Name) -> Arc<Share> {
+        match self.owner.get() {
+            Some((owner, place)) if owner.name == *client => place.share().clone(),
+            _ => self.pipeline.shares.of(client),
+        }
+    }
+
+    /// Waits until the connection may have another request. None: it is not anonymous.
+    pub(super) async fn take_turn(&self) -> Result<Option<OwnedSemaphorePermit>, Failure> {
+        if self.owner.get().is_some() {
+            return Ok(None);
+        }
+        if let Ok(turn) = self.anonymous_turns.clone().try_acquire_owned() {
+            return Ok(Some(turn));
+        }
+        let turn =
+            self.authenticated.run_until_cancelled(self.anonymous_turns.clone().acquire_owned());
+        match Box::pin(self.pipeline.waiting.take(self.address.ip()).run(turn)).await {
+            Some(turn) => Ok(turn.and_then(Result::ok)),
+            None => Err(Failure::new(Code::Overloaded, "too many anonymous requests wait")),
+        }
+    }
+
+    /// Returns, with the reason, when the connection must be closed.
+    pub(super) async fn supervise(&self) -> &'static str {
+        loop {
+            sleep(CHECK_EVERY).await;
+            if self.deadlines.is_one_missed(Instant::now()) {
+                return "an answer was not taken in time";
+            }
+            match self.owner.get() {
+                None => self.drain.cancel(),
+                Some((owner, _)) if self.is_revoked(owner).await => {
+                    self.drain.cancel();
+                    // The connection of a proxy may also have requests of other clients. Those of
+                    // this one fail at their next read or write.
+                    if self.uses_certificate() {
+                        sleep(GRACE).await;
+                        return "the client has lost its access";
+                    }
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    async fn is_revoked(&self, owner: &RegisteredClient) -> bool {
+        match self.pipeline.registry.confirm_client(owner) {
+            Err(failure) if failure.code == Code::Unauthenticated => true,
+            _ => matches!(
+                timeout(LOOKUP, self.certified_client()).await,
+                Ok(Ok((_, Validity::Outdated)))
+            ),
+        }
+    }
+}
+
+fn wrong_certificate(problem: impl ToString) -> Failure {
+    Failure::new(Code::Unauthenticated, problem.to_string())
+        .hint("use a profile with a client certificate of this cluster")
+}
+
+/// The requests of a connection whose answers wait for the client.
+#[derive(Default)]
+pub(super) struct Deadlines(Mutex<BTreeMap<usize, Waiting>>);
+
+struct Waiting {
+    bytes: usize,
+    /// When the client last took a part of this answer.
+    since: Instant,
+}
+
+impl Deadlines {
+    fn is_one_missed(&self, now: Instant) -> bool {
+        self.0.lock().values().any(|waiting| {
+            let transfer_ms = waiting.bytes as u64 / limits::API_ANSWER_BYTES_PER_MS_MIN;
+            waiting.since + Duration::from_millis(limits::API_ANSWER_MS_MAX + transfer_ms) <= now
+        })
+    }
+
+    pub fn add(&self, request: usize, bytes: usize, now: Instant) {
+        self.0.lock().entry(request).or_insert(Waiting { bytes: 0, since: now }).bytes += bytes;
+    }
+
+    pub fn note_taken(&self, request: usize, bytes: usize, now: Instant) {
+        let mut requests = self.0.lock();
+        if let Some(waiting) = requests.remove(&request).filter(|waiting| waiting.bytes > bytes) {
+            requests.insert(request, Waiting { bytes: waiting.bytes - bytes, since: now });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_for_an_answer_counts_from_the_last_part_of_it_that_was_taken() {
+        let deadlines = Deadlines::default();
+        let began = Instant::now();
+        let after = |limits: u32| began + Duration::from_millis(limits::API_ANSWER_MS_MAX) * limits;
+        deadlines.add(1, 3, began);
+        deadlines.note_taken(1, 1, after(5));
+        assert!(!deadlines.is_one_missed(after(5)));
+        deadlines.add(2, 1, after(6));
+        deadlines.note_taken(2, 1, after(6));
+        assert!(deadlines.is_one_missed(after(6)), "another answer is no excuse");
+        deadlines.note_taken(1, 2, after(6));
+        assert!(!deadlines.is_one_missed(after(99)));
+    }
+}

@@ -1,0 +1,259 @@
+//! One request and its response, in any protocol.
+
+use std::borrow::Borrow;
+use std::ops::Deref;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ratoon_api::panics;
+use ratoon_core::files::User;
+use ratoon_core::limits::ANONYMOUS_REQUEST_MS_MAX;
+use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
+use ratoon_net::Validity;
+use ratoon_node::meters::trace;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Budget, Connection};
+use crate::methods::{Access, Effect, Method};
+
+/// It lives until the client has taken the last byte of the response.
+pub(crate) struct Exchange {
+    pub connection: Arc<Connection>,
+    arrival: Arrival,
+    method: OnceLock<Method>,
+    client: OnceLock<Arc<RegisteredClient>>,
+    budget: OnceLock<Arc<Budget>>,
+    /// Its place on an anonymous connection, until it has a budget.
+    turn: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+/// The memory that a request takes before anybody knows its client.
+pub(super) struct Arrival {
+    pub received_bytes: usize,
+    /// What the client may send before the node reads it.
+    pub window_bytes: usize,
+}
+
+/// Lets a protocol say what a request is, and who has sent it.
+#[derive(Clone)]
+pub(crate) struct Admission(Arc<Exchange>);
+
+/// The client of an admitted request. A service checks its permissions in the namespaces that the request names.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    client: Arc<RegisteredClient>,
+    pub budget: Arc<Budget>,
+    pub connection: Arc<Connection>,
+}
+
+impl Exchange {
+    pub(super) fn new(
+        connection: Arc<Connection>,
+        arrival: Arrival,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> Arc<Exchange> {
+        Arc::new(Exchange {
+            connection,
+            arrival,
+            method: OnceLock::new(),
+            client: OnceLock::new(),
+            budget: OnceLock::new(),
+            turn: Mutex::new(turn),
+        })
+    }
+
+    /// For a request that has arrived within another one, and takes `bytes` of memory.
+    pub fn multiplexed(outer: &Caller, bytes: usize) -> Arc<Exchange> {
+        Exchange::new(
+            outer.connection.clone(),
+            Arrival { received_bytes: bytes, window_bytes: 0 },
+            None,
+        )
+    }
+
+    /// None: the request counts against no client.
+    pub fn budget(&self) -> Option<&Arc<Budget>> {
+        self.budget.get()
+    }
+
+    /// Does the work of the request within its deadline, contains its panics, and logs and counts its result.
+    pub async fn run<T, E, Work>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Admission) -> Work,
+    ) -> Result<T, E>
+    where
+        E: From<Failure> + Borrow<Failure>,
+        Work: Future<Output = Result<T, E>> + Send,
+    {
+        // A future that is passed by value is copied into each one that wraps it, and these are large.
+        let work = pin!(work(Admission(self.clone())));
+        let serving = pin!(async {
+            let ended = self.in_time(panics::contain_future(work)).await;
+            let mut result = ended.unwrap_or_else(|failure| Err(failure.into()));
+            if result.as_ref().is_err_and(|error| error.borrow().code == Code::PermissionDenied)
+                && let Some(client) = self.client.get()
+                && let Err(lag) = self.connection.pipeline.registry.confirm_denial(client).await
+            {
+                result = Err(lag.into());
+            }
+            self.finish(result.as_ref().err().map(E::borrow));
+            result
+        });
+        self.connection.pipeline.requests.measure(self.connection.protocol, serving).await
+    }
+
+    /// A request has the time of its method only once it counts against a client.
+    async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let began = Instant::now();
+        let mut work = pin!(work);
+        let mut limit_ms = ANONYMOUS_REQUEST_MS_MAX;
+        loop {
+            match timeout_at(began + Duration::from_millis(limit_ms), &mut work).await {
+                Ok(result) => return result,
+                Err(_) if self.budget().is_some() && limit_ms < self.method().limit_ms => {
+                    limit_ms = self.method().limit_ms;
+                }
+                Err(_) => return Err(out_of_time(self.method().effect, limit_ms)),
+            }
+        }
+    }
+
+    fn finish(&self, failure: Option<&Failure>) {
+        if let Some(budget) = self.budget() {
+            budget.release_working();
+        }
+        trace::note_failure(failure.map(|failure| failure.code));
+        let Connection { address, pipeline, .. } = &*self.connection;
+        let client = self.client.get().map(|client| &client.name);
+        match failure {
+            None => pipeline.log.succeeded(*address, client, self.method()),
+            Some(failure) => {
+                let client = client.or_else(|| self.former_client(failure));
+                pipeline.log.failed(*address, client, self.method(), failure);
+            }
+        }
+    }
+
+    /// The name in a refused certificate, if its key was registered. Anybody can put a name in a certificate.
+    fn former_client(&self, failure: &Failure) -> Option<&Name> {
+        let name = &self.connection.certificate().ok()?.name;
+        let is_disabled =
+            failure.code == Code::Unauthenticated && failure.message.ends_with(" is disabled");
+        (is_disabled || self.connection.owner().is_some()).then_some(name)
+    }
+
+    pub fn method(&self) -> &Method {
+        self.method.get().unwrap_or(&Method::UNKNOWN)
+    }
+
+    fn count_against(&self, client: &Name) -> Result<Arc<Budget>, Failure> {
+        let budget = Budget::new(&self.connection.share_of(client))?;
+        budget.keep(self.arrival.received_bytes)?;
+        if self.method().streams_requests {
+            budget.keep(self.arrival.window_bytes)?;
+        }
+        self.turn.lock().take();
+        Ok(self.budget.get_or_init(|| budget).clone())
+    }
+}
+
+impl Admission {
+    /// Call it first: the method has the rules for the other steps.
+    pub fn set_method(&self, method: Method) {
+        trace::note_method(method.label, method.pace);
+        self.0.method.get_or_init(|| method);
+    }
+
+    /// For a method that needs no credential. On the connection of a client, it counts against that client.
+    pub fn admit_anyone(&self) -> Result<(), Failure> {
+        match self.0.connection.owner() {
+            Some(owner) => self.0.count_against(owner).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Admits the client whose key the connection has presented. Also returns the state of its certificate.
+    pub async fn admit_by_certificate(&self) -> Result<(Caller, Validity), Failure> {
+        let (client, mut validity) = self.0.connection.certified_client().await?;
+        if self.0.method().access == Access::RegisteredKey {
+            // The response to a renewal must not advise another one.
+            validity = Validity::Valid;
+        }
+        if validity == Validity::Outdated {
+            let message = format!(
+                "the certificate of the client {} has expired, or is from an earlier authority",
+                client.name
+            );
+            return Err(Failure::new(Code::CertificateOutdated, message));
+        }
+        Ok((self.admit(client).await?, validity))
+    }
+
+    /// Admits an authenticated client, if it may call the method and is within its limits. Waits for the working
+    /// memory of the method.
+    pub async fn admit(&self, client: Arc<RegisteredClient>) -> Result<Caller, Failure> {
+        let exchange = &self.0;
+        let connection = exchange.connection.clone();
+        let method = exchange.method();
+        trace::note_client(&client.name);
+        exchange.client.get_or_init(|| client.clone());
+        // A gRPC connection that was anonymous at its handshake keeps its small windows, so it must end soon.
+        if !connection.uses_certificate() {
+            connection.count_for(&client)?;
+        }
+        let budget = exchange.count_against(&client.name)?;
+        match method.access {
+            Access::Anyone | Access::RegisteredKey | Access::Client => {}
+            Access::Operator => client.require_operate()?,
+            Access::Administrator => client.require_admin()?,
+        }
+        if method.working_bytes > 0 {
+            budget.reserve_working(method.working_bytes).await;
+        }
+        Ok(Caller { client, budget, connection })
+    }
+}
+
+impl Caller {
+    pub fn user(&self, namespace: Name) -> User {
+        User { namespace, client: Some(self.client.clone()) }
+    }
+}
+
+impl Deref for Caller {
+    type Target = RegisteredClient;
+
+    fn deref(&self) -> &RegisteredClient {
+        &self.client
+    }
+}
+
+fn out_of_time(effect: Effect, limit_ms: u64) -> Failure {
+    let message = format!("the request took longer than {} s", limit_ms / 1000);
+    match effect {
+        Effect::Nothing => {
+            Failure::new(Code::Unavailable, message).hint("retry, or use another node")
+        }
+        Effect::Data | Effect::Administration => Failure::new(Code::OutcomeUnknown, message)
+            .hint("retry in the same session, or read the affected keys first"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_timeout_a_write_is_unknown_and_a_read_may_be_retried() {
+        let code = |method: &str| out_of_time(Method::named(method).effect, 1).code;
+        assert_eq!(code("Records/Put"), Code::OutcomeUnknown);
+        assert_eq!(code("Collections/DropCollection"), Code::OutcomeUnknown);
+        assert_eq!(code("Records/Get"), Code::Unavailable);
+    }
+}

@@ -1,0 +1,140 @@
+//! What every request of gRPC, HTTP and S3 passes. A protocol only translates; the rules are here.
+//!
+//! ```text
+//! listener    accept, TLS, HTTP       descriptors, anonymous slots, CORS
+//! connection  one for each socket     the client's share, revocation, unread answers
+//! exchange    one for each request    deadline, panics, access log, metrics
+//!   Protocol    finds the method and the credential
+//! admission   returns the `Caller`    permissions, memory budget
+//!   service     does the work
+//! body        both directions         each byte counts until it is dropped
+//! ```
+//!
+//! The types keep this order. `listen` is the only way to a socket, every service needs a `Caller`, and only
+//! the `Admission` that `Exchange::run` hands out can make one.
+
+mod access_log;
+mod body;
+mod budget;
+mod coalescing;
+mod connection;
+mod exchange;
+mod listener;
+mod shares;
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::response::Response;
+use futures::future::BoxFuture;
+use hyper::Request;
+use ratoon_api::panics;
+use ratoon_core::limits;
+use ratoon_core::types::{ClusterId, Failure, RegisteredClient};
+use ratoon_net::{ClientCertificate, Slots, Validity};
+use ratoon_node::meters::Requests;
+use ratoon_node::{Handle, MemoryPlan};
+use slog::Logger;
+
+use self::access_log::AccessLog;
+pub(crate) use self::body::{RequestBody, holding};
+pub(crate) use self::budget::{AnswerBuffer, Budget, exhausted};
+pub(crate) use self::connection::Connection;
+pub(crate) use self::exchange::{Admission, Caller, Exchange};
+pub(crate) use self::listener::{Transport, listen};
+use self::shares::Shares;
+pub(crate) use self::shares::{Resource, Units};
+
+/// gRPC, HTTP or S3.
+#[tonic::async_trait]
+pub(crate) trait Protocol: Send + Sync {
+    async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response;
+}
+
+/// The clients of the cluster. `Handle` documents the methods.
+#[tonic::async_trait]
+pub(crate) trait Registry: Send + Sync {
+    fn cluster(&self) -> ClusterId;
+
+    async fn client(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure>;
+
+    fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure>;
+
+    async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure>;
+}
+
+/// What all listeners of a node share.
+pub(crate) struct Pipeline {
+    registry: Box<dyn Registry>,
+    shares: Shares,
+    /// Connections that have shown no credential yet.
+    newcomers: Slots,
+    /// gRPC connections whose handshake had no registered key.
+    anonymous: Slots,
+    /// Requests that wait for their turn on an anonymous connection.
+    waiting: Slots,
+    log: AccessLog,
+    requests: Arc<Requests>,
+}
+
+impl Pipeline {
+    pub fn new(
+        registry: Box<dyn Registry>,
+        requests: Arc<Requests>,
+        memory: &MemoryPlan,
+        logger: Logger,
+    ) -> Arc<Pipeline> {
+        Arc::new(Pipeline {
+            registry,
+            shares: Shares::new(memory),
+            newcomers: Slots::new(limits::NEW_CONNECTIONS_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
+            anonymous: Slots::new(
+                limits::ANONYMOUS_CONNECTIONS_MAX,
+                limits::ANONYMOUS_CONNECTION_MS_MAX,
+            ),
+            waiting: Slots::new(limits::ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
+            log: AccessLog::new(logger),
+            requests,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Registry for Handle {
+    fn cluster(&self) -> ClusterId {
+        Handle::cluster(self)
+    }
+
+    async fn client(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<(Arc<RegisteredClient>, Validity), Failure> {
+        Handle::client(self, certificate).await
+    }
+
+    fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        Handle::confirm_client(self, client)
+    }
+
+    async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
+        Handle::confirm_denial(self, client).await
+    }
+}
+
+/// Continues a request on threads that may block. The work ends if the result is dropped, and a panic in it
+/// fails only the request.
+pub(crate) fn spawn<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> BoxFuture<'static, Result<T, Failure>> {
+    ratoon_node::spawn(async { panics::contain_future(pin!(work)).await? })
+}
+
+/// Continues a request on the blocking pool. A panic in the work fails only the request.
+pub(crate) fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> impl Future<Output = Result<T, Failure>> {
+    ratoon_storage::objects::blocking(|| panics::contain(work)?)
+}

@@ -1,0 +1,38 @@
+//! Options of the allocators: mimalloc for Rust, and `malloc` for RocksDB.
+#![allow(unsafe_code)]
+
+use std::ffi::{c_int, c_long};
+
+// Links the library also where it is not the global allocator.
+use mimalloc as _;
+
+/// `mi_option_purge_delay` of `mimalloc.h`, in milliseconds. The bindings do not have it.
+const PURGE_DELAY: c_int = 15;
+
+// SAFETY: these are the declarations of `mimalloc.h`. They take no pointer, and check the number of the option.
+unsafe extern "C" {
+    safe fn mi_option_set(option: c_int, value: c_long);
+    #[cfg(test)]
+    safe fn mi_option_get(option: c_int) -> c_long;
+}
+
+/// Both allocators keep large freed blocks for a while, which adds over 100 MiB to a node that handles large
+/// values. After this call they return them to the kernel at once, which costs CPU time.
+pub(super) fn return_freed_memory() {
+    mi_option_set(PURGE_DELAY, 0);
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointer, and changes one number under the lock of the allocator.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 256 * 1024);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_names_the_option_whose_default_is_a_second() {
+        assert_eq!(mi_option_get(PURGE_DELAY), 1_000);
+    }
+}
