@@ -243,7 +243,8 @@ record: prepare ## Record the formats of this release, for the tests of later on
 	tests/fixtures/record-data "$(BIN)/ratoon" $(RECORDS)
 
 # Python with pytest, for scripts that need the program but not the wheel.
-PYTHON = RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv tests/health/requirements.txt)/bin/python"
+PYTHON_WITH = RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv $(1)/requirements.txt)/bin/python"
+PYTHON = $(call PYTHON_WITH,tests/health)
 WITH_PREVIOUS = RATOON_PREVIOUS="$(BIN)/ratoon-previous"
 
 .PHONY: recorded-data
@@ -292,6 +293,12 @@ applications: wheel ## Test the HTTP API, the console, the Python package, `rato
 applications-long: wheel ## The same with 20 faults, and ten minutes of schemathesis.
 	@.ci/prepare --browser
 	LONG=1 $(WITH_WHEEL) tests/applications/requirements-long.txt $(PYTEST) -s $(ARGS)
+
+.PHONY: requests
+requests: prepare ## Fuzz all listeners, and send the largest request of every method. For longer: FUZZ_SECONDS=900 ARGS='-k panic -rP'.
+	@.ci/prepare --python
+	$(BUILD) --bin ratoon
+	TESTS_AT_ONCE=3 $(call PYTHON_WITH,tests/requests) -m pytest -q -p no:cacheprovider tests/requests $(ARGS)
 
 .PHONY: health
 health: wheel ## Cause every health condition on real nodes, test the alerts and the dashboard, and recover lost clusters. Arguments: ARGS='-k mirror -rP'.

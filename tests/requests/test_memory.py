@@ -1,0 +1,63 @@
+"""Every method of every protocol, with the largest request and answer, from 16 callers at once."""
+
+import os
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+
+from corpus import Corpus
+from nodes import MIB, wait_for
+from target import MEMORY_BYTES, Target
+from wire import S3, Answer, Call, Grpc, Http, Identity
+
+CALLERS = 16
+# Callers that wait for memory get no answer until others give up theirs. They do after this time without progress.
+STALL_SECONDS = 0.5
+
+
+def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab):
+    target = Target(lab)
+    corpus = Corpus(target, value_bytes=4 * MIB)
+    # A client gets half of each budget, so two take all.
+    hostile = [target.client(name, "admin") for name in ["mallory", "trudy"]]
+    requests = [*corpus.grpc(), *corpus.grpc_lists(), *corpus.http(), *corpus.s3()]
+    peaks = []
+    with ThreadPoolExecutor(CALLERS) as pool:
+        for request in requests:
+            if not re.search(os.environ.get("METHODS", ""), request.name):
+                continue
+            began = time.monotonic()
+            statuses = attack(pool, target, request, hostile)
+            peak_bytes = target.take_peak_bytes()
+            peaks.append(peak_bytes)
+            result = f"{time.monotonic() - began:.0f} s, {peak_bytes // MIB} MiB, statuses {statuses}"
+            lab.measurements.append(f"{type(request).__name__} {request.name}: {result}")
+            corpus.restore_scratch()
+    assert max(peaks) < MEMORY_BYTES, "\n".join(lab.measurements)
+    target.assert_no_panic()
+
+
+def attack(pool: ThreadPoolExecutor, target: Target, request: Grpc | Http, hostile: list[Identity]) -> set:
+    """Leaves all answers unread. Returns their statuses."""
+
+    def begin(caller: int) -> tuple[Call, Answer]:
+        call = request.send(hostile[caller % 2])
+        return call, call.read(head_only=True)
+
+    def close(futures: list) -> None:
+        for future in futures:
+            future.add_done_callback(lambda done: done.result()[0].close())
+
+    futures = [pool.submit(begin, caller) for caller in range(CALLERS)]
+    waiting = wait(futures, return_when="FIRST_COMPLETED").not_done
+    while waiting and (still := wait(waiting, STALL_SECONDS).not_done) != waiting:
+        waiting = still
+    # One hostile client keeps all that it has.
+    close(futures[1::2])
+    wait(futures[1::2])
+    # An empty object needs no memory. A slow machine may still be applying the writes of the attack.
+    wait_for("the earlier writes", lambda: target.ok(S3("", "PUT", "/prod/probe")))
+    target.ok(S3("", "PUT", "/prod/probe", body=bytes(100_000)))
+    assert len(target.ok(S3("", "GET", "/prod/probe")).body) == 100_000
+    close(futures[::2])
+    return {future.result()[1].status for future in futures}
