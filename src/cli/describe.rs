@@ -149,7 +149,9 @@ pub fn details_text(
     lines.extend(space.into_iter().flat_map(space_lines));
     // A label or type that is not set.
     lines.retain(|(_, text)| !text.is_empty());
-    let line = |(name, text): (&str, String)| format!("{name:<14} {text}");
+    // A line break in a label must not pass for another field.
+    let line =
+        |(name, value): (&str, String)| format!("{name:<14} {}", text::printable(value.as_bytes()));
     lines.into_iter().map(line).collect::<Vec<_>>().join("\n")
 }
 

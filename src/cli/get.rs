@@ -80,7 +80,7 @@ async fn get_several(
             }
         };
         line.push('\n');
-        context.output.bytes(line.as_bytes())?;
+        context.output.lines(&line)?;
         missing.remove(&record.key);
     }
     match keys.iter().find(|key| missing.contains(*key)) {

@@ -1,12 +1,17 @@
 //! Output of commands: data to stdout, everything else to stderr. If stdout is closed, a command
 //! ends by SIGPIPE, unless it only confirms a change.
+//!
+//! Much of the output was written by other clients or clusters. So all text is escaped here, and cannot
+//! control the terminal. Only `bytes` prints its argument as it is.
 
+use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
 use serde_json::{Value, json};
 
 use super::failure::CliError;
 use super::progress;
+use super::text::printable;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Output {
@@ -48,12 +53,33 @@ impl Output {
         if text.is_empty() {
             return Ok(());
         }
-        let mut bytes = Vec::with_capacity(text.len() + 1);
-        bytes.extend_from_slice(text.as_bytes());
-        bytes.push(b'\n');
-        self.bytes(&bytes)
+        self.lines(&format!("{text}\n"))
     }
 
+    /// Prints lines of data, each with its line break.
+    pub fn lines(&self, text: &str) -> Result<(), CliError> {
+        self.bytes(self.escape(text).as_bytes())
+    }
+
+    /// Escapes the characters that a terminal would obey. JSON keeps its meaning.
+    pub fn escape<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if !text.contains(controls_terminal) {
+            return Cow::Borrowed(text);
+        }
+        let mut escaped = String::with_capacity(text.len());
+        for character in text.chars() {
+            if !controls_terminal(character) {
+                escaped.push(character);
+            } else if self.json {
+                escaped += &format!("\\u{:04x}", u32::from(character));
+            } else {
+                escaped += &printable(character.to_string().as_bytes());
+            }
+        }
+        Cow::Owned(escaped)
+    }
+
+    /// Prints content that the user has asked for byte by byte, or this program's own escape codes.
     pub fn bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(output_error)
@@ -87,6 +113,7 @@ impl Output {
     }
 
     fn stderr(&self, text: &str) {
+        let text = self.escape(text);
         progress::suspended(|| {
             // If stderr is closed, only the exit code reports the error.
             let _ = writeln!(io::stderr().lock(), "{text}");
@@ -98,5 +125,35 @@ pub fn output_error(cause: io::Error) -> CliError {
     match cause.kind() {
         io::ErrorKind::BrokenPipe => CliError::output_closed(),
         _ => CliError::file("could not write to stdout")(cause),
+    }
+}
+
+/// Control characters other than those of the layout, and those that change the direction of text.
+fn controls_terminal(character: char) -> bool {
+    match character {
+        '\n' | '\t' => false,
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
+        other => other.is_control(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOSTILE: &str = "é\t\x1b]0;\x07\r\u{9b}\u{202e}\n";
+
+    #[test]
+    fn text_keeps_its_layout_and_loses_its_control_characters() {
+        let expected = "é\t\\x1b]0;\\x07\\x0d\\xc2\\x9b\\xe2\\x80\\xae\n";
+        assert_eq!(Output::new(false).escape(HOSTILE), expected);
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let document = json!(HOSTILE).to_string();
+        let escaped = Output::new(true).escape(&document);
+        assert!(!escaped.contains(controls_terminal));
+        assert_eq!(serde_json::from_str(&escaped).ok(), Some(json!(HOSTILE)));
     }
 }

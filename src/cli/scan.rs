@@ -101,7 +101,7 @@ async fn print(
             lines.push_str(&line(context.output.json, record, arguments.keys_only));
             lines.push('\n');
         }
-        context.output.bytes(lines.as_bytes())?;
+        context.output.lines(&lines)?;
         left = left.saturating_sub(page.records.len() as u64);
         if left == 0 && !page.cursor.is_empty() {
             let cursor = HEXLOWER.encode(&page.cursor);

@@ -66,11 +66,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     loop {
         match client.status(arguments.local).await {
             Ok(status) => {
-                let text = match context.output.is_terminal() {
-                    true => format!("{CLEAR}{}", shown(&status)),
-                    false => shown(&status),
-                };
-                context.output.result(status_document(&status), &text)?;
+                if context.output.is_terminal() {
+                    context.output.bytes(CLEAR.as_bytes())?;
+                }
+                context.output.result(status_document(&status), &shown(&status))?;
             }
             // Continue after errors, because people watch the status during outages.
             Err(failure) if failure.retry != ratoon_api::types::Retry::Never => {

@@ -22,7 +22,9 @@ impl Screen {
     }
 
     pub fn print(&mut self, lines: &[Line]) -> Result<(), CliError> {
-        let text: String = lines.iter().map(|line| painted(line, self.has_colour)).collect();
+        let escaped =
+            lines.iter().map(|Line(style, text)| Line(*style, self.output.escape(text).into()));
+        let text: String = escaped.map(|line| painted(&line, self.has_colour)).collect();
         match self.pager.as_mut().and_then(|pager| pager.stdin.as_mut()) {
             Some(pipe) => pipe.write_all(text.as_bytes()).map_err(output_error),
             None => self.output.bytes(text.as_bytes()),
