@@ -28,6 +28,37 @@ spec:
   ports:
     - {name: api, port: 7402, targetPort: api}
 ---
+# Closes all other ports. It has no effect unless the network plugin enforces policies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: ratoon
+  labels: {app.kubernetes.io/name: ratoon}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: ratoon}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: ratoon}
+      ports:
+        - {port: 7400, protocol: UDP}
+        - {port: 7401, protocol: UDP}
+    # Clients, and nodes that join.
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels: {ratoon-client: "true"}
+      ports:
+        - {port: 7402}
+    # Metrics need no token. The probes of the kubelet pass every policy.
+    - from:
+        - namespaceSelector:
+            matchLabels: {ratoon-monitoring: "true"}
+      ports:
+        - {port: 7403}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

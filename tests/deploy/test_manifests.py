@@ -94,6 +94,15 @@ def test_a_rolling_update_waits_until_the_new_pod_is_ready(kubectl):
     eventually(lambda: updated() == {"ratoon-1", "ratoon-2"}, "the next pod is replaced")
 
 
+def test_the_network_policy_has_a_rule_for_each_port_and_opens_none_to_everyone():
+    objects = manifests.objects()
+    rules = objects["NetworkPolicy/ratoon"]["spec"]["ingress"]
+    ports = objects["StatefulSet/ratoon"]["spec"]["template"]["spec"]["containers"][0]["ports"]
+    opened = {(port["port"], port.get("protocol")) for rule in rules for port in rule["ports"]}
+    assert opened == {(port["containerPort"], port.get("protocol")) for port in ports}
+    assert all(rule["from"] for rule in rules)
+
+
 def test_the_pod_of_a_take_over_is_admitted(kubectl):
     kubectl("create", "--dry-run=server", "--validate=strict", "--filename", DEPLOY / "take-over.yaml")
 
