@@ -25,11 +25,16 @@ clients, mirrors and backups then continue by themselves, if they know its addre
 return are stopped. Add two nodes with `ratoon token create`";
 
 /// What is left to do after a restore or a recovery.
-pub fn next_steps(succession: Succession) -> &'static str {
-    match succession {
+pub fn next_steps(succession: Succession, administrators: &[String]) -> String {
+    let steps = match succession {
         Succession::NewCluster { .. } => AFTER_NEW_CLUSTER,
         Succession::TakeOver { .. } => AFTER_TAKE_OVER,
-    }
+    };
+    format!(
+        "{steps}\n\nwarning: clients and keys that were disabled or revoked in the lost time work \
+         again: check `ratoon client list`\n  administrators  {}",
+        administrators.join(", ")
+    )
 }
 
 pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliError> {
@@ -69,9 +74,11 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
             format!("this is already node {node} of cluster {cluster}")
         }
     };
-    let mut steps = "";
+    let mut steps = String::new();
     if let Some(Restored { point, losses }) = restored {
-        steps = next_steps(succession);
+        let administrators = service::administrators(&config)?;
+        steps = next_steps(succession, &administrators);
+        document["administrators"] = json!(administrators);
         document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms, "missing": losses_json(&losses)});
         done += &format!(
             "\n  content  all writes up to {}{}",

@@ -83,6 +83,7 @@ fn complete(
 ) -> Result<(), CliError> {
     let old = service::complete_recovery(config)?;
     let made = service::adopt_profile(config, options)?;
+    let administrators = service::administrators(config)?;
     let data = config.data.display().to_string();
     let old = old.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
@@ -93,7 +94,7 @@ fn complete(
         "recovered cluster {cluster}, with node {node} as its only voter\n  data      {data}\n  \
          old node  {old}\n  profile   {} ({path})\n\nstart the node:\n\n  {next}{}",
         options.profile,
-        next_steps(succession),
+        next_steps(succession, &administrators),
     );
     let document = json!({
         "survivor": survivor,
@@ -101,6 +102,7 @@ fn complete(
         "node": node.0,
         "data": data,
         "old_data": old,
+        "administrators": administrators,
         "profile_path": path,
         "next_command": next,
     });

@@ -29,7 +29,7 @@ pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
 pub use self::replace::{Replaced, replace};
 pub use self::restore::{BackupReader, Losses};
-pub use self::succession::{Succession, adopt_profile};
+pub use self::succession::{Succession, administrators, adopt_profile};
 use crate::config::{Config, FILE_NAME, SnapshotMode};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::codec::keys::decode_join_register;

@@ -20,7 +20,7 @@ use ratoon_core::state::{Genesis, StateError, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{ClusterId, Code, Failure, Index, Keyring, Node};
 use ratoon_net::{CertificateAuthority, Identity, advertised};
-use ratoon_node::{announce, make_first};
+use ratoon_node::{announce, make_first, read_state};
 use ratoon_storage::{DataDir, StateDb};
 
 /// What the operator has chosen.
@@ -162,4 +162,13 @@ pub fn adopt_profile(config: &Config, options: &InitOptions) -> Result<Initializ
     made.endpoints.splice(..0, own);
     Profile::edit_file(&made.profile_path, |saved| saved.endpoints.clone_from(&made.endpoints))?;
     Ok(Initialized { is_new: true, ..made })
+}
+
+/// The names of the enabled administrators in the state in `config.data`.
+pub fn administrators(config: &Config) -> Result<Vec<String>, Failure> {
+    let state = read_state(&config.data, &storage_options(config)).map_err(of_storage)?;
+    let Some(state) = state else { return Ok(Vec::new()) };
+    let clients = read::clients(&*state.view())?;
+    let administrators = clients.iter().filter(|client| client.is_administrator());
+    Ok(administrators.map(|client| client.name.to_string()).collect())
 }
