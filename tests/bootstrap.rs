@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 
 /// Three machines that have not started yet.
-fn machines() -> Cluster {
+pub fn machines() -> Cluster {
     let mut cluster = Cluster::empty(&[]);
     let secret = cluster.directory().join("secret");
     std::fs::write(&secret, "0123456789abcdef".repeat(2)).unwrap();
@@ -17,7 +17,7 @@ fn machines() -> Cluster {
 }
 
 /// Returns their ids.
-fn wait_for_three_voters(cluster: &mut Cluster) -> Vec<u64> {
+pub fn wait_for_three_voters(cluster: &mut Cluster) -> Vec<u64> {
     cluster.wait_for("three voters", |cluster| {
         let status = cluster.status()?;
         let voters = status["nodes"].as_array()?.iter().filter(|node| {

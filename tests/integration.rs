@@ -31,4 +31,6 @@ mod replication;
 mod resume;
 mod s3;
 mod scrub;
+mod stolen_disk;
+mod tenants;
 mod watches;

@@ -36,7 +36,7 @@ fn application(cluster: &Cluster, name: &str) -> Profile {
 }
 
 /// One request on a new connection to node 1, by a client that does not renew its certificate.
-async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), Code> {
+pub async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), Code> {
     let api =
         Api::with(cluster, 1, Some((profile.certificate_pem.clone(), profile.key_pem.clone())));
     match api.records().open_session(v1::OpenSessionRequest {}).await {
@@ -121,7 +121,7 @@ fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
 }
 
 /// Tries the disk of a removed node at every listener of node 1.
-async fn attack(cluster: &Cluster, stolen: &Identity, authority: &CertificateAuthority) {
+pub async fn attack(cluster: &Cluster, stolen: &Identity, authority: &CertificateAuthority) {
     let node = cluster.node(1);
     for (channel, address) in
         [(Channel::Raft, node.addresses.raft), (Channel::Bulk, node.addresses.bulk)]

@@ -8,13 +8,16 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, text};
-use ratoon_api::types::{BearerToken, Name};
+use ratoon_api::types::{BearerToken, Grants, Name};
+use ratoon_api::v1;
 
 const EXAMPLES: &str = "\
-Prints only the token, which cannot be shown again. Its bearer has the grants of the client. It ends
-when it expires or is revoked, and when the client is dropped or gets a new key.
+Prints only the token, which cannot be shown again. Its bearer has the grants of the client; with
+--grant, only what those permit, too. It ends when it expires or is revoked, and when the client is
+disabled, dropped or gets a new key.
 
 Examples:
+  ratoon client token create shop --grant prod=read
   TOKEN=$(ratoon client token create shop --ttl 90d)
   curl -H \"Authorization: Bearer $TOKEN\" http://127.0.0.1:7403/v1/records/prod/users/alice";
 
@@ -29,6 +32,9 @@ pub enum Verb {
         /// How long the token is valid; at most 365 days.
         #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse::duration)]
         ttl: Duration,
+        /// Restrict the token to this grant; may be repeated.
+        #[arg(long = "grant", value_name = "GRANT")]
+        grants: Vec<String>,
     },
     /// List the access tokens of a client. Their secrets are not shown.
     List {
@@ -49,8 +55,13 @@ pub enum Verb {
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let cluster = context.default_client()?;
     match verb {
-        Verb::Create { client, ttl } => {
-            let created = cluster.create_access_token(&client, parse::milliseconds(ttl)).await?;
+        Verb::Create { client, ttl, grants } => {
+            let request = v1::CreateAccessTokenRequest {
+                client: client.to_string(),
+                ttl_ms: parse::milliseconds(ttl),
+                grants: Grants::parse(&grants)?.to_texts(),
+            };
+            let created = cluster.create_access_token_with(request).await?;
             let token = created.token;
             let id = created.id;
             let expires = created.expires_unix_ms;
@@ -60,10 +71,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         Verb::List { client } => {
             let tokens = cluster.list_access_tokens(&client).await?;
-            let rows = tokens
-                .iter()
-                .map(|token| vec![token.id.clone(), text::time(token.expires_unix_ms)]);
-            let table = text::table(&["TOKEN", "EXPIRES"], &[], rows.collect());
+            let rows = tokens.iter().map(|token| {
+                vec![token.id.clone(), text::time(token.expires_unix_ms), token.grants.join(" ")]
+            });
+            let table = text::table(&["TOKEN", "EXPIRES", "RESTRICTED TO"], &[], rows.collect());
             context.output.result(json!({"tokens": tokens}), &table)
         }
         Verb::Revoke { client, token } => {

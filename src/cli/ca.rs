@@ -11,7 +11,8 @@ use super::parse;
 
 const ROTATE_HELP: &str = "\
 Run this after you remove a node whose disk others may read. The cluster keeps running. Nodes that
-are down get the new authority when they catch up. Unused join tokens are revoked.
+are down get the new authority when they catch up. Unused join tokens are revoked, and so
+are all S3 keys, because every disk contains them. For a planned rotation, --grace keeps the S3 keys.
 
 Clients keep their keys and their open connections. This program and the Rust library renew their
 certificates automatically. Other clients must renew theirs before they open a new connection;
@@ -26,7 +27,7 @@ pub enum Verb {
     /// Replace the certificate authority and the cluster secret.
     #[command(after_help = ROTATE_HELP)]
     Rotate {
-        /// Accept the present certificates of registered clients for this long, at most 30d.
+        /// Accept the present certificates of registered clients for this long, at most 30d, and keep the S3 keys.
         #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none, default_value = "0s")]
         grace: Duration,
     },
@@ -41,7 +42,22 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     }
     let index = rotated.index;
     let fingerprint = rotated.ca_fingerprint;
-    let text =
+    let mut text =
         format!("rotated the certificate authority at index {index}\n  fingerprint  {fingerprint}");
-    context.output.result(json!({"ca_fingerprint": fingerprint, "index": index}), &text)
+    for (clients, state) in
+        [(&rotated.revoked_s3_keys, "are revoked"), (&rotated.kept_s3_keys, "still work")]
+    {
+        if !clients.is_empty() {
+            let clients = clients.join(", ");
+            text += &format!("\nthe S3 keys of these clients {state}: {clients}");
+            text += "\n  `ratoon client s3-key NAME` replaces one";
+        }
+    }
+    let document = json!({
+        "ca_fingerprint": fingerprint,
+        "index": index,
+        "revoked_s3_keys": rotated.revoked_s3_keys,
+        "kept_s3_keys": rotated.kept_s3_keys,
+    });
+    context.output.result(document, &text)
 }

@@ -50,7 +50,7 @@ pub enum Verb {
     },
     /// List the clients; only this one without the grant admin.
     List,
-    /// Replace the grants of a client.
+    /// Replace the grants of a client. It stays a guest of clones.
     #[command(after_help = GRANTS)]
     Set {
         /// Name of the client.
@@ -61,6 +61,8 @@ pub enum Verb {
         grants: Vec<String>,
     },
     /// Refuse all requests of a client from now on, also those on their way.
+    ///
+    /// This revokes its access tokens and its S3 key.
     Disable {
         /// Name of the client.
         #[arg(value_parser = parse::client)]
@@ -129,9 +131,15 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let clients = client.list_clients().await?;
             let rows = clients.iter().map(|client| {
                 let state = if client.disabled { "disabled" } else { "" };
-                vec![client.name.clone(), client.grants.join(" "), state.to_owned()]
+                vec![
+                    client.name.clone(),
+                    client.grants.join(" "),
+                    client.guest_grants.join(" "),
+                    state.to_owned(),
+                ]
             });
-            let table = text::table(&["CLIENT", "GRANTS", "STATE"], &[], rows.collect());
+            let table =
+                text::table(&["CLIENT", "GRANTS", "AS GUEST", "STATE"], &[], rows.collect());
             context.output.result(json!({"clients": clients}), &table)
         }
         Verb::Set { name, grants } => {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use ratoon_api::types::Code;
 use ratoon_api::v1;
 use serde_json::json;
 
@@ -11,12 +12,15 @@ use super::failure::CliError;
 use super::{parse, text};
 
 const EXAMPLES: &str = "\
-The link contains a new access token of your client, so do not share it. The console only reads.
+The link contains a new token that reads all that your client may read, so do not share it.
 By default, nodes listen for HTTP only on loopback; reach it with `ssh -L 7403:127.0.0.1:7403 HOST`.
 
 Examples:
   ratoon console
   ratoon console --url https://ratoon.example.com --ttl 1h";
+
+/// Tokens work only over HTTP, where `operate` changes nothing.
+const READ_ONLY: [&str; 2] = ["operate", "*=read"];
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -35,17 +39,33 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Some(url) => url.into(),
         None => client.status(true).await?.nodes.first().map(reachable_url).unwrap_or_default(),
     };
-    let created = client.create_own_access_token(parse::milliseconds(arguments.ttl)).await?;
+    let ttl_ms = parse::milliseconds(arguments.ttl);
+    let create = |grants| {
+        let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms, grants };
+        client.create_access_token_with(request)
+    };
+    let (created, is_read_only) = match create(READ_ONLY.map(String::from).into()).await {
+        Err(failure) if failure.code == Code::Incompatible => {
+            context.output.note(
+                "warning: until the upgrade of the cluster is finalized, the token can also write",
+            );
+            (create(Vec::new()).await?, false)
+        }
+        created => (created?, true),
+    };
     context.output.note(&format!(
         "token {} expires {}",
         created.id,
         text::time(created.expires_unix_ms)
     ));
     let link = link(&url, &created.token);
-    context.output.result(
-        json!({"link": link, "id": created.id, "expires_unix_ms": created.expires_unix_ms}),
-        &link,
-    )
+    let document = json!({
+        "link": link,
+        "id": created.id,
+        "expires_unix_ms": created.expires_unix_ms,
+        "read_only": is_read_only,
+    });
+    context.output.result(document, &link)
 }
 
 /// A browser does not send the fragment, so the token appears in no log of a proxy.

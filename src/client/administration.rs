@@ -144,17 +144,17 @@ impl Client {
         client: &Name,
         ttl_ms: u64,
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
-        let request = v1::CreateAccessTokenRequest { client: client.to_string(), ttl_ms };
-        // If an answer is lost, its token is known to no one, and expires.
-        self.call(Kind::Session, request, rpc::clients::create_access_token).await
+        let request =
+            v1::CreateAccessTokenRequest { client: client.to_string(), ttl_ms, grants: Vec::new() };
+        self.create_access_token_with(request).await
     }
 
-    /// Like `create_access_token`, for the client of this connection.
-    pub async fn create_own_access_token(
+    /// Like `create_access_token`, with all options. The token may have fewer permissions than its client.
+    pub async fn create_access_token_with(
         &self,
-        ttl_ms: u64,
+        request: v1::CreateAccessTokenRequest,
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
-        let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms };
+        // If an answer is lost, its token is known to no one, and expires.
         self.call(Kind::Session, request, rpc::clients::create_access_token).await
     }
 

@@ -35,10 +35,10 @@ impl Handle {
         self.shared.live.register().bearer(token, self.now())
     }
 
-    /// Fails if the client has changed since its request was authorized. Call it after a request has
-    /// waited for a newer state.
+    /// Fails if the credential of a request has ended, or if the request has lost a permission. It reads only
+    /// memory. Call it after a request has waited.
     pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        self.shared.live.register().confirm(client)
+        self.shared.live.register().confirm(client, self.now())
     }
 
     /// Fails with an error that permits a retry if a request was denied only because this node lags.

@@ -127,7 +127,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             DropClient(Admin): DropClientRequest { name: "none".into() };
             RenewCertificate(Nothing): RenewCertificateRequest {};
             ListClients(Nothing): ListClientsRequest::default();
-            CreateAccessToken(Admin): CreateAccessTokenRequest { client: "none".into(), ttl_ms };
+            CreateAccessToken(Admin): CreateAccessTokenRequest { client: "none".into(), ttl_ms, grants: vec![] };
             RevokeAccessToken(Admin): RevokeAccessTokenRequest { client: "none".into(), id: "01".repeat(8) };
             ListAccessTokens(Admin): ListAccessTokensRequest { client: "none".into(), consistency: None };
         }

@@ -62,7 +62,9 @@ impl Cluster {
     /// Creates the first node: state at index 1, and a log that starts after it.
     pub(super) fn found_anew(&mut self) {
         let state = MemoryState::new();
-        state.write(&state::genesis(&self.genesis())).expect("memory does not fail");
+        let genesis = self.genesis();
+        state.write(&state::genesis(&genesis)).expect("memory does not fail");
+        self.checks.model.found(&genesis).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
     }

@@ -166,7 +166,7 @@ async fn serve(
         Operation::ChangeByDroppedGuest(change) => {
             let name = guest_name();
             let grants = Grants::admin();
-            let guest = RegisteredClient { name, key: KEY_HASH, grants, disabled: false };
+            let guest = RegisteredClient::new(name, KEY_HASH, grants);
             admin::change_membership(host, &guest, change).await?;
         }
         Operation::Transfer(to) => {

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use ratoon_core::proto::internal::v1::CreateAccessToken;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Command, Grants, Name, RegisteredClient, Reply, Right, TokenId};
+use ratoon_core::types::{
+    Code, Command, FeatureLevel, Grants, Index, Name, RegisteredClient, Reply, Right,
+    STRICT_IDENTITY, TokenId,
+};
 
 use super::fields::{collection_in, name_of, valid};
 use super::reference::Reference;
@@ -67,6 +70,23 @@ impl Reference {
         if may { Ok(()) } else { Err(Code::PermissionDenied) }
     }
 
+    /// The first index of an existing namespace that a client may reach.
+    pub(super) fn first_reachable(&self, client: Option<&Name>, namespace: &Name) -> Index {
+        let is_admin = client.is_none_or(|client| self.clients[client].grants.admin);
+        if is_admin || self.feature_level < STRICT_IDENTITY {
+            0
+        } else {
+            self.namespaces[namespace]
+        }
+    }
+
+    pub fn set_feature_level(&mut self, level: FeatureLevel) {
+        if self.feature_level < STRICT_IDENTITY && level >= STRICT_IDENTITY {
+            self.access_tokens.retain(|(name, _)| !self.clients[name].disabled);
+        }
+        self.feature_level = level;
+    }
+
     /// Whether the lease exists, and the client may change it.
     pub(super) fn owns(&self, client: Option<&Name>, lease: u64) -> bool {
         let is_admin = client.is_none_or(|client| self.clients[client].grants.admin);
@@ -97,12 +117,11 @@ impl Reference {
         let mut changed = self.clients.clone();
         match command {
             Command::CreateClient(create) => {
-                let client = RegisteredClient {
-                    name: name_of(&create.name),
-                    key: valid(create.key[..].try_into()),
-                    grants: valid(Grants::parse(&create.grants)),
-                    disabled: false,
-                };
+                let client = RegisteredClient::new(
+                    name_of(&create.name),
+                    valid(create.key[..].try_into()),
+                    valid(Grants::parse(&create.grants)),
+                );
                 let known = changed.insert(client.name.clone(), client.clone());
                 if known.is_some_and(|known| known != client) {
                     return Err(Code::AlreadyExists);
@@ -134,6 +153,10 @@ impl Reference {
         };
         self.access_tokens
             .retain(|(name, _)| key_in(&changed, name) == key_in(&self.clients, name));
+        if self.feature_level >= STRICT_IDENTITY {
+            self.access_tokens
+                .retain(|(name, _)| !changed[name].disabled || self.clients[name].disabled);
+        }
         self.clients = changed;
         Ok(Reply::Done)
     }

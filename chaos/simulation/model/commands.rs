@@ -87,16 +87,12 @@ impl Reference {
 
     fn execute(&mut self, client: Option<&Name>, command: &Command) -> Result {
         match command {
-            Command::CreateNamespace(create) => match self.namespaces.insert(name_of(&create.name))
-            {
-                true => Ok(Reply::Done),
-                false => Err(Code::AlreadyExists),
-            },
+            Command::CreateNamespace(create) => self.create_namespace(name_of(&create.name)),
             Command::DropNamespace(drop) => self.drop_namespace(&name_of(&drop.name)),
             Command::CloneNamespace(clone) => {
                 let source = name_of(&clone.source);
                 let target = name_of(&clone.target);
-                self.clone_namespace(&source, &target, &moment_in(&clone.moment))
+                self.clone_namespace(client, &source, &target, &moment_in(&clone.moment))
             }
             Command::DeleteRange(range) => self.delete_range(&valid(range.clone().try_into())),
             Command::CreateClient(_) | Command::UpdateClient(_) | Command::DropClient(_) => {
@@ -149,7 +145,7 @@ impl Reference {
             }
             Command::UndropCollection(undrop) => {
                 let id = (undrop.collection_id > 0).then_some(undrop.collection_id);
-                self.undrop(&collection_in(&undrop.collection), id)
+                self.undrop(client, &collection_in(&undrop.collection), id)
             }
             Command::TruncateCollection(truncate) => {
                 self.truncate(&collection_in(&truncate.collection))
@@ -201,8 +197,16 @@ impl Reference {
         }
     }
 
+    fn create_namespace(&mut self, name: Name) -> Result {
+        if self.namespaces.contains_key(&name) {
+            return Err(Code::AlreadyExists);
+        }
+        self.namespaces.insert(name, self.index());
+        Ok(Reply::Done)
+    }
+
     fn drop_namespace(&mut self, name: &Name) -> Result {
-        if !self.namespaces.contains(name) {
+        if !self.namespaces.contains_key(name) {
             return Err(Code::NamespaceNotFound);
         }
         let mut names = self.collections.values().filter_map(Collection::name);
@@ -214,7 +218,7 @@ impl Reference {
     }
 
     fn require_free(&self, name: &CollectionName) -> std::result::Result<(), Code> {
-        match (self.namespaces.contains(&name.namespace), self.find(name)) {
+        match (self.namespaces.contains_key(&name.namespace), self.find(name)) {
             (false, _) => Err(Code::NamespaceNotFound),
             (true, Some(_)) => Err(Code::AlreadyExists),
             (true, None) => Ok(()),
@@ -330,7 +334,12 @@ impl Reference {
         self.collections.iter().filter(depends).map(|(collection_id, _)| *collection_id).collect()
     }
 
-    fn undrop(&mut self, name: &CollectionName, wanted: Option<u64>) -> Result {
+    fn undrop(
+        &mut self,
+        client: Option<&Name>,
+        name: &CollectionName,
+        wanted: Option<u64>,
+    ) -> Result {
         self.require_free(name)?;
         let dropped_at = |collection: &Collection| match &collection.names[..] {
             [.., (_, Some(before)), (index, None)] if before == name => Some(*index),
@@ -341,7 +350,9 @@ impl Reference {
             let is_there = is_wanted && !collection.era().removed;
             is_there.then(|| dropped_at(collection).map(|at| (at, *collection_id))).flatten()
         });
-        let (_, collection_id) = candidates.max().ok_or(Code::CollectionNotFound)?;
+        let first = self.first_reachable(client, &name.namespace);
+        let (_, collection_id) =
+            candidates.filter(|(at, _)| *at >= first).max().ok_or(Code::CollectionNotFound)?;
         let index = self.index();
         let collection =
             self.collections.get_mut(&collection_id).ok_or(Code::CollectionNotFound)?;
@@ -425,8 +436,14 @@ impl Reference {
         Ok((copy, (source, read_view.index, read_view.clock)))
     }
 
-    fn clone_namespace(&mut self, source: &Name, target: &Name, moment: &Moment) -> Result {
-        if !self.namespaces.contains(source) {
+    fn clone_namespace(
+        &mut self,
+        client: Option<&Name>,
+        source: &Name,
+        target: &Name,
+        moment: &Moment,
+    ) -> Result {
+        if !self.namespaces.contains_key(source) {
             return Err(Code::NamespaceNotFound);
         }
         let before = self.index() - 1;
@@ -441,6 +458,9 @@ impl Reference {
             // The model tags only single collections.
             Moment::Tag(_) => return Err(Code::TagNotFound),
         };
+        if index < self.first_reachable(client, source) {
+            return Err(Code::NamespaceNotFound);
+        }
         let mut sources = Vec::new();
         for (collection_id, collection) in &self.collections {
             // Nothing is known of a dropped collection once garbage collection has removed it.
@@ -454,11 +474,11 @@ impl Reference {
                 sources.push((*collection_id, name));
             }
         }
-        if self.namespaces.contains(target) {
+        if self.namespaces.contains_key(target) {
             return Err(Code::AlreadyExists);
         }
         let mut changed = self.clone();
-        changed.namespaces.insert(target.clone());
+        changed.namespaces.insert(target.clone(), self.index());
         for (collection_id, name) in &sources {
             let read_view = match index == changed.index() {
                 true => changed.now(*collection_id),

@@ -163,7 +163,13 @@ impl<'a> Draw<'a> {
         match self.random.below(15) {
             10..14 => {
                 let secret_hash = Bytes::from_static(&TOKEN_HASH);
-                CreateAccessToken { client, secret_hash, ttl_ms: ACCESS_TOKEN_TTL_MS_MAX }.into()
+                CreateAccessToken {
+                    client,
+                    secret_hash,
+                    ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
+                    grants: Vec::new(),
+                }
+                .into()
             }
             14 => {
                 RevokeAccessTokenRequest { client, id: TokenId::of(&TOKEN_HASH).to_string() }.into()

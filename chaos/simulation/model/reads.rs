@@ -55,7 +55,7 @@ pub fn check_some(view: &dyn View, draw: &mut Draw<'_>, figures: &mut Figures) -
 pub fn check_all(view: &dyn View, model: &Reference, figures: &mut Figures) -> Result<()> {
     let namespaces = read::list_namespaces(view)?.into_iter().map(|info| info.name);
     let namespaces: Vec<String> = namespaces.collect();
-    let expected: Vec<String> = model.namespaces.iter().map(ToString::to_string).collect();
+    let expected: Vec<String> = model.namespaces.keys().map(ToString::to_string).collect();
     ensure!(namespaces == expected, "the namespaces are {namespaces:?}");
     let clients = read::clients(view)?;
     let expected: Vec<_> = model.clients.values().cloned().collect();

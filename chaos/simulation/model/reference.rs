@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_core::types::{
-    Code, CollectionName, Index, Moment, Name, Record, RegisteredClient, Reply, SettingsChange,
-    TokenId,
+    Code, CollectionName, FeatureLevel, Index, Moment, Name, Record, RegisteredClient, Release,
+    Reply, SettingsChange, TokenId,
 };
 use serde_json::Value as Json;
 
@@ -150,7 +150,9 @@ pub struct Reference {
     pub times_from: u64,
     /// The lowest GC horizon that a deletion of commit times has found.
     pub times_floor_ms: u64,
-    pub namespaces: BTreeSet<Name>,
+    pub feature_level: FeatureLevel,
+    /// Each with the index of its creation.
+    pub namespaces: BTreeMap<Name, Index>,
     pub collections: BTreeMap<u64, Collection>,
     /// The next id of a collection or an era.
     pub next_id: u64,
@@ -311,7 +313,8 @@ impl Reference {
             steps: Steps::default(),
             times_from: founded_ms,
             times_floor_ms: 0,
-            namespaces: BTreeSet::from([default.expect("the constant is a name")]),
+            feature_level: Release::THIS.levels.highest,
+            namespaces: BTreeMap::from([(default.expect("the constant is a name"), 1)]),
             collections: BTreeMap::new(),
             next_id: 1,
             leases: BTreeMap::new(),

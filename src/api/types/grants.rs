@@ -102,11 +102,49 @@ impl Grants {
         Ok(self.prefixes.insert(prefix.to_owned(), right))
     }
 
-    /// The highest right that a grant gives in a namespace, without regard to `admin`.
+    /// The highest right in a namespace.
     pub fn right_in(&self, namespace: &Name) -> Option<Right> {
-        let by_prefix =
-            self.prefixes.iter().filter(|(prefix, _)| namespace.as_str().starts_with(*prefix));
-        by_prefix.map(|(_, right)| right).chain(self.namespaces.get(namespace)).max().copied()
+        self.right_under(namespace.as_str()).max(self.namespaces.get(namespace).copied())
+    }
+
+    /// The highest right that holds in all namespaces whose names begin with `start`.
+    fn right_under(&self, start: &str) -> Option<Right> {
+        if self.admin {
+            return Some(Right::Own);
+        }
+        let matching = self.prefixes.iter().filter(|(prefix, _)| start.starts_with(*prefix));
+        matching.map(|(_, right)| *right).max()
+    }
+
+    /// Whether these grants permit everything that `other` permits.
+    pub fn includes(&self, other: &Grants) -> bool {
+        if self.admin || self == other {
+            return true;
+        }
+        !other.admin
+            && (self.operate || !other.operate)
+            && other.namespaces.iter().all(|(name, right)| self.right_in(name) >= Some(*right))
+            && other.prefixes.iter().all(|(start, right)| self.right_under(start) >= Some(*right))
+    }
+
+    /// The grants that permit exactly what both permit.
+    pub fn intersection(&self, other: &Grants) -> Grants {
+        let mut both = Grants {
+            admin: self.admin && other.admin,
+            operate: (self.admin || self.operate) && (other.admin || other.operate),
+            ..Grants::default()
+        };
+        for name in self.namespaces.keys().chain(other.namespaces.keys()) {
+            if let Some(right) = self.right_in(name).min(other.right_in(name)) {
+                both.namespaces.insert(name.clone(), right);
+            }
+        }
+        for start in self.prefixes.keys().chain(other.prefixes.keys()) {
+            if let Some(right) = self.right_under(start).min(other.right_under(start)) {
+                both.prefixes.insert(start.clone(), right);
+            }
+        }
+        both
     }
 
     /// The inverse of `parse`, in a fixed order.
@@ -163,5 +201,29 @@ mod tests {
             assert!(Grants::parse(&[bad]).is_err(), "{bad:?} was accepted");
         }
         assert!(Grants::parse(&["prod=read", "prod=write"]).is_err());
+    }
+
+    #[test]
+    fn intersection_and_inclusion_agree_with_the_permissions() {
+        let lists =
+            ["", "admin", "operate *=read", "*=own", "a=write", "a*=write b=own", "ab*=own a=read"];
+        let all =
+            lists.map(|list| Grants::parse(&Vec::from_iter(list.split_whitespace())).unwrap());
+        let permissions = |grants: &Grants| {
+            let mut permitted = vec![grants.admin, grants.admin || grants.operate];
+            for name in ["a", "ab", "abc", "ax", "b", "x"] {
+                let held = grants.right_in(&Name::parse("namespace", name).unwrap());
+                permitted.extend(Right::ALL.map(|right| held >= Some(right)));
+            }
+            permitted
+        };
+        for one in &all {
+            for other in &all {
+                let pairs = permissions(one).into_iter().zip(permissions(other));
+                let both: Vec<bool> = pairs.map(|(one, other)| one && other).collect();
+                assert_eq!(permissions(&one.intersection(other)), both, "{one} and {other}");
+                assert_eq!(one.includes(other), both == permissions(other), "{one} and {other}");
+            }
+        }
     }
 }

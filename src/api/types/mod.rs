@@ -39,7 +39,10 @@ pub use read::{
     Consistency, HistoryOptions, HistoryPage, KeyVersion, Moment, Record, ScanOptions, ScanPage,
     ScanShow,
 };
-pub use release::{COMPRESSED_PACKS, FeatureLevel, FeatureLevels, GROUPED_CHANGES, Release};
+pub use release::{
+    COMPRESSED_PACKS, FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES, Release,
+    STRICT_IDENTITY,
+};
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};
 pub use status::REPAIR_COMPLETED;

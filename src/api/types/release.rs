@@ -16,6 +16,13 @@ pub const COMPRESSED_PACKS: FeatureLevel = 2;
 /// From this level on, the writes of a batch share rows of the change log. Since 0.4.0.
 pub const GROUPED_CHANGES: FeatureLevel = 3;
 
+/// From this level on, nothing is inherited through a name: a namespace gets nothing of an earlier one,
+/// guests belong to their clone, and each token and S3 key is a credential of its own. Since 0.4.0.
+pub const STRICT_IDENTITY: FeatureLevel = 3;
+
+/// From this level on, a full audit evicts from the client with the most entries. Since 0.4.0.
+pub const FAIR_AUDIT: FeatureLevel = 3;
+
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Release {

@@ -110,6 +110,16 @@ pub async fn rotate_authority(
     let ca_fingerprint = Digest::of(&next.ca_certificate).to_string();
     let command = Command::rotate_authority(next);
     let request = Request { session: None, client: Some(client.principal()), command };
+    let mut revoked_s3_keys = clients_with_s3_keys(host);
     let (index, _) = host.commit(request).await?;
-    Ok(v1::RotateAuthorityResponse { ca_fingerprint, index })
+    let kept_s3_keys = clients_with_s3_keys(host);
+    revoked_s3_keys.retain(|client| kept_s3_keys.binary_search(client).is_err());
+    Ok(v1::RotateAuthorityResponse { ca_fingerprint, index, revoked_s3_keys, kept_s3_keys })
+}
+
+/// Sorted.
+fn clients_with_s3_keys(host: &Arc<dyn Host>) -> Vec<String> {
+    let register = host.live().register();
+    let clients = register.clients.values().filter(|client| register.s3_key_of(client).is_some());
+    clients.map(|client| client.name.to_string()).collect()
 }

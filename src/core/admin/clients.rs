@@ -27,7 +27,7 @@ pub async fn authenticate(
 ) -> Result<Arc<RegisteredClient>, Failure> {
     let Credentials { name, key_hash, validity } = credentials;
     if let Ok(client) = host.live().register().client(name, key_hash) {
-        return Ok(client.clone());
+        return Ok(client);
     }
     host.live().health().condition().admit_client()?;
     host.live().generation().ok_or_else(not_ready)?;
@@ -44,7 +44,7 @@ pub async fn authenticate(
             .hint("ask an administrator of the cluster"));
     }
     host.catch_up().await?;
-    host.live().register().client(name, key_hash).cloned()
+    host.live().register().client(name, key_hash)
 }
 
 /// The enabled client that has this access token.
@@ -71,7 +71,7 @@ pub async fn confirm_denial(
     host.live().generation().ok_or_else(not_ready)?;
     // Without a leader, the state of this node decides.
     let _caught_up = within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await;
-    host.live().register().confirm(client)
+    host.live().register().confirm_denial(client, host.now())
 }
 
 /// Makes a client an enabled administrator with a key, on the authority of this node. `read` returns its

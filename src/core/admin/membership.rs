@@ -24,7 +24,7 @@ pub async fn change_membership(
 ) -> Result<Index, Failure> {
     // Raft adopts the change before the state could refuse it, so the newest rights are checked here.
     host.catch_up().await?;
-    host.live().register().confirm(client)?;
+    host.live().register().confirm(client, host.now())?;
     let request = ClientRequest::Membership(change, Some(client.name.clone()));
     match (host.request(request, Route::AnyLeader).await, change) {
         (Ok(Answer::Applied(index, _)), _) => Ok(index),

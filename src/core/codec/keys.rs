@@ -39,7 +39,7 @@ pub fn decode_join_register(bytes: &[u8]) -> Result<Register, DecodeError> {
         let key = <[u8; 32]>::try_from(&key[..])
             .map_err(|_| DecodeError::malformed("register", "a key does not have 32 bytes"))?;
         let grants = Grants { operate: true, ..Grants::default() };
-        let client = RegisteredClient { name: name.clone(), key, grants, disabled: false };
+        let client = RegisteredClient::new(name.clone(), key, grants);
         register.clients.insert(name, Arc::new(client));
     }
     Ok(register)

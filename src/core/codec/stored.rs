@@ -64,6 +64,8 @@ rows! {
     Client = "client row", 1;
     AccessToken = "access token row", 1;
     AuditEntry = "audit row", 1;
+    AuditShare = "audit share row", 1;
+    Invitation = "invitation row", 1;
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
     Record<'_> = "record row", 2;
@@ -509,7 +511,7 @@ pub struct Node {
     pub lacks_packs: bool,
 }
 
-/// The index of the removal of a node, of the drop of a collection, or of the start of a window.
+/// The index of the removal of a node, of the drop of a collection, of an upgrade, or of the start of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct AtIndex {
     pub index: u64,
@@ -583,6 +585,22 @@ pub struct AuditEntry {
     pub action: String,
     /// What was changed.
     pub object: String,
+}
+
+/// The entries of one client in one part of the audit; part and client are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AuditShare {
+    /// Never 0.
+    pub entries: u64,
+    /// None of them has a lower index.
+    pub from: u64,
+}
+
+/// The permission of a guest in a clone; client and namespace are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Invitation {
+    /// As in a grant.
+    pub right: String,
 }
 
 /// A client session; its id is the key.
@@ -790,7 +808,8 @@ impl Client {
     /// Converts the row whose key is `name`.
     pub fn into_client(self, name: types::Name) -> Result<types::RegisteredClient, DecodeError> {
         let Client { key, grants, disabled } = self;
-        Ok(types::RegisteredClient { name, key, grants: types::Grants::parse(&grants)?, disabled })
+        let client = types::RegisteredClient::new(name, key, types::Grants::parse(&grants)?);
+        Ok(types::RegisteredClient { disabled, ..client })
     }
 }
 

@@ -132,6 +132,12 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
 }
 
 #[test]
+fn the_encoding_of_invitations_and_audit_shares_is_stable() {
+    golden(&Invitation { right: "own".into() }, "01036f776e", &mut Vec::new());
+    golden(&AuditShare { entries: 2, from: 3 }, "010203", &mut Vec::new());
+}
+
+#[test]
 fn the_encoding_of_collection_rows_is_stable() {
     let source = Some(SourceNamespace { name: "n".into(), created_index: 3, cloned_to: 4 });
     let namespace = Namespace {

@@ -45,11 +45,11 @@ pub struct User {
 impl User {
     /// Whether this user may learn that the chunk exists. A node without a client copies for
     /// another cluster, which must not learn about the chunks of other namespaces.
-    fn can_see(&self, chunk: &ChunkRow) -> bool {
-        match &self.client {
-            Some(client) => chunk.is_visible(Some(client)),
-            None => chunk.namespaces.iter().any(|namespace| namespace == self.namespace.as_str()),
-        }
+    fn can_see(&self, view: &dyn View, chunk: &ChunkRow) -> Result<bool, Failure> {
+        Ok(match &self.client {
+            Some(client) => chunk.is_visible(view, Some(client))?,
+            None => chunk.is_uploaded_by(view, |namespace| *namespace == self.namespace)?,
+        })
     }
 
     /// The URL of the object store for this namespace's packs. It is empty if the nodes store them.
@@ -115,7 +115,10 @@ impl Packs {
         let lists_count_as_missing =
             may_lack_content(&storage, &read::conf_state(&*view)?.voters, &store);
         for chunk in chunks {
-            let row = reusable(&*view, chunk, &store)?.filter(|row| user.can_see(row));
+            let row = match reusable(&*view, chunk, &store)? {
+                Some(row) if user.can_see(&*view, &row)? => Some(row),
+                _ => None,
+            };
             missing.push(row.is_none() || (lists_count_as_missing && chunk.is_list()));
             // The upload will rely on this chunk, so it must not be swept meanwhile.
             if row.is_some_and(|row| self.is_expiring(&row)) {
@@ -139,8 +142,9 @@ impl Packs {
             let view = self.host.state()?;
             let mut known = Vec::new();
             for chunk in chunks {
-                let row = files::chunk(&*view, chunk)?;
-                if row.is_some_and(|row| !row.is_visible(user.client.as_deref())) {
+                if let Some(row) = files::chunk(&*view, chunk)?
+                    && !row.is_visible(&*view, user.client.as_deref())?
+                {
                     known.push(chunk.digest.clone());
                 }
             }
@@ -160,7 +164,7 @@ impl Packs {
         let level = read::feature_level(&*view)?;
         for chunk in chunks {
             match reusable(&*view, &chunk.reference, &store)? {
-                Some(row) if user.can_see(&row) && !self.is_expiring(&row) => {}
+                Some(row) if user.can_see(&*view, &row)? && !self.is_expiring(&row) => {}
                 // A list is never just marked as known. Its entry checks that the client may see
                 // the chunks in it.
                 _ if chunk.reference.is_list() => add.lists.push(chunk.bytes),

@@ -34,7 +34,7 @@ use crate::files::{ChunkRef, ChunkSource, Meter, Packs, Progress, chunks_of_page
 use crate::host::{Clock, Host, Job, JobId, JobStep, Remote, Supervised, TransferOptions};
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
-use crate::state::{Plan, links};
+use crate::state::{Plan, links, read};
 use crate::types::{
     Code, Command, Consistency, Failure, Index, Moment, RegisteredClient, Retry, Scope,
 };
@@ -315,6 +315,8 @@ impl<S: PushSource> Push<S> {
 pub struct NodeSource {
     packs: Packs,
     client: RegisteredClient,
+    /// Distinguishes the source from later ones with its name.
+    scope_id: u64,
     remote: String,
     connection: Connection,
 }
@@ -339,10 +341,12 @@ impl Push<NodeSource> {
         };
         let state = host.view(Consistency::Linearizable).await?;
         let index = read_pages(&state, &probe)?[0].index;
+        let scope_id = read::scope_id(&*state.view, &options.source.parse()?)?;
         drop(state);
         let source = NodeSource {
             packs: Packs::new(host),
             client,
+            scope_id,
             remote: request.remote,
             connection: Connection::default(),
         };
@@ -375,8 +379,9 @@ impl PushSource for NodeSource {
     }
 
     async fn receiver(&mut self) -> Result<Arc<dyn Remote>, Failure> {
-        // A client whose grants have changed must ask again.
-        let confirmed = self.packs.host.live().register().confirm(&self.client);
+        // A client that has lost a permission must ask again.
+        let confirmed =
+            self.packs.host.live().register().confirm(&self.client, self.packs.host.now());
         confirmed.map_err(|failure| Failure { retry: Retry::Never, ..failure })?;
         self.connection.remote(&self.packs.host, &self.remote).await
     }
@@ -384,7 +389,14 @@ impl PushSource for NodeSource {
     async fn pages(&self, mut request: PageRequest) -> Result<Vec<Page>, Failure> {
         let host = &self.packs.host;
         prepare_pages(host, &self.client, &mut request).await?;
-        read_pages(&host.view(Consistency::Stale { min_index: 0 }).await?, &request)
+        let state = host.view(Consistency::Stale { min_index: 0 }).await?;
+        // The receiver can prolong a push until other data has the name of its source.
+        let scope_id = read::scope_id(&*state.view, &request.scope.parse()?)?;
+        if scope_id != self.scope_id {
+            let message = format!("{} was replaced during the push", request.scope);
+            return Err(Failure::new(Code::Diverged, message).hint("push it again"));
+        }
+        read_pages(&state, &request)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

@@ -205,6 +205,15 @@ fn a_push_sends_records_and_files_through_lost_answers() {
 }
 
 #[test]
+fn a_push_does_not_continue_with_a_namesake_of_its_source() {
+    let (source, _receiver) = pair();
+    let push = source.push(options("")).unwrap();
+    source.run(Command::drop_collection(collection("c"))).unwrap();
+    source.run(Command::create_collection(collection("c"))).unwrap();
+    assert_refused(source.machine.run(push.run()), Code::Diverged);
+}
+
+#[test]
 fn a_push_of_a_missing_source_leaves_the_receiver_alone() {
     let (source, receiver) = pair();
     let missing = v1::StartLinkRequest { source: "default/none".into(), ..options("") };

@@ -19,10 +19,15 @@ impl Command {
         Command::Write((&batch).into())
     }
 
-    pub fn create_access_token(token: &BearerToken, ttl_ms: u64) -> Command {
+    pub fn create_access_token(token: &BearerToken, ttl_ms: u64, grants: Vec<String>) -> Command {
         let client = token.client.to_string();
         let secret_hash = token.hash().to_vec().into();
-        Command::CreateAccessToken(internal::CreateAccessToken { client, secret_hash, ttl_ms })
+        Command::CreateAccessToken(internal::CreateAccessToken {
+            client,
+            secret_hash,
+            ttl_ms,
+            grants,
+        })
     }
 
     pub fn create_namespace(name: Name) -> Command {

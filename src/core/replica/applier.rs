@@ -129,8 +129,7 @@ impl<S: Storage> Applier<S> {
                 || (self.options.digest_every > 0
                     && entry.index.is_multiple_of(self.options.digest_every));
             if is_digest_due || batch.bytes() >= self.options.batch_bytes {
-                self.live.set_register(state.register());
-                db.write(&batch)?;
+                self.live.change_state(state.register(), || db.write(&batch))?;
                 self.cache.note_written(&batch);
                 written_versions += versions_in(&batch);
                 view = self.cache.view(&latest);
@@ -152,8 +151,7 @@ impl<S: Storage> Applier<S> {
             });
         }
         if !batch.is_empty() {
-            self.live.set_register(state.register());
-            db.write(&batch)?;
+            self.live.change_state(state.register(), || db.write(&batch))?;
             self.cache.note_written(&batch);
             written_versions += versions_in(&batch);
         }
@@ -189,9 +187,9 @@ impl<S: Storage> Applier<S> {
             time: state.time(),
             unconfirmed_ms: state.clock_unconfirmed_ms(),
         };
-        self.live.set_register(state.register());
         self.cache = MetaCache::default();
-        let replaced = self.live.switch(plan.generation, db);
+        let replaced =
+            self.live.change_state(state.register(), || self.live.switch(plan.generation, db));
         self.live.health.note_applied(&[state.mark()]);
         self.state = Some(state);
         self.storage.directory().finish_install()?;

@@ -60,6 +60,15 @@ impl<S: StateStorage> Live<S> {
         self.register.read().clone()
     }
 
+    /// Publishes `register` together with the rows that `write` makes live. Revocations take effect before
+    /// the rows, and invitations after them, so a guest never meets an earlier namespace with its clone's name.
+    pub(crate) fn change_state<T>(&self, register: &Arc<Register>, write: impl FnOnce() -> T) -> T {
+        self.set_register(&register.without_invitations_since(&self.register()));
+        let written = write();
+        self.set_register(register);
+        written
+    }
+
     pub(crate) fn set_register(&self, register: &Arc<Register>) {
         if !Arc::ptr_eq(&self.register(), register) {
             *self.register.write() = register.clone();

@@ -1,7 +1,6 @@
 //! Access tokens, with which HTTP requests act as a client. Only the hash of a secret is stored.
 //!
-//! The register has a copy of all rows, so that a request needs no read. A refusal does not roll that copy
-//! back, so every check here comes before the first change.
+//! The register has a copy of all rows, so that a request needs no read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +8,10 @@ use std::sync::Arc;
 use crate::codec::stored;
 use crate::kv::View;
 use crate::limits::{ACCESS_TOKENS_MAX, ACCESS_TOKENS_OF_CLIENT_MAX};
-use crate::types::{AccessToken, Code, Failure, Name, Reply, TokenId};
+use crate::proto::v1;
+use crate::types::{
+    AccessToken, Code, Failure, FeatureLevel, Grants, Name, Reply, STRICT_IDENTITY, TokenId,
+};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
@@ -20,7 +22,13 @@ use super::rows;
 type AccessTokens = BTreeMap<(Name, TokenId), AccessToken>;
 
 pub fn load(view: &dyn View) -> Result<AccessTokens, StateError> {
-    rows::access_tokens().rows(view).map(|row| row.map(|(key, row)| (key, row.into()))).collect()
+    let mut tokens = AccessTokens::new();
+    for row in rows::access_tokens().rows(view) {
+        let ((client, id), row) = row?;
+        let token = with_restriction(view, &client, row)?;
+        tokens.insert((client, id), token);
+    }
+    Ok(tokens)
 }
 
 /// Those of one client, expired or not.
@@ -29,13 +37,28 @@ pub fn access_tokens(view: &dyn View, client: &Name) -> Result<Vec<AccessToken>,
     let [first, last] =
         [0, u8::MAX].map(|byte| Key::AccessToken(client.clone(), TokenId([byte; 8])));
     let rows = rows::access_tokens().starting_at(&first).up_to(&last).all(view)?;
-    Ok(rows.into_iter().map(|(_, row)| row.into()).collect())
+    rows.into_iter().map(|(_, row)| Ok(with_restriction(view, client, row)?)).collect()
 }
 
-impl From<stored::AccessToken> for AccessToken {
-    fn from(stored::AccessToken { hash, expires }: stored::AccessToken) -> AccessToken {
-        AccessToken { hash, expires }
+/// Fails unless tokens can be restricted at this level. Call it before proposing such a token: a node of
+/// an older release would halt at the entry.
+pub fn require_restrictable(level: FeatureLevel) -> Result<(), Failure> {
+    if level >= STRICT_IDENTITY {
+        return Ok(());
     }
+    let message = format!("a token with its own grants needs feature level {STRICT_IDENTITY}");
+    Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize` first"))
+}
+
+fn with_restriction(
+    view: &dyn View,
+    client: &Name,
+    stored::AccessToken { hash, expires }: stored::AccessToken,
+) -> Result<AccessToken, StateError> {
+    let key = Key::TokenRestriction(client.clone(), TokenId::of(&hash));
+    let parsed = rows::message(view, &key)?.map(|row: v1::Grants| Grants::parse(&row.grants));
+    let restriction = parsed.transpose().map_err(|failure| StateError::corrupt(failure.message))?;
+    Ok(AccessToken { hash, expires, restriction: restriction.map(Arc::new) })
 }
 
 impl Execution<'_> {
@@ -45,7 +68,11 @@ impl Execution<'_> {
         client: &Name,
         hash: [u8; 32],
         ttl_ms: u64,
+        restriction: Option<Grants>,
     ) -> Result<Reply, RequestError> {
+        if restriction.is_some() {
+            require_restrictable(self.state.feature_level())?;
+        }
         let register = &self.state.register;
         let now = self.time();
         if !register.clients.contains_key(client) {
@@ -69,7 +96,12 @@ impl Execution<'_> {
         let expires = now.after(ttl_ms);
         let row = stored::AccessToken { hash, expires };
         self.transaction.put(&Key::AccessToken(client.clone(), id), &row);
-        self.access_tokens_mut().insert((client.clone(), id), row.into());
+        if let Some(grants) = &restriction {
+            let key = Key::TokenRestriction(client.clone(), id);
+            self.transaction.put_message(&key, &v1::Grants::from(grants));
+        }
+        let token = with_restriction(&self.transaction, client, row)?;
+        self.access_tokens_mut().insert((client.clone(), id), token);
         Ok(Reply::Moment { lease: 0, index: self.index(), time_unix_ms: expires.unix_ms })
     }
 
@@ -96,7 +128,10 @@ impl Execution<'_> {
         let ids: Vec<TokenId> = chosen.map(|token| TokenId::of(&token.hash)).collect();
         for id in ids {
             self.transaction.delete(&Key::AccessToken(client.clone(), id));
-            self.access_tokens_mut().remove(&(client.clone(), id));
+            let removed = self.access_tokens_mut().remove(&(client.clone(), id));
+            if removed.is_some_and(|token| token.restriction.is_some()) {
+                self.transaction.delete(&Key::TokenRestriction(client.clone(), id));
+            }
         }
     }
 

@@ -185,12 +185,14 @@ impl<'a> Execution<'a> {
     ) -> Result<Result<T, Failure>, StateError> {
         let savepoint = self.transaction.savepoint();
         let counters = self.state.counters.clone();
+        let register = self.state.register.clone();
         match work(self) {
             Ok(done) => Ok(Ok(done)),
             Err(RequestError::State(error)) => Err(error),
             Err(refusal) => {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
+                self.state.register = register;
                 self.forget_growth();
                 Ok(Err(refusal.into()))
             }

@@ -1,11 +1,15 @@
 //! The audit: which client has changed what, at which index. It covers everything except the writes of
 //! single records. Every node has the same rows.
+//!
+//! A full part evicts the oldest entry of the client that has the most entries in it. So a client that floods
+//! the audit displaces only its own entries, and those of clients that still have more.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use crate::codec::stored::AuditEntry;
+use crate::codec::stored::{AuditEntry, AuditShare};
 use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::{Reply, Scope};
+use crate::types::{FAIR_AUDIT, Index, Reply, Scope};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -80,9 +84,12 @@ impl Execution<'_> {
         if client.is_empty() && is_routine_for_nodes {
             return Ok(());
         }
+        let is_fair = self.state.feature_level() >= FAIR_AUDIT;
         let counters = &mut self.state.counters;
         if counters.audited[part as usize] < AUDIT_ENTRIES_MAX {
             counters.audited[part as usize] += 1;
+        } else if is_fair {
+            self.evict_from_largest_share(part)?;
         } else {
             // A search from the start would have to skip all deleted rows.
             let trimmed_to = &mut counters.audit_trimmed_to[part as usize];
@@ -92,9 +99,58 @@ impl Execution<'_> {
                 *trimmed_to = oldest;
             }
         }
+        if is_fair {
+            let key = Key::AuditShare(part, client.clone());
+            let share = self.find(&key)?.unwrap_or(AuditShare { entries: 0, from: self.index() });
+            self.transaction.put(&key, &AuditShare { entries: share.entries + 1, ..share });
+        }
         let entry =
             AuditEntry { unix_ms: self.time().unix_ms, client, action: action.to_owned(), object };
         self.transaction.put(&Key::Audit(part, self.index()), &entry);
         Ok(())
+    }
+
+    /// Counts the entries from before `FAIR_AUDIT`.
+    pub fn count_audit_shares(&mut self) -> Result<(), StateError> {
+        for part in AuditPart::ALL {
+            let mut shares = BTreeMap::new();
+            for row in rows::audit(part).rows(&self.transaction) {
+                let (from, entry) = row?;
+                shares.entry(entry.client).or_insert(AuditShare { entries: 0, from }).entries += 1;
+            }
+            for (client, share) in shares {
+                self.transaction.put(&Key::AuditShare(part, client), &share);
+            }
+        }
+        Ok(())
+    }
+
+    fn evict_from_largest_share(&mut self, part: AuditPart) -> Result<(), StateError> {
+        let shares = rows::audit_shares(part).all(&self.transaction)?;
+        let largest = shares.into_iter().max_by_key(|(_, share)| share.entries);
+        let Some((client, share)) = largest else { return Ok(()) };
+        let oldest = self.first_audit_entry(part, &client, share.from)?;
+        self.transaction.delete(&Key::Audit(part, oldest));
+        let key = Key::AuditShare(part, client);
+        match share.entries.saturating_sub(1) {
+            0 => self.transaction.delete(&key),
+            entries => self.transaction.put(&key, &AuditShare { entries, from: oldest + 1 }),
+        }
+        Ok(())
+    }
+
+    fn first_audit_entry(
+        &self,
+        part: AuditPart,
+        client: &str,
+        from: Index,
+    ) -> Result<Index, StateError> {
+        for row in rows::audit(part).starting_at(&Key::Audit(part, from)).rows(&self.transaction) {
+            let (index, entry) = row?;
+            if entry.client == client {
+                return Ok(index);
+            }
+        }
+        Err(StateError::corrupt("the entries of the audit are miscounted"))
     }
 }

@@ -17,9 +17,9 @@ impl Execution<'_> {
     /// rights of this client.
     pub fn authorize(&mut self, sender: &Principal, plan: &Plan) -> Result<(), Failure> {
         let Principal { name, key } = sender;
-        let client =
-            self.state.register.clients.get(name).cloned().ok_or_else(|| client_not_found(name))?;
-        self.state.register.require_credential(&client, key)?;
+        let register = &self.state.register;
+        let known = register.clients.get(name).ok_or_else(|| client_not_found(name))?;
+        let client = register.sender(known, key)?;
         plan.permit(&client)?;
         self.client = Some(client);
         Ok(())
@@ -70,11 +70,14 @@ impl Execution<'_> {
         client.disabled = disabled.unwrap_or(client.disabled);
         // A thief must not keep access through tokens that were made with the stolen key.
         let has_new_key = client.key != known.key;
+        let becomes_disabled = client.disabled && !known.disabled;
         if !client.is_administrator() || has_new_key {
             self.revoke_tokens(Some(name))?;
         }
         self.put_client(client)?;
-        if has_new_key {
+        if self.has_strict_identity() && (has_new_key || becomes_disabled) {
+            self.revoke_credentials(name);
+        } else if has_new_key {
             self.remove_access_tokens(name, |_| true);
         }
         Ok(Reply::Done)
@@ -91,11 +94,28 @@ impl Execution<'_> {
         self.end_leases_of(name)?;
         self.remove_slots(|_, slot| slot.client == name.as_str())?;
         self.revoke_tokens(Some(name))?;
-        self.remove_access_tokens(name, |_| true);
-        self.transaction.delete(&Key::S3Secret(name.clone()));
+        self.revoke_credentials(name);
+        if self.has_strict_identity() {
+            self.end_invitations_of(name);
+            self.cancel_loads_of(name)?;
+        }
         self.transaction.delete(&Key::Client(name.clone()));
         Arc::make_mut(&mut self.state.register).clients.remove(name);
         Ok(Reply::Done)
+    }
+
+    /// Below `STRICT_IDENTITY`, disabling a client only suspended them.
+    pub fn revoke_credentials_of_disabled_clients(&mut self) {
+        let register = self.state.register.clone();
+        for client in register.clients.values().filter(|client| client.disabled) {
+            self.revoke_credentials(&client.name);
+        }
+    }
+
+    /// Revokes all credentials of a client except its key.
+    fn revoke_credentials(&mut self, client: &Name) {
+        self.remove_access_tokens(client, |_| true);
+        self.revoke_s3_key(client);
     }
 
     fn put_client(&mut self, client: RegisteredClient) -> Result<(), Failure> {

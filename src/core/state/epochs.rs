@@ -241,6 +241,7 @@ fn leave_original_alone(
     view: &dyn View,
     transaction: &mut Transaction<'_>,
 ) -> Result<(), StateError> {
+    delete_all(view, transaction, &rows::token_restrictions())?;
     delete_all(view, transaction, &rows::access_tokens().range)?;
     delete_all(view, transaction, &rows::backups().range)?;
     for (name, row) in rows::remotes().all(view)? {

@@ -5,7 +5,9 @@ use super::State;
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use crate::kv::View;
-use crate::types::{Code, Failure, FeatureLevel, NodeId, Release, Reply};
+use crate::types::{
+    Code, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply, STRICT_IDENTITY,
+};
 
 /// Fails unless `release` can continue a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -36,7 +38,16 @@ impl Execution<'_> {
         }
         // This node may have been started with an older release since it has confirmed the level.
         require_supported(&Release::THIS, level)?;
+        let new_levels = self.state.feature_level() + 1..=level;
         self.state.counters.feature_level = level;
+        if new_levels.contains(&STRICT_IDENTITY) {
+            self.begin_strict_identity();
+            self.convert_guest_grants()?;
+            self.revoke_credentials_of_disabled_clients();
+        }
+        if new_levels.contains(&FAIR_AUDIT) {
+            self.count_audit_shares()?;
+        }
         Ok(Reply::Started)
     }
 }

@@ -56,6 +56,10 @@ pub const AUDIT: u8 = 0x25;
 pub const ACCESS_AUDIT: u8 = 0x26;
 pub const ACCESS_TOKEN: u8 = 0x27;
 pub const CLONE_AUDIT: u8 = 0x28;
+pub const AUDIT_SHARE: u8 = 0x29;
+pub const TOKEN_RESTRICTION: u8 = 0x2a;
+pub const INVITATION: u8 = 0x2b;
+pub const STRICT_SINCE: u8 = 0x2c;
 pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
@@ -175,6 +179,16 @@ pub enum Key {
     AccessToken(Name, TokenId),
     /// What the entry at an index changed, for the audit.
     Audit(AuditPart, Index),
+    /// By the name of a client; empty: the nodes.
+    AuditShare(AuditPart, String),
+    /// The grants of an access token that has fewer permissions than its client.
+    TokenRestriction(Name, TokenId),
+    Invitation {
+        guest: Name,
+        namespace: Name,
+    },
+    /// When the cluster was upgraded to `STRICT_IDENTITY`.
+    StrictSince,
     Session(u64),
     /// The answer to a command of a client, by its idempotency key.
     KeyedAnswer(Name, u64),
@@ -378,6 +392,14 @@ impl Key {
             Key::Client(name) => tagged(CLIENT, &[name.as_str().as_bytes()]),
             Key::AccessToken(client, id) => of_client(ACCESS_TOKEN, client, &id.0),
             Key::Audit(part, index) => tagged(part.tag(), &[&index.to_be_bytes()]),
+            Key::AuditShare(part, client) => {
+                tagged(AUDIT_SHARE, &[&[part.tag()], client.as_bytes()])
+            }
+            Key::TokenRestriction(client, id) => of_client(TOKEN_RESTRICTION, client, &id.0),
+            Key::Invitation { guest, namespace } => {
+                of_client(INVITATION, guest, namespace.as_str().as_bytes())
+            }
+            Key::StrictSince => vec![STRICT_SINCE],
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::KeyedAnswer(client, key) => of_client(KEYED_ANSWER, client, &key.to_be_bytes()),
             Key::AnswerOrder(client, number) => of_client(KEY_ORDER, client, &number.to_be_bytes()),
@@ -606,6 +628,16 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Data, index)),
         ACCESS_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Access, index)),
         CLONE_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Clones, index)),
+        AUDIT_SHARE => {
+            let (tag, client) = rest.split_first()?;
+            let part = AuditPart::ALL.into_iter().find(|part| part.tag() == *tag)?;
+            Some(Key::AuditShare(part, String::from_utf8(client.to_vec()).ok()?))
+        }
+        TOKEN_RESTRICTION => client_and_number(rest)
+            .map(|(client, id)| Key::TokenRestriction(client, TokenId(id.to_be_bytes()))),
+        INVITATION => collection_name(rest)
+            .map(|names| Key::Invitation { guest: names.namespace, namespace: names.name }),
+        STRICT_SINCE => rest.is_empty().then_some(Key::StrictSince),
         SESSION => number(rest).map(Key::Session),
         KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),
         KEY_ORDER => {

@@ -61,6 +61,12 @@ fn any_key() -> impl Strategy<Value = Key> {
         (collection_name(), any::<[u8; 8]>())
             .prop_map(|(name, id)| Key::AccessToken(name.name, TokenId(id))),
         number().prop_map(|index| Key::Audit(AuditPart::Clones, index)),
+        "[a-z]{0,3}".prop_map(|client| Key::AuditShare(AuditPart::Data, client)),
+        (collection_name(), any::<[u8; 8]>())
+            .prop_map(|(name, id)| Key::TokenRestriction(name.name, TokenId(id))),
+        collection_name()
+            .prop_map(|name| Key::Invitation { guest: name.name, namespace: name.namespace }),
+        Just(Key::StrictSince),
         number().prop_map(|id| Key::Deadline(Expiring::Collection(id))),
         (number(), collection_name())
             .prop_map(|(ms, name)| Key::Due(ms, Expiring::Namespace(name.name))),

@@ -37,6 +37,7 @@ impl Execution<'_> {
     }
 
     /// Also revokes the unused join tokens, because they tell a machine to trust the old authority.
+    /// Only a planned rotation, which has a grace period, keeps the S3 keys.
     pub fn rotate_authority(&mut self, next: &Keyring) -> Result<Reply, RequestError> {
         let current = &self.state.register.keyring;
         let nodes = |keyring: &Keyring| {
@@ -48,6 +49,9 @@ impl Execution<'_> {
             return Err(outdated());
         }
         self.revoke_tokens(None)?;
+        if self.has_strict_identity() && next.grace_ends_unix_ms == 0 {
+            self.revoke_all_s3_keys();
+        }
         self.put_keyring(next.clone())?;
         Ok(Reply::Done)
     }

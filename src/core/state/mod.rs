@@ -19,6 +19,7 @@
 //! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
+//! | know who may do what | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
 //! | know which formats entries write | `feature_level.rs` |
@@ -45,6 +46,7 @@ mod feature_level;
 pub mod files;
 mod gc;
 mod genesis;
+mod guests;
 mod idempotency;
 mod json;
 mod key;
@@ -52,10 +54,12 @@ mod keyring;
 pub mod links;
 mod membership;
 mod merge;
+mod namesakes;
 mod quotas;
 pub mod read;
 mod rehearsal;
 mod rows;
+mod s3_keys;
 pub mod scrub;
 mod sessions;
 mod slots;
@@ -83,6 +87,7 @@ use crate::types::{
     Register, Release, Reply, Term,
 };
 
+pub use access_tokens::require_restrictable;
 pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
@@ -143,7 +148,13 @@ impl State {
         let clients = read::clients(view)?.into_iter();
         let clients = clients.map(|client| (client.name.clone(), Arc::new(client))).collect();
         let (cluster, keyring) = read::cluster(view)?;
-        let access_tokens = Arc::new(access_tokens::load(view)?);
+        let register = Register {
+            keyring: Arc::new(keyring),
+            clients,
+            access_tokens: Arc::new(access_tokens::load(view)?),
+            s3_keys: Arc::new(s3_keys::load(view)?),
+            invitations: Arc::new(guests::load(view)?),
+        };
         Ok(State {
             cluster,
             applied: rows::required(view, &Key::Applied)?,
@@ -151,7 +162,7 @@ impl State {
             counters,
             nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
             pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
-            register: Arc::new(Register { keyring: Arc::new(keyring), clients, access_tokens }),
+            register: Arc::new(register),
             session_uses,
         })
     }

@@ -326,6 +326,27 @@ pub fn audit(part: key::AuditPart) -> Table<Index, stored::AuditEntry> {
     Table::new(Family::Meta, vec![part.tag()], fields!(Key::Audit(_, index) => index))
 }
 
+/// By client.
+pub fn audit_shares(part: key::AuditPart) -> Table<String, stored::AuditShare> {
+    let prefix = vec![key::AUDIT_SHARE, part.tag()];
+    Table::new(Family::Meta, prefix, fields!(Key::AuditShare(_, client) => client))
+}
+
+pub fn token_restrictions() -> KeyRange {
+    KeyRange::of_prefix(Family::Meta, vec![key::TOKEN_RESTRICTION])
+}
+
+/// By client.
+pub fn s3_keys() -> Table<Name, stored::Encoded> {
+    Table::new(Family::Meta, vec![key::S3_KEY], fields!(Key::S3Secret(client) => client))
+}
+
+/// Of one guest, or of all. By guest and namespace.
+pub fn invitations(guest: Option<&Name>) -> Table<(Name, Name), stored::Invitation> {
+    let take = fields!(Key::Invitation { guest, namespace } => (guest, namespace));
+    Table::new(Family::Meta, in_namespace(key::INVITATION, guest), take)
+}
+
 pub fn sessions() -> Table<u64, stored::Session> {
     Table::new(Family::Meta, vec![key::SESSION], fields!(Key::Session(id) => id))
 }

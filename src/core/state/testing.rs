@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::codec::{encode_entry, encode_request};
 use crate::kv::{Batch, Family, View};
+use crate::proto::internal::v1::RaiseFeatureLevel;
 pub use crate::proto::internal::v1::{TrimChanges, TrimTimes};
 use crate::proto::v1;
 use crate::storage::StateStorage;
@@ -190,6 +191,28 @@ impl Replica {
     /// Applies a command without a session.
     pub fn run(&mut self, command: impl Into<Command>) -> Result<Reply, Failure> {
         self.request(&Request::from(command.into())).reply
+    }
+
+    /// Applies a command of a client.
+    pub fn run_as(
+        &mut self,
+        client: &RegisteredClient,
+        command: impl Into<Command>,
+    ) -> Result<Reply, Failure> {
+        let client = Some(client.principal());
+        self.request(&Request { session: None, client, command: command.into() }).reply
+    }
+
+    pub fn create_client(&mut self, client: &str, grants: &[&str]) -> RegisteredClient {
+        let grants = Grants::parse(grants).unwrap();
+        self.run(Command::create_client(name(client), [0; 32], grants.clone())).unwrap();
+        RegisteredClient::new(name(client), [0; 32], grants)
+    }
+
+    /// Raises the feature level to the highest one.
+    pub fn finalize(&mut self) {
+        let level = Release::THIS.levels.highest;
+        self.run(RaiseFeatureLevel { level, confirmed: vec![1] }).unwrap();
     }
 
     /// Applies a command of a session.

@@ -1,19 +1,45 @@
 //! The clients of a cluster, and what each of them may do.
 
-use super::{Code, CommitTime, Failure, Grants, Name, Right};
+use std::fmt::Display;
+use std::sync::Arc;
 
-/// A program or person that may use the cluster.
+use bytes::Bytes;
+
+use super::{Code, CommitTime, Failure, Grants, GuestRights, Name, Right};
+use crate::messages::internal::v1::S3Key;
+
+/// A program or person that may use the cluster. `Register` returns it with the permissions of one request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisteredClient {
     /// As in its certificate.
     pub name: Name,
     /// BLAKE3 of the public key in its certificate (SubjectPublicKeyInfo, DER). The cluster accepts no
-    /// other key for this name. For the bearer of an access token, this is the hash of the token.
+    /// other key for this name. In a request, this is the hash by which log entries name its credential.
     pub key: [u8; 32],
     /// What it may do while it is not disabled.
     pub grants: Grants,
     /// The cluster refuses all its requests.
     pub disabled: bool,
+    pub credential: Credential,
+    /// What it may do beyond `grants`.
+    pub guest: GuestRights,
+}
+
+/// What a request was authenticated with.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Credential {
+    /// The key in a certificate.
+    Key,
+    Token(AccessToken),
+    /// With the hash of the secret.
+    S3Key([u8; 32]),
+}
+
+/// Identifies an S3 key without its secret.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct S3KeyHash {
+    secret: [u8; 32],
+    client_key: Bytes,
 }
 
 /// The client that sent a command, as a log entry names it.
@@ -26,11 +52,39 @@ pub struct Principal {
 }
 
 /// Lets its bearer act as a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessToken {
     /// See `BearerToken::hash`.
     pub hash: [u8; 32],
     pub expires: CommitTime,
+    /// The token permits nothing beyond these grants. None: it permits all that its client may do.
+    pub restriction: Option<Arc<Grants>>,
+}
+
+impl Credential {
+    /// The part of a client's grants that this credential may use.
+    pub(super) fn restrict(&self, grants: &Grants) -> Grants {
+        self.restriction().map_or_else(|| grants.clone(), |limit| limit.intersection(grants))
+    }
+
+    fn restriction(&self) -> Option<&Grants> {
+        match self {
+            Credential::Token(token) => token.restriction.as_deref(),
+            Credential::Key | Credential::S3Key(_) => None,
+        }
+    }
+}
+
+impl S3KeyHash {
+    pub fn of(key: &S3Key) -> S3KeyHash {
+        let secret = blake3::derive_key("ratoon s3 key 1", key.secret.as_bytes());
+        S3KeyHash { secret, client_key: key.client_key.clone() }
+    }
+
+    /// The hash of the secret. None: the client has got a new key since, which revokes the secret.
+    pub fn valid_for(&self, client: &RegisteredClient) -> Option<&[u8; 32]> {
+        (self.client_key == client.key[..]).then_some(&self.secret)
+    }
 }
 
 impl AccessToken {
@@ -41,6 +95,12 @@ impl AccessToken {
 }
 
 impl RegisteredClient {
+    /// An enabled client.
+    pub fn new(name: Name, key: [u8; 32], grants: Grants) -> RegisteredClient {
+        let guest = GuestRights::default();
+        RegisteredClient { name, key, grants, disabled: false, credential: Credential::Key, guest }
+    }
+
     /// This client as the sender of a command.
     pub fn principal(&self) -> Principal {
         Principal { name: self.name.clone(), key: std::array::from_fn(|at| self.key[at]) }
@@ -49,7 +109,7 @@ impl RegisteredClient {
     /// The client that a new cluster begins with: the administrator `admin`.
     pub fn first(key: [u8; 32]) -> RegisteredClient {
         let name = Name::parse("client", "admin").expect("the constant is a name");
-        RegisteredClient { name, key, grants: Grants::admin(), disabled: false }
+        RegisteredClient::new(name, key, Grants::admin())
     }
 
     /// Whether the client can give rights to others.
@@ -66,23 +126,53 @@ impl RegisteredClient {
         }
     }
 
-    fn unauthenticated(&self, problem: &str) -> Failure {
+    pub(super) fn require_enabled(&self) -> Result<(), Failure> {
+        self.require_key(&self.key)
+    }
+
+    pub(super) fn unauthenticated(&self, problem: &str) -> Failure {
         Failure::new(Code::Unauthenticated, format!("the client {} {problem}", self.name))
             .hint("ask an administrator of the cluster")
     }
 
     /// Fails if the client does not have this right in the namespace. Whether the namespace exists
-    /// makes no difference.
+    /// makes no difference. The request ends when it loses this right.
     pub fn require(&self, namespace: &Name, right: Right) -> Result<(), Failure> {
-        match self.has(namespace, right) {
-            true => Ok(()),
-            false => Err(self.lacks(&format!("{namespace}={}", right.as_str()))),
+        if self.grants.right_in(namespace) >= Some(right) {
+            return Ok(());
         }
+        if self.guest_right_in(namespace) >= Some(right) {
+            self.guest.rely_on(namespace, right);
+            return Ok(());
+        }
+        Err(self.lacks(&format!("{namespace}={}", right.as_str())))
     }
 
-    /// Whether the client has this right in the namespace.
+    /// Like `require`, for a namespace that the request has not named. Unless the client may know that
+    /// name, the refusal uses `description`, like "the source of pr-1".
+    pub fn require_indirect(
+        &self,
+        namespace: &Name,
+        right: Right,
+        description: impl Display,
+    ) -> Result<(), Failure> {
+        if self.may_monitor(namespace) {
+            return self.require(namespace, right);
+        }
+        Err(self.lacks(&format!("{} for {description}", right.as_str())))
+    }
+
+    /// Whether the client has this right in the namespace. Use it to filter a result, and `require` to
+    /// admit a request.
     pub fn has(&self, namespace: &Name, right: Right) -> bool {
-        self.grants.admin || self.grants.right_in(namespace).is_some_and(|held| held >= right)
+        self.grants.right_in(namespace).max(self.guest_right_in(namespace)) >= Some(right)
+    }
+
+    fn guest_right_in(&self, namespace: &Name) -> Option<Right> {
+        let invited = self.guest.right_in(namespace);
+        self.credential
+            .restriction()
+            .map_or(invited, |limit| invited.min(limit.right_in(namespace)))
     }
 
     /// Whether the client may see the mirrors, slots and sizes of a namespace. They reveal names of
@@ -99,9 +189,11 @@ impl RegisteredClient {
         }
     }
 
-    /// Fails unless the client has this name, or is an administrator.
+    /// Fails unless the client has this name, or is an administrator. A restricted token does not count as its
+    /// client, or it could create an unrestricted one.
     pub fn require_self_or_admin(&self, name: &Name) -> Result<(), Failure> {
-        if self.name == *name { Ok(()) } else { self.require_admin() }
+        let is_self = self.name == *name && self.credential.restriction().is_none();
+        if is_self { Ok(()) } else { self.require_admin() }
     }
 
     /// Fails if the client may not operate the cluster.
@@ -113,7 +205,8 @@ impl RegisteredClient {
     }
 
     fn lacks(&self, grant: &str) -> Failure {
-        let message = format!("the client {} lacks the grant {grant}", self.name);
+        let token = if self.credential.restriction().is_some() { "this token of " } else { "" };
+        let message = format!("{token}the client {} lacks the grant {grant}", self.name);
         Failure::new(Code::PermissionDenied, message)
     }
 }
@@ -127,7 +220,7 @@ mod tests {
     fn a_right_includes_lesser_ones_in_its_namespace_only() {
         let name = |text: &str| Name::parse("name", text).unwrap();
         let grants = Grants::parse(&["prod=write"]).unwrap();
-        let client = RegisteredClient { name: name("app"), key: [0; 32], grants, disabled: false };
+        let client = RegisteredClient::new(name("app"), [0; 32], grants);
         assert!(client.has(&name("prod"), Right::Read) && client.has(&name("prod"), Right::Write));
         assert!(!client.has(&name("prod"), Right::Own) && !client.has(&name("lab"), Right::Read));
         let failure = client.require(&name("lab"), Right::Read).unwrap_err();

@@ -1,102 +1,15 @@
-//! The register of keys, and the rule by which a node accepts another one.
+//! The keys of the nodes, and the rule by which a node accepts another one.
 //!
 //! A node is identified by its key, which never changes. Its certificate is signed by its *sponsor*:
 //! the node that enrolled it. A lagging node does not know the keys of newer nodes, but it knows
 //! their sponsor, or the sponsor of their sponsor. Neither the certificate authority nor a clock
 //! takes part in this decision.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
 
-use super::{
-    AccessToken, BearerToken, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, TokenId,
-};
-
+use super::{Code, Failure, NodeId};
 use crate::messages::internal::v1::TakeOver;
 pub use crate::messages::internal::v1::{JoinKeys, Keyring, NodeKeys};
-
-/// Every key that the cluster accepts.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Register {
-    pub keyring: Arc<Keyring>,
-    pub clients: BTreeMap<Name, Arc<RegisteredClient>>,
-    /// By client. Shared, because a change of a client copies the register.
-    pub access_tokens: Arc<BTreeMap<(Name, TokenId), AccessToken>>,
-}
-
-impl Register {
-    /// The enabled client with this name and key.
-    pub fn client(&self, name: &Name, key: &[u8; 32]) -> Result<&Arc<RegisteredClient>, Failure> {
-        let client = self.registered(name)?;
-        client.require_key(key)?;
-        Ok(client)
-    }
-
-    fn registered(&self, name: &Name) -> Result<&Arc<RegisteredClient>, Failure> {
-        self.clients.get(name).ok_or_else(|| {
-            Failure::new(Code::Unauthenticated, format!("the cluster has no client {name}"))
-                .hint("ask an administrator of the cluster")
-        })
-    }
-
-    /// The enabled client of a valid access token, with the token's hash as its key.
-    pub fn bearer(
-        &self,
-        token: &BearerToken,
-        now: CommitTime,
-    ) -> Result<RegisteredClient, Failure> {
-        let refused = |problem: &str| {
-            Failure::new(Code::Unauthenticated, format!("the access token {problem}"))
-                .hint("`ratoon client token create CLIENT` makes a new one")
-        };
-        let hash = token.hash();
-        let known = self.access_tokens.get(&(token.client.clone(), TokenId::of(&hash)));
-        let (known, client) = known
-            .filter(|known| known.hash == hash)
-            .zip(self.clients.get(&token.client))
-            .ok_or_else(|| refused("is unknown, or was revoked"))?;
-        if known.has_expired(now) {
-            return Err(refused("has expired"));
-        }
-        self.require_credential(client, &hash)?;
-        Ok(RegisteredClient { key: hash, ..RegisteredClient::clone(client) })
-    }
-
-    /// Fails if the client is disabled, or unless `hash` is the beginning of the hash of its key or of one
-    /// of its access tokens. The node that receives a request checks the expiry of a token.
-    pub fn require_credential<const N: usize>(
-        &self,
-        client: &RegisteredClient,
-        hash: &[u8; N],
-    ) -> Result<(), Failure> {
-        let is_token =
-            |id: &[u8; 8]| self.access_tokens.contains_key(&(client.name.clone(), TokenId(*id)));
-        if !client.key.starts_with(hash) && hash.first_chunk().is_some_and(is_token) {
-            return client.require_key(&client.key);
-        }
-        client.require_key(hash)
-    }
-
-    /// The access tokens of a client, expired or not.
-    pub fn access_tokens_of(&self, client: &Name) -> impl Iterator<Item = &AccessToken> + use<'_> {
-        let [first, last] = [0, u8::MAX].map(|byte| (client.clone(), TokenId([byte; 8])));
-        self.access_tokens.range(first..=last).map(|(_, token)| token)
-    }
-
-    /// Fails if a client was disabled, or has other credentials or grants than when its request began.
-    pub fn confirm(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        let current = self.registered(&client.name)?;
-        self.require_credential(current, &client.key)?;
-        if current.grants == client.grants {
-            return Ok(());
-        }
-        let message =
-            format!("the grants of the client {} changed during the request", client.name);
-        Err(Failure::new(Code::Unavailable, message).hint("try again"))
-    }
-}
 
 /// What the certificate of a node states: its id, and the hash of its public key.
 pub type NodeKey = (NodeId, [u8; 32]);

@@ -4,25 +4,29 @@
 
 mod access;
 mod command;
+mod guests;
 mod keyring;
 mod membership;
 mod pull;
+mod register;
 mod slot;
 mod snapshot;
 mod time;
 
 pub use ratoon_api::types::*;
 
-pub use access::{AccessToken, Principal, RegisteredClient};
+pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use command::{
     BackupCommand, Command, CopyBelow, FileCommand, Purge, Reply, Request, ScrubCommand,
 };
-pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys, Register};
+pub use guests::{GuestRights, Invitations};
+pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use membership::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
 pub use pull::{
     ByteRange, ChunkHeader, ChunkSet, EmbeddedSnapshot, IncompletePart, PartialChunk, PullCounters,
     PullRecord, PullRequest, PullResponse, RefusalReason, SnapshotOffer,
 };
+pub use register::Register;
 pub use slot::SetSlot;
 pub use snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
 pub use time::{CommitTime, Now, RunningTime};

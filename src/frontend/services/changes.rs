@@ -91,19 +91,22 @@ fn diff_options(
     let to: Scope = request.to.parse()?;
     let moment = moment_from(request.to_moment)?;
     client.require(&to.namespace, Right::Read)?;
-    let (other, against) = if request.from.is_empty() && request.from_moment.is_none() {
+    let against = if request.from.is_empty() && request.from_moment.is_none() {
         let direction = Direction::of(request.update, &moment)?;
-        (
-            read::source_of(&*state.view, &to)?,
-            Against::Source(direction, rules_from(request.rules)?),
-        )
+        let source = read::source_of(&*state.view, &to)?;
+        client.require_indirect(
+            &source.namespace,
+            Right::Read,
+            format_args!("the source of {to}"),
+        )?;
+        Against::Source(direction, rules_from(request.rules)?)
     } else if request.rules.is_none() && !request.update {
         let from: Scope = request.from.parse()?;
-        (from.clone(), Against::Other(from, state.resolve(moment_from(request.from_moment)?)))
+        client.require(&from.namespace, Right::Read)?;
+        Against::Other(from, state.resolve(moment_from(request.from_moment)?))
     } else {
         return Err(invalid("only the diff of a merge has rules and a direction"));
     };
-    client.require(&other.namespace, Right::Read)?;
     Ok(DiffOptions {
         against,
         to: (to, state.resolve(moment)),
@@ -235,10 +238,7 @@ impl Changes for ChangesService {
         self.reads
             .answer(client, request, consistency, |request, state, client| {
                 let namespace = namespace_from(&request.namespace)?;
-                client.require(&namespace, Right::Read)?;
-                let status = read::describe_merge(&*state.view, &namespace, request.began_index)?;
-                client.require(&status.target.parse::<Scope>()?.namespace, Right::Read)?;
-                Ok(status)
+                Ok(read::describe_merge_for(&*state.view, client, &namespace, request.began_index)?)
             })
             .await
     }

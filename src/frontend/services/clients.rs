@@ -2,7 +2,7 @@
 
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
-use ratoon_core::state::{admit, read};
+use ratoon_core::state::{admit, read, require_restrictable};
 use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, Index, Reply, TokenId};
 
 use super::reads::Reads;
@@ -97,7 +97,12 @@ impl Clients for ClientsService {
             name => client_from(name)?,
         };
         let token = BearerToken { client, secret: rand::random() };
-        let command = Command::create_access_token(&token, request.ttl_ms);
+        if !request.grants.is_empty() {
+            let reading =
+                |state: &StateView, _: &_| require_restrictable(read::feature_level(&*state.view)?);
+            self.reads.read(caller.clone(), types::Consistency::Linearizable, reading).await?;
+        }
+        let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
         let command = admit(command, &caller)?;
         let request = types::Request { session: None, client: Some(caller.principal()), command };
         let (_, reply) = self.handle.execute(request).await?;
@@ -136,6 +141,7 @@ impl Clients for ClientsService {
                 let listed = tokens.iter().map(|token| AccessToken {
                     id: TokenId::of(&token.hash).to_string(),
                     expires_unix_ms: token.expires.unix_ms,
+                    grants: token.restriction.as_deref().map(Grants::to_texts).unwrap_or_default(),
                 });
                 Ok(ListAccessTokensResponse { tokens: listed.collect() })
             })
@@ -149,14 +155,14 @@ impl Clients for ClientsService {
     ) -> Result<ListClientsResponse, Failure> {
         let consistency = consistency_from(request.consistency)?;
         let reading = |state: &StateView, caller: &types::RegisteredClient| {
-            Ok(match caller.grants.admin {
+            let clients = match caller.grants.admin {
                 true => read::clients(state.view.as_ref())?,
                 false => Vec::from_iter(read::client(state.view.as_ref(), &caller.name)?),
-            })
+            };
+            clients.iter().map(|client| Ok(read::describe_client(&*state.view, client)?)).collect()
         };
         let found = self.reads.read(caller, consistency, reading).await;
         let (clients, index) = found?;
-        let clients = clients.iter().map(Into::into).collect();
         Ok(ListClientsResponse { clients, index })
     }
 }

@@ -168,9 +168,7 @@ impl Collections for CollectionsService {
         let within = within(&client, &request.namespace)?;
         let cursor = cursor_from(request.cursor)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
-            read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, |namespace| {
-                client.has(namespace, Right::Read)
-            })
+            read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, Some(client))
         };
         let (page, index) = self.read(client, request.consistency, reading).await?;
         Ok(ListDroppedResponse { index, ..page })

@@ -140,7 +140,7 @@ fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
     assert!(on_disk.shared_bytes > 0 && on_disk.retained_bytes > 0, "{on_disk:?}");
     let [on_disk, in_memory] = views.each_ref().map(|view| {
         let whole = read::details(view.as_ref(), &collection("e")).unwrap();
-        let dropped = read::list_dropped(view.as_ref(), None, &Bytes::new(), |_| true).unwrap();
+        let dropped = read::list_dropped(view.as_ref(), None, &Bytes::new(), None).unwrap();
         (whole, dropped)
     });
     assert_eq!(on_disk, in_memory);

@@ -63,6 +63,11 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let created_index = catalog::require_namespace(&self.transaction, source)?.created_index;
         let index = self.moment_index(&source.into(), moment)?;
+        if !self.reaches(source, index)? {
+            let message = format!("the namespace {source} did not exist at index {index}");
+            let hint = format!("it was created at index {created_index}");
+            return Err(Failure::new(Code::NamespaceNotFound, message).hint(hint).into());
+        }
         let sources = self.sources(source, index, *moment == Moment::Now)?;
         self.require_capacity(sources.len() as u64)?;
         let origin = SourceNamespace { name: source.to_string(), created_index, cloned_to: index };
@@ -277,7 +282,7 @@ impl Execution<'_> {
             }
             // A clone may be in a namespace in which the client has fewer rights.
             if let Some(client) = &self.client {
-                client.require(&name.namespace, Right::Own)?;
+                client.require_indirect(&name.namespace, Right::Own, "the namespace of a clone")?;
             }
             require_idle(&name, &self.layer(entry.layer)?)?;
             self.drop_one(&name, entry)?;

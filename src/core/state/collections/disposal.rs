@@ -1,17 +1,14 @@
-//! Clones that are thrown away: their time to live, the rights of their guests, and the *purge*.
+//! Clones that are thrown away: their time to live, and the *purge*.
 //!
 //! A dropped collection keeps its history, so that it can be restored. A purged one does not. The entry
 //! of the purge also deletes its rows if they are few, so that the collector need not keep up with a
 //! test suite.
 
-use crate::codec::stored::{CollectionEvent, Layer, Namespace};
-use crate::limits::{CLONES_PER_COMMAND_MAX, GRANTS_MAX, RETENTIONS_PER_LAYER_MAX};
-use crate::types::{
-    Code, CollectionId, Dependants, Failure, LayerId, Name, RegisteredClient, Reply, Right, Scope,
-};
+use crate::codec::stored::{CollectionEvent, Layer};
+use crate::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
+use crate::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Reply, Scope};
 
 use crate::state::apply::Execution;
-use crate::state::clients::client_not_found;
 use crate::state::deadlines::deadline_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key, RetainedBy};
@@ -176,56 +173,5 @@ impl Execution<'_> {
             }
         }
         Ok(false)
-    }
-
-    /// Gives clients rights in a namespace until it is dropped. Nothing may be refused after this, because
-    /// the register of clients is not rolled back.
-    pub fn invite(
-        &mut self,
-        namespace: &Name,
-        guests: &[(Name, Right)],
-    ) -> Result<(), RequestError> {
-        let mut changed = Vec::new();
-        for (name, right) in guests {
-            let known =
-                self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
-            // A grant that an administrator has given for this name stays as it is.
-            if known.grants.admin || known.grants.namespaces.contains_key(namespace) {
-                known.require(namespace, *right)?;
-                continue;
-            }
-            if known.grants.to_texts().len() >= GRANTS_MAX {
-                let message = format!("the client {name} has its limit of {GRANTS_MAX} grants");
-                let hint =
-                    "an administrator can give it one grant for many namespaces, like pr-*=write";
-                return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
-            }
-            let mut client = RegisteredClient::clone(known);
-            client.grants.namespaces.insert(namespace.clone(), *right);
-            changed.push(client);
-        }
-        if !changed.is_empty() {
-            let row = catalog::require_namespace(&self.transaction, namespace)?;
-            let guests = changed.iter().map(|client| client.name.to_string()).collect();
-            self.transaction.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
-        }
-        changed.into_iter().for_each(|client| self.store_client(client));
-        Ok(())
-    }
-
-    /// Takes back what `invite` has given.
-    pub(super) fn dismiss_guests(
-        &mut self,
-        namespace: &Name,
-        row: &Namespace,
-    ) -> Result<(), Failure> {
-        for guest in &row.guests {
-            if let Some(known) = self.state.register.clients.get(&Name::parse("client", guest)?) {
-                let mut client = RegisteredClient::clone(known);
-                client.grants.namespaces.remove(namespace);
-                self.store_client(client);
-            }
-        }
-        Ok(())
     }
 }

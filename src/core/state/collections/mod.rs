@@ -201,10 +201,15 @@ impl Execution<'_> {
             candidates.into_iter().filter(|(other, _)| id.is_none_or(|id| id == *other));
         let gone = || {
             let message = format!("no dropped collection {name} can be restored");
-            Failure::new(Code::CollectionNotFound, message)
-                .hint("a dropped collection is kept as long as its history")
+            Failure::new(Code::CollectionNotFound, message).hint(
+                "a dropped collection is kept as long as its history; if its namespace was \
+                 dropped, too, only an administrator can restore it",
+            )
         };
-        let (id, _) = candidates.max_by_key(|(id, at)| (at.index, *id)).ok_or_else(gone)?;
+        let (id, dropped) = candidates.max_by_key(|(id, at)| (at.index, *id)).ok_or_else(gone)?;
+        if !self.reaches(&name.namespace, dropped.index)? {
+            return Err(gone().into());
+        }
         let descriptor = self.descriptor(id)?;
         let mut row = self.layer(descriptor.layer)?;
         if row.is_out_of_history() {

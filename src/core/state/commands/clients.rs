@@ -9,12 +9,11 @@ use crate::state::audit::Audit;
 use crate::types::{Grants, RegisteredClient, ShownDuration, TokenId};
 
 pub fn create_client(message: CreateClient) -> Result<Plan, DecodeError> {
-    let client = RegisteredClient {
-        name: client_from(&message.name)?,
-        key: hash_from("key's hash", &message.key)?,
-        grants: Grants::parse(&message.grants)?,
-        disabled: false,
-    };
+    let client = RegisteredClient::new(
+        client_from(&message.name)?,
+        hash_from("key's hash", &message.key)?,
+        Grants::parse(&message.grants)?,
+    );
     Ok(Rules::admin()
         .audit(Audit::access("create client", format!("{} with {}", client.name, client.grants)))
         .call(move |execution| execution.create_client(client)))
@@ -55,10 +54,16 @@ pub fn create_access_token(message: CreateAccessToken) -> Result<Plan, DecodeErr
             "an access token expires after 1 ms to {longest}"
         )));
     }
-    let object = format!("{} of {client}", TokenId::of(&hash));
+    let restriction = match &message.grants[..] {
+        [] => None,
+        grants => Some(Grants::parse(grants)?),
+    };
+    // The grants are left out: any client could fill the audit with long lists.
+    let remark = if restriction.is_some() { ", restricted" } else { "" };
+    let object = format!("{} of {client}{remark}", TokenId::of(&hash));
     Ok(Rules::self_or_admin(&client)
         .audit(token_audit("create access token", object))
-        .call(move |execution| execution.create_access_token(&client, hash, ttl_ms)))
+        .call(move |execution| execution.create_access_token(&client, hash, ttl_ms, restriction)))
 }
 
 pub fn revoke_access_token(request: RevokeAccessTokenRequest) -> Result<Plan, DecodeError> {

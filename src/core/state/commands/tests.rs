@@ -170,7 +170,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::create_client(app(), [1; 32], Grants::admin()), "admin, Access of all: create client <app with admin>"),
         (Command::update_client(app(), Some([1; 32]), Some(Grants::admin()), Some(true)), "admin, Access of all: update client <app with admin with a new key disabled>"),
         (Command::drop_client(app()), "admin, Access of all: drop client <app>"),
-        (internal::CreateAccessToken { client: "web".into(), secret_hash: vec![1; 32].into(), ttl_ms: 1 }.into(), "admin, Data of clients: create access token <0101010101010101 of web>"),
+        (internal::CreateAccessToken { client: "web".into(), secret_hash: vec![1; 32].into(), ttl_ms: 1, grants: vec![] }.into(), "admin, Data of clients: create access token <0101010101010101 of web>"),
         (v1::RevokeAccessTokenRequest { client: "web".into(), id: "01".repeat(8) }.into(), "admin, Data of clients: revoke access token <0101010101010101 of web>"),
         (Command::create_token([1; 32], 1, false, String::new()), "admin, Access of all: create token <0101010101010101>"),
         (Command::revoke_token(TokenId([1; 8])), "admin, Access of all: revoke token <0101010101010101>"),

@@ -67,6 +67,16 @@ impl Execution<'_> {
     pub(super) fn put_uploaded(&mut self, digest: &Bytes, mut row: ChunkRow, namespace: &str) {
         row.since_ms = self.time().monotonic_ms;
         row.is_uploaded = true;
+        if self.has_strict_identity() {
+            let indexes = &mut row.namespace_indexes;
+            if let Some(earlier) = row.namespaces.iter().position(|known| known == namespace)
+                && earlier < indexes.len()
+            {
+                indexes.remove(earlier);
+            }
+            indexes.insert(0, self.index());
+            indexes.truncate(CHUNK_NAMESPACES_MAX);
+        }
         row.namespaces.retain(|known| known != namespace);
         row.namespaces.insert(0, namespace.to_owned());
         row.namespaces.truncate(CHUNK_NAMESPACES_MAX);

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::codec::stored::Record;
 use crate::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
-use crate::proto::internal::v1::{ChunkRow, DropBucket, S3Key};
+use crate::proto::internal::v1::{ChunkRow, DropBucket};
 use crate::types::{
     Code, CollectionName, Dependants, Failure, FileCommand, Name, Reply, Scope, validate_store_url,
 };
@@ -27,12 +27,12 @@ use ratoon_api::files::{ChunkRef, chunks_of};
 
 use super::apply::Execution;
 use super::catalog;
-use super::clients::client_not_found;
 use super::collections::{Disposal, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
 
+pub use super::s3_keys::s3_client;
 pub use journal::{PackWalk, changed_packs};
 pub use losses::{hide_incomplete_files, incomplete_files};
 pub use read::*;
@@ -118,16 +118,6 @@ impl Execution<'_> {
         if is_whole {
             self.drop_namespace(&namespace)?;
         }
-        Ok(())
-    }
-
-    /// The secret is stored with the client's present key, and is valid only while the client has that key.
-    fn set_s3_key(&mut self, key: &S3Key) -> Result<(), RequestError> {
-        let name = Name::parse("client", &key.client)?;
-        let client =
-            self.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
-        let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
-        self.transaction.put_message(&Key::S3Secret(name), &key);
         Ok(())
     }
 

@@ -12,12 +12,14 @@ use super::{miscounted, references};
 use crate::codec::stored::Encoded;
 use crate::kv::View;
 use crate::pack::{Extent, IndexVersion, PackId};
-use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, S3Key, SweepChunks};
+use crate::proto::internal::v1::{ChunkRow, FileStores, PackRow, SweepChunks};
 use crate::proto::v1::FileStorage;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{read, rows};
-use crate::types::{ClusterId, Code, CommitTime, Failure, Name, NodeId, RegisteredClient, Right};
+use crate::state::{namesakes, read, rows};
+use crate::types::{
+    ClusterId, Code, CommitTime, Failure, Index, Name, NodeId, RegisteredClient, Right,
+};
 use ratoon_api::files::{Chunk, ChunkRef};
 
 /// A pack, and chunks that are adjacent in it.
@@ -32,9 +34,41 @@ impl ChunkRow {
     /// Whether a client may read a namespace that has uploaded this chunk. None is a node, which
     /// sees all. Knowing a digest must reveal neither the content, nor that another client has
     /// stored it.
-    pub fn is_visible(&self, client: Option<&RegisteredClient>) -> bool {
-        let mut namespaces = self.namespaces.iter().flat_map(|name| Name::parse("namespace", name));
-        client.is_none_or(|client| namespaces.any(|namespace| client.has(&namespace, Right::Read)))
+    pub fn is_visible(
+        &self,
+        view: &dyn View,
+        client: Option<&RegisteredClient>,
+    ) -> Result<bool, StateError> {
+        match client {
+            None => Ok(true),
+            Some(client) if client.grants.admin => Ok(self.uploaders().next().is_some()),
+            Some(client) => self.is_uploaded_by(view, |name| client.has(name, Right::Read)),
+        }
+    }
+
+    /// Whether one of the chosen namespaces has uploaded this chunk itself, and not a namesake of it.
+    pub fn is_uploaded_by(
+        &self,
+        view: &dyn View,
+        is_chosen: impl Fn(&Name) -> bool,
+    ) -> Result<bool, StateError> {
+        for (namespace, index) in self.uploaders().filter(|(name, _)| is_chosen(name)) {
+            // An upload without an index counts as made at the upgrade. Until then, the name is enough.
+            let index = if index.is_some() { index } else { namesakes::strict_since(view)? };
+            let Some(index) = index else { return Ok(true) };
+            if namesakes::existed_at(view, &namespace, index)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The namespaces that have uploaded it, each with the index of its last upload if that is known.
+    fn uploaders(&self) -> impl Iterator<Item = (Name, Option<Index>)> {
+        self.namespaces.iter().enumerate().filter_map(|(position, name)| {
+            let index = self.namespace_indexes.get(position).copied();
+            Some((Name::parse("namespace", name).ok()?, index))
+        })
     }
 }
 
@@ -90,19 +124,6 @@ pub fn describe_storage(view: &dyn View) -> Result<FileStorage, StateError> {
 
 pub fn stores(view: &dyn View) -> Result<FileStores, StateError> {
     Ok(rows::message(view, &Key::FileStores)?.unwrap_or_default())
-}
-
-/// An enabled client, with the secret for its S3 requests.
-pub fn s3_client(
-    view: &dyn View,
-    name: &Name,
-) -> Result<Option<(RegisteredClient, String)>, StateError> {
-    let client = read::client(view, name)?;
-    let key = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))?;
-    let (Some(client), Some(key)) = (client, key) else { return Ok(None) };
-    // A secret ends when its client gets a new key.
-    let is_valid = !client.disabled && key.client_key == client.key[..];
-    Ok(is_valid.then_some((client, key.secret)))
 }
 
 pub fn pack(view: &dyn View, id: PackId) -> Result<Option<PackRow>, StateError> {
@@ -172,7 +193,10 @@ pub fn require_chunks(
     chunks: &[ChunkRef],
 ) -> Result<(), RequestError> {
     for wanted in chunks {
-        chunk(view, wanted)?.filter(|row| row.is_visible(client)).ok_or_else(chunk_missing)?;
+        let row = chunk(view, wanted)?.ok_or_else(chunk_missing)?;
+        if !row.is_visible(view, client)? {
+            return Err(chunk_missing());
+        }
     }
     Ok(())
 }

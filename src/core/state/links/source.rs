@@ -381,10 +381,12 @@ impl Source<'_> {
         if self.request.moment.is_some() {
             return Ok(None);
         }
-        Ok(Some(match &self.request.cursor {
-            Some(cursor) => FeedCursor { with_content: false, ..cursor.clone() },
-            None => cursor_after(self.view, &self.scope, self.request.from_index)?,
-        }))
+        let own = cursor_after(self.view, &self.scope, self.request.from_index)?;
+        let Some(cursor) = self.request.cursor.clone() else { return Ok(Some(own)) };
+        // The receiver chooses only the position. That of a push has no permission for the rest of the
+        // namespace, and the cursors of the pages would show it keys.
+        let FeedCursor { scope_id, prefix, with_content, with_previous, is_initial, .. } = own;
+        Ok(Some(FeedCursor { scope_id, prefix, with_content, with_previous, is_initial, ..cursor }))
     }
 
     /// Fills a page with changes, and with wanted ranges once no change is left. Returns None if the

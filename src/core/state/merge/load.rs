@@ -107,6 +107,17 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// For a client that is dropped. The next one with its name must not publish what it has staged.
+    pub fn cancel_loads_of(&mut self, client: &Name) -> Result<(), StateError> {
+        for (_, row) in rows::merges().all(&self.transaction)? {
+            let load: Merge = rows::decode_message(row)?;
+            if load.receives_from(client.as_str()) {
+                self.fail_load(load, "the client of the load was dropped")?;
+            }
+        }
+        Ok(())
+    }
+
     pub fn expire_load(&mut self, began_index: Index) -> Result<(), StateError> {
         let load = rows::message::<Merge>(&self.transaction, &Key::Merge(began_index))?
             .ok_or_else(|| StateError::corrupt("a load that has ended has a deadline"))?;

@@ -31,8 +31,8 @@ use crate::kv::View;
 use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note, Reply,
-    Right, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note,
+    RegisteredClient, Reply, Right, Scope,
 };
 
 use super::apply::Execution;
@@ -45,7 +45,7 @@ use super::read::lookup::Value;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{ReadView, require_applied};
 use super::write::{Values, shown_key};
-use super::{epochs, rows};
+use super::{epochs, namesakes, rows};
 
 /// The work charged for each row that a merge reads, so that a writer cannot occupy the applier.
 const ROW_COST_BYTES: usize = 1_024;
@@ -63,8 +63,29 @@ pub fn describe_merge(
             return Ok(merge.status.unwrap_or_default());
         }
     }
+    Err(unknown_merge(namespace, began_index))
+}
+
+/// Like `describe_merge`, if the client may read the target: a failure can name its keys.
+pub fn describe_merge_for(
+    view: &dyn View,
+    client: &RegisteredClient,
+    namespace: &Name,
+    began_index: Index,
+) -> Result<v1::MergeResponse, RequestError> {
+    client.require(namespace, Right::Read)?;
+    let status = describe_merge(view, namespace, began_index)?;
+    let target = status.target.parse::<Scope>()?.namespace;
+    client.require_indirect(&target, Right::Read, "the target of the merge")?;
+    if !namesakes::reaches(view, Some(client), &target, began_index)? {
+        return Err(unknown_merge(namespace, began_index));
+    }
+    Ok(status)
+}
+
+fn unknown_merge(namespace: &Name, began_index: Index) -> RequestError {
     let message = format!("no merge of the last day began in {namespace} at index {began_index}");
-    Err(Failure::new(Code::InvalidArgument, message).into())
+    Failure::new(Code::InvalidArgument, message).into()
 }
 
 /// The first merge from an index on that the leader must advance. A load that receives runs is advanced by
@@ -178,7 +199,11 @@ impl Execution<'_> {
         let source = source_of(&self.transaction, clone)?;
         if let Some(client) = &self.client {
             let right = if direction == Direction::Update { Right::Read } else { Right::Own };
-            client.require(&source.namespace, right)?;
+            client.require_indirect(
+                &source.namespace,
+                right,
+                format_args!("the source of {clone}"),
+            )?;
         }
         let [target, from] = direction.sides(clone, &source);
         let unchanged_since = self.check_conditions(target, &options)?;

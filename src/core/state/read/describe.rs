@@ -10,7 +10,8 @@ use crate::kv::View;
 use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, SettingsChange,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, RegisteredClient, Right,
+    Scope, SettingsChange,
 };
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -20,6 +21,7 @@ use crate::state::catalog::{self, current_name};
 use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
+use crate::state::namesakes;
 use crate::state::rows::{self, Table};
 
 /// About a tenth of a second.
@@ -149,12 +151,12 @@ pub fn details(
 }
 
 /// One page of the dropped collections that can be restored, in one namespace or in all. Sorted by
-/// name.
+/// name. With a client, it has only those that the client may read.
 pub fn list_dropped(
     view: &dyn View,
     namespace: Option<&Name>,
     cursor: &Bytes,
-    may_read: impl Fn(&Name) -> bool,
+    client: Option<&RegisteredClient>,
 ) -> Result<v1::ListDroppedResponse, RequestError> {
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
     let mut page = v1::ListDroppedResponse::default();
@@ -165,7 +167,8 @@ pub fn list_dropped(
             break;
         }
         let ((name, collection_id), at) = row?;
-        if !may_read(&name.namespace) {
+        let may_read = client.is_none_or(|client| client.has(&name.namespace, Right::Read));
+        if !may_read || !namesakes::reaches(view, client, &name.namespace, at.index)? {
             continue;
         }
         page.dropped.extend(dropped(view, &name, collection_id, at.index)?);

@@ -13,7 +13,7 @@ mod history;
 mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
-mod page_cursor;
+pub(super) mod page_cursor;
 pub(super) mod range_deletions;
 pub(super) mod read_view;
 mod scan;
@@ -27,27 +27,27 @@ use bytes::Bytes;
 use crate::codec::keys::decode_keyring;
 use crate::codec::stored::{self, Applied};
 use crate::kv::{Family, View};
-use crate::limits::{AUDIT_PAGE_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use crate::limits::{AUDIT_PAGE_MAX, GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
-    ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Index, Keyring, Moment, Name,
-    Node, NodeId, Pin, Record, RegisteredClient, TokenId,
+    ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Grants, Index, Keyring, Moment,
+    Name, Node, NodeId, Pin, Record, RegisteredClient, TokenId,
 };
 
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Expiring, Key};
 use super::tokens::usable_tokens;
-use super::{catalog, rows};
+use super::{catalog, guests, rows};
 use crate::types::validate_key;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use read_view::{ReadView, resolve};
 
 pub use super::access_tokens::access_tokens;
-pub use super::catalog::require_namespace;
+pub use super::catalog::{require_namespace, scope_id};
 pub use super::commits::known_time_of;
-pub use super::merge::describe_merge;
+pub use super::merge::{describe_merge, describe_merge_for};
 pub use super::quotas::{list_quotas, quota_of};
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
@@ -146,6 +146,21 @@ pub fn clients(view: &dyn View) -> Result<Vec<RegisteredClient>, StateError> {
 pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, StateError> {
     let row: Option<stored::Client> = rows::find(view, &Key::Client(name.clone()))?;
     row.map(|row| client_of(name.clone(), row)).transpose()
+}
+
+/// A client for a list. Other clients decide how many invitations it has, so only the first are shown.
+pub fn describe_client(
+    view: &dyn View,
+    client: &RegisteredClient,
+) -> Result<v1::Client, StateError> {
+    let namespaces =
+        guests::invitations_of(view, &client.name).take(GRANTS_MAX).collect::<Result<_, _>>()?;
+    Ok(v1::Client {
+        name: client.name.to_string(),
+        grants: client.grants.to_texts(),
+        disabled: client.disabled,
+        guest_grants: Grants { namespaces, ..Grants::default() }.to_texts(),
+    })
 }
 
 fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateError> {

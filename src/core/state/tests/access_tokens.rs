@@ -1,8 +1,7 @@
-//! Access tokens: who creates them, and what ends them.
+//! Access tokens: who creates them, and how long they last. `credentials.rs` revokes them.
 
 use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use crate::memory::Machine;
-use crate::proto::v1::RevokeAccessTokenRequest;
 use crate::state::State;
 use crate::state::testing::*;
 
@@ -20,7 +19,7 @@ fn create_app() -> Command {
 fn with_token() -> Replica {
     let mut replica = Replica::with_collection();
     replica.run(create_app()).unwrap();
-    replica.run(Command::create_access_token(&token(0), TTL_MS)).unwrap();
+    replica.run(Command::create_access_token(&token(0), TTL_MS, Vec::new())).unwrap();
     replica
 }
 
@@ -30,20 +29,12 @@ fn bearer(replica: &Replica, token: &BearerToken) -> Result<RegisteredClient, Fa
     replica.state.register().bearer(token, replica.state.time())
 }
 
-fn run_as(
-    replica: &mut Replica,
-    client: &RegisteredClient,
-    command: Command,
-) -> Result<Reply, Failure> {
-    replica.request(&Request { session: None, client: Some(client.principal()), command }).reply
-}
-
 #[test]
 fn a_bearer_has_the_grants_of_the_client_until_the_token_expires() {
     let mut replica = with_token();
     let app = bearer(&replica, &token(0)).unwrap();
-    run_as(&mut replica, &app, put_to("c", "k", "1")).unwrap();
-    assert_refused(run_as(&mut replica, &app, clone_now("c", "d")), Code::PermissionDenied);
+    replica.run_as(&app, put_to("c", "k", "1")).unwrap();
+    assert_refused(replica.run_as(&app, clone_now("c", "d")), Code::PermissionDenied);
     assert_refused(bearer(&replica, &token(1)), Code::Unauthenticated);
     let of_another_client = BearerToken { client: name("admin"), ..token(0) };
     assert_refused(bearer(&replica, &of_another_client), Code::Unauthenticated);
@@ -53,30 +44,12 @@ fn a_bearer_has_the_grants_of_the_client_until_the_token_expires() {
 }
 
 #[test]
-fn all_that_ends_a_token_also_stops_its_requests_under_way() {
-    let revoke = RevokeAccessTokenRequest { client: "app".into(), id: token(0).id().to_string() };
-    for commands in [
-        vec![revoke.into()],
-        vec![Command::update_client(name("app"), None, None, Some(true))],
-        vec![Command::update_client(name("app"), Some([1; 32]), None, None)],
-        vec![Command::drop_client(name("app")), create_app()],
-    ] {
-        let mut replica = with_token();
-        let app = bearer(&replica, &token(0)).unwrap();
-        commands.into_iter().for_each(|command| drop(replica.run(command).unwrap()));
-        assert_refused(bearer(&replica, &token(0)), Code::Unauthenticated);
-        assert_refused(replica.state.register().confirm(&app), Code::Unauthenticated);
-        assert_refused(run_as(&mut replica, &app, put_to("c", "k", "1")), Code::Unauthenticated);
-    }
-}
-
-#[test]
 fn a_client_creates_tokens_only_for_itself_and_expired_ones_do_not_count() {
     let mut replica = with_token();
     let app = replica.state.register().clients[&name("app")].clone();
     let mut create = |token: &BearerToken, passed_ms| {
         replica.clock_ms += passed_ms;
-        run_as(&mut replica, &app, Command::create_access_token(token, TTL_MS))
+        replica.run_as(&app, Command::create_access_token(token, TTL_MS, Vec::new()))
     };
     assert_refused(
         create(&BearerToken { client: name("admin"), ..token(1) }, 0),

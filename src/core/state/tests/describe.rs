@@ -116,7 +116,7 @@ fn dropped_collections_are_listed_until_they_are_collected() {
         replica.run(Command::create_collection(collection("c"))).unwrap();
     }
     let list = |replica: &mut Replica| {
-        let page = read::list_dropped(&replica.view(), None, &Bytes::new(), |_| true).unwrap();
+        let page = read::list_dropped(&replica.view(), None, &Bytes::new(), None).unwrap();
         assert!(page.cursor.is_empty());
         page.dropped
     };
@@ -133,7 +133,7 @@ fn dropped_collections_are_listed_until_they_are_collected() {
     replica.run(put_to("c", "tick", "")).unwrap();
     replica.collect(dropped[1].collection_id);
     assert!(list(&mut replica).is_empty());
-    let refused = read::list_dropped(&replica.view(), Some(&name("none")), &Bytes::new(), |_| true);
+    let refused = read::list_dropped(&replica.view(), Some(&name("none")), &Bytes::new(), None);
     assert_refused(refused, Code::NamespaceNotFound);
 }
 
@@ -159,12 +159,12 @@ fn long_lists_of_collections_have_pages() {
     for name in names {
         replica.run(Command::drop_collection(name)).unwrap();
     }
-    let first = read::list_dropped(&replica.view(), None, &Bytes::new(), |_| true).unwrap();
+    let first = read::list_dropped(&replica.view(), None, &Bytes::new(), None).unwrap();
     assert_eq!(first.dropped.len(), COLLECTIONS_PAGE_MAX);
-    let second = read::list_dropped(&replica.view(), None, &first.cursor, |_| true).unwrap();
+    let second = read::list_dropped(&replica.view(), None, &first.cursor, None).unwrap();
     assert_eq!((second.dropped.len(), second.cursor.len()), (1, 0));
     assert!(first.dropped.iter().all(|one| one.name != second.dropped[0].name));
-    let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"), |_| true);
+    let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"), None);
     assert_refused(refused, Code::CursorInvalid);
 }
 

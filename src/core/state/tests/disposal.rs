@@ -1,4 +1,4 @@
-//! Purges, recursive drops, the time to live of clones, and their guests.
+//! Purges, recursive drops, and the time to live of clones.
 
 use crate::kv::Family;
 use crate::limits::RETENTIONS_PER_LAYER_MAX;
@@ -136,21 +136,6 @@ fn a_clone_that_cannot_be_dropped_yet_expires_later() {
     replica.run(Command::change_link(&scope, LinkAction::Drop)).unwrap();
     replica.run_steps_after(60_000);
     assert_eq!(namespaces(&replica), ["default"]);
-}
-
-#[test]
-fn the_right_of_a_guest_ends_with_the_namespace() {
-    let mut replica = Replica::with_records();
-    replica.run(Command::create_client(name("app"), [0; 32], Grants::default())).unwrap();
-    let grants =
-        |replica: &Replica| replica.state.register().clients[&name("app")].grants.to_texts();
-    let unknown = clone_default("pr", 0, &["app=write", "typo=read"]);
-    assert_refused(replica.run(unknown), Code::ClientNotFound);
-    assert!(grants(&replica).is_empty());
-    replica.run(clone_default("pr", 1_000, &["app=write"])).unwrap();
-    assert_eq!(grants(&replica), ["pr=write"]);
-    replica.run_steps_after(1_000);
-    assert!(grants(&replica).is_empty());
 }
 
 #[test]

@@ -261,3 +261,11 @@ fn a_pass_that_pauses_within_an_expiring_key_keeps_the_counts_unless_it_met_stag
         assert_eq!((described.records, described.inexact), (3, is_loading));
     }
 }
+
+#[test]
+fn a_new_client_with_an_old_name_cannot_publish_the_load_of_the_old_one() {
+    let mut replica = with_writers();
+    let Load(began_index) = Load::begin(&mut replica, "c").unwrap();
+    replica.run(Command::drop_client(name("app"))).unwrap();
+    assert_refused(replica.finish_merge(began_index), Code::LeaseExpired);
+}

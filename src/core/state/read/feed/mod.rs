@@ -4,6 +4,9 @@
 //! of its collections, such as a rename, in the order of the log. A *cursor* names the next event to send.
 //! A *watch* is a client's stream of the feed, and may begin with the *content*: all existing records.
 //!
+//! A cursor comes from the reader, so it never decides what may be read. Its `scope_id` lets a watch follow
+//! a renamed collection, but only within the namespace of the request, which is the unit of permissions.
+//!
 //! The events of collections divide the past into *spans*, in which a collection had one name and one
 //! layer. The feed merges the changes of all spans by the index at which readers first saw them. A page
 //! and the index up to which it is complete come from the same view, so a response never claims an index
@@ -28,7 +31,7 @@ use super::read_view::{require_applied, tag_row};
 use crate::state::commits::{index_at, may_have_committed};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{catalog, epochs, read, rows};
+use crate::state::{catalog, epochs, namesakes, read, rows};
 
 /// A change. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -146,6 +149,29 @@ fn refuse_namesake(
     Ok(())
 }
 
+/// Fails if the cursor would lead through an earlier namespace with the name of this one. Skipping that part
+/// would hide from the reader that its collections were dropped.
+fn refuse_earlier_namespace(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+) -> Result<(), RequestError> {
+    let namespace = &scope.namespace;
+    let created = namesakes::created_index(view, namespace)?;
+    let Some(created) = created.filter(|created| cursor.index < *created) else { return Ok(()) };
+    let [from, to] = [cursor.index, created].map(|index| Key::Event { index, collection_id: 0 });
+    // Each collection of a dropped namespace has left it with an event.
+    for row in rows::events().starting_at(&from).before(&to).rows(view) {
+        let (_, event) = row?;
+        if event.before.is_some_and(|place| place.namespace == namespace.as_str()) {
+            let message = format!("{namespace} was another namespace before index {created}");
+            let hint = "begin again with the content (--content), at that index or later";
+            return Err(Failure::new(Code::BelowGcHorizon, message).hint(hint).into());
+        }
+    }
+    Ok(())
+}
+
 /// One response of a watch.
 pub fn watch(
     view: &dyn View,
@@ -154,6 +180,7 @@ pub fn watch(
     is_latest: bool,
     size: ScanBudget,
 ) -> Result<v1::WatchResponse, RequestError> {
+    refuse_earlier_namespace(view, scope, cursor)?;
     let page = feed(view, scope, cursor, is_latest, size)?;
     let now = read::time(view)?;
     *cursor = page.cursor;

@@ -43,7 +43,7 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
-use crate::state::{cuts, rows, staging};
+use crate::state::{catalog, cuts, rows, staging};
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;
@@ -137,6 +137,10 @@ impl Reader<'_> {
                 _ => Some(span.opening.index),
             };
             queue.extend(first.map(|index| (index, span.opening.collection_id, number)));
+        }
+        // The feed of a dropped namespace reports only the drops: its name may have a new owner already.
+        if queue.iter().any(|(_, _, number)| layers[*number].is_some()) {
+            catalog::require_namespace(self.view, &self.scope.namespace)?;
         }
         while let Some((index, collection_id, number)) = queue.pop_first() {
             let span = &spans[number];

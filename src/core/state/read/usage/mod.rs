@@ -19,7 +19,7 @@ use crate::state::change_log;
 use crate::state::error::StateError;
 use crate::state::key::RetainedBy;
 use crate::state::rows::{self, KeyRange};
-use crate::state::{catalog, files, quotas};
+use crate::state::{catalog, files, namesakes, quotas};
 use crate::types::{
     CollectionId, CollectionName, Index, LayerId, Name, RegisteredClient, ShownDuration,
 };
@@ -64,7 +64,12 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
     add_sources_of_clones(&mut parts);
     let is_wanted = |namespace: &Name| options.namespace.is_none_or(|wanted| wanted == namespace);
     parts.retain(|part| is_wanted(&part.name.namespace));
-    let mut collections = by_collection(&parts);
+    let mut collections = Vec::new();
+    for (used, parts) in by_collection(&parts) {
+        if is_listed(view, options.client, parts[0])? {
+            collections.push((used, parts));
+        }
+    }
     let omitted_collections = collections.len().saturating_sub(COLLECTIONS_LISTED_MAX) as u64;
     collections.truncate(COLLECTIONS_LISTED_MAX);
     let slots = rows::slots().all(view)?;
@@ -97,6 +102,16 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
         node: sees_node.then_some(node),
         index: super::applied(view)?,
     })
+}
+
+/// What an earlier namespace of the same name has left counts in the sums, but only operators see its name.
+fn is_listed(view: &dyn View, client: &RegisteredClient, part: &Part) -> Result<bool, StateError> {
+    if !part.is_dropped || client.require_operate().is_ok() {
+        return Ok(true);
+    }
+    let newest = rows::descriptors(part.layer.collection_id).first(view)?;
+    let dropped_index = newest.map_or(0, |(index, _)| index);
+    namesakes::existed_at(view, &part.name.namespace, dropped_index)
 }
 
 /// The oldest first, with the sizes of their rows.

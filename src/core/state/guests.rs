@@ -1,0 +1,156 @@
+//! Guests: the clients that the creator of a cloned namespace has *invited* to use it.
+//!
+//! An invitation belongs to the clone and ends with it. It is no part of the guest's grants, so it does not
+//! count toward their limit, and replacing them leaves it alone. The row of the namespace lists its guests,
+//! and each invitation has a row under the name of its guest.
+//!
+//! Below `STRICT_IDENTITY`, an invitation is a grant of the guest. The upgrade converts those.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::codec::stored::{Invitation, Namespace};
+use crate::kv::View;
+use crate::limits::GRANTS_MAX;
+use crate::types::{Code, Failure, Invitations, Name, RegisteredClient, Right};
+
+use super::apply::Execution;
+use super::clients::client_not_found;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::{catalog, rows};
+
+type ByGuest = BTreeMap<Name, Arc<Invitations>>;
+
+pub fn load(view: &dyn View) -> Result<ByGuest, StateError> {
+    let mut all = ByGuest::new();
+    for row in rows::invitations(None).rows(view) {
+        let ((guest, namespace), row) = row?;
+        Arc::make_mut(all.entry(guest).or_default()).insert(namespace, right_of(&row)?);
+    }
+    Ok(all)
+}
+
+/// By namespace.
+pub fn invitations_of(
+    view: &dyn View,
+    guest: &Name,
+) -> impl Iterator<Item = Result<(Name, Right), StateError>> {
+    rows::invitations(Some(guest)).rows(view).map(|row| {
+        let ((_, namespace), row) = row?;
+        Ok((namespace, right_of(&row)?))
+    })
+}
+
+fn right_of(row: &Invitation) -> Result<Right, StateError> {
+    row.right.parse().map_err(|failure| StateError::corrupt(format!("an invitation: {failure}")))
+}
+
+impl Execution<'_> {
+    /// Gives clients rights in a new namespace until it is dropped.
+    pub fn invite(
+        &mut self,
+        namespace: &Name,
+        guests: &[(Name, Right)],
+    ) -> Result<(), RequestError> {
+        let mut invited = Vec::new();
+        for (guest, right) in guests {
+            let known = self.state.register.clients.get(guest).cloned();
+            let known = known.ok_or_else(|| client_not_found(guest))?;
+            // What an administrator has decided for this very name stays as it is.
+            if known.grants.admin || known.grants.namespaces.contains_key(namespace) {
+                known.require(namespace, *right)?;
+                continue;
+            }
+            if !self.has_strict_identity() {
+                require_room_for_grant(&known)?;
+            }
+            invited.push((known, *right));
+        }
+        if invited.is_empty() {
+            return Ok(());
+        }
+        let row = catalog::require_namespace(&self.transaction, namespace)?;
+        let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
+        self.transaction.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
+        for (guest, right) in invited {
+            if self.has_strict_identity() {
+                self.put_invitation(&guest.name, namespace, right);
+            } else {
+                let mut guest = Arc::unwrap_or_clone(guest);
+                guest.grants.namespaces.insert(namespace.clone(), right);
+                self.store_client(guest);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back what `invite` has given.
+    pub fn dismiss_guests(&mut self, namespace: &Name, row: &Namespace) -> Result<(), Failure> {
+        for guest in &row.guests {
+            let guest = Name::parse("client", guest)?;
+            if self.has_strict_identity() {
+                self.end_invitation(&guest, namespace);
+            } else {
+                self.take_grant(&guest, namespace);
+            }
+        }
+        Ok(())
+    }
+
+    pub fn end_invitations_of(&mut self, guest: &Name) {
+        let all = self.state.register.invitations.get(guest).cloned().unwrap_or_default();
+        all.keys().for_each(|namespace| self.end_invitation(guest, namespace));
+    }
+
+    /// Turns the grants that guests got below `STRICT_IDENTITY` into invitations.
+    pub fn convert_guest_grants(&mut self) -> Result<(), RequestError> {
+        for (namespace, row) in rows::namespaces().all(&self.transaction)? {
+            for guest in &row.guests {
+                let guest = Name::parse("client", guest)?;
+                if let Some(right) = self.take_grant(&guest, &namespace) {
+                    self.put_invitation(&guest, &namespace, right);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_grant(&mut self, guest: &Name, namespace: &Name) -> Option<Right> {
+        let mut client = RegisteredClient::clone(self.state.register.clients.get(guest)?);
+        let right = client.grants.namespaces.remove(namespace);
+        self.store_client(client);
+        right
+    }
+
+    fn put_invitation(&mut self, guest: &Name, namespace: &Name, right: Right) {
+        let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
+        self.transaction.put(&key, &Invitation { right: right.as_str().to_owned() });
+        let own = self.invitations_mut().entry(guest.clone()).or_default();
+        Arc::make_mut(own).insert(namespace.clone(), right);
+    }
+
+    fn end_invitation(&mut self, guest: &Name, namespace: &Name) {
+        let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
+        self.transaction.delete(&key);
+        let all = self.invitations_mut();
+        let Some(own) = all.get_mut(guest) else { return };
+        Arc::make_mut(own).remove(namespace);
+        if own.is_empty() {
+            all.remove(guest);
+        }
+    }
+
+    fn invitations_mut(&mut self) -> &mut ByGuest {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.state.register).invitations)
+    }
+}
+
+fn require_room_for_grant(client: &RegisteredClient) -> Result<(), Failure> {
+    if client.grants.to_texts().len() < GRANTS_MAX {
+        return Ok(());
+    }
+    let message = format!("the client {} has its limit of {GRANTS_MAX} grants", client.name);
+    let hint = "an administrator can give it one grant for many namespaces, like pr-*=write";
+    Err(Failure::new(Code::LimitReached, message).hint(hint))
+}

@@ -1,0 +1,69 @@
+//! A namespace inherits nothing from a *namesake*: an earlier namespace that had its name.
+//!
+//! Grants refer to names, and names are reused: `pr-1` is a clone of `prod` today, and one of `demo` with
+//! other guests tomorrow. So a grant covers only what has happened since the present namespace was created.
+//! Anything older is for administrators.
+//!
+//! Slots, links, guests, the time to live and the file store are deleted with their namespace. Tags, leases
+//! and logs belong to the id of a collection. These things outlive a namespace under its name:
+//!
+//! | what | dated by | reached through |
+//! |---|---|---|
+//! | dropped collections | their drop | undrop, their list, disk usage |
+//! | earlier content | its index | a clone of the namespace at that index |
+//! | events of collections | their index | a watch, which never crosses a namesake |
+//! | the permission to use a chunk | its upload | reads by digest, files that name it, deduplication |
+//! | the outcome of a merge | its start | its status |
+
+use crate::codec::stored::{AtIndex, Namespace};
+use crate::kv::View;
+use crate::types::{Index, Name, RegisteredClient, STRICT_IDENTITY};
+
+use super::apply::Execution;
+use super::error::StateError;
+use super::key::Key;
+use super::rows;
+
+/// When the namespace that has this name now was created. None: there is none.
+pub fn created_index(view: &dyn View, namespace: &Name) -> Result<Option<Index>, StateError> {
+    let row = rows::find::<Namespace>(view, &Key::Namespace(namespace.clone()))?;
+    Ok(row.map(|row| row.created_index))
+}
+
+/// Whether the namespace that has this name now already had it at an index.
+pub fn existed_at(view: &dyn View, namespace: &Name, index: Index) -> Result<bool, StateError> {
+    Ok(created_index(view, namespace)?.is_some_and(|created| created <= index))
+}
+
+/// Whether a client's permissions for a name extend back to an index. None is a node.
+pub fn reaches(
+    view: &dyn View,
+    client: Option<&RegisteredClient>,
+    namespace: &Name,
+    index: Index,
+) -> Result<bool, StateError> {
+    Ok(client.is_none_or(|client| client.grants.admin) || existed_at(view, namespace, index)?)
+}
+
+/// The index of the upgrade to `STRICT_IDENTITY`, if the cluster has had one.
+pub fn strict_since(view: &dyn View) -> Result<Option<Index>, StateError> {
+    Ok(rows::find::<AtIndex>(view, &Key::StrictSince)?.map(|row| row.index))
+}
+
+impl Execution<'_> {
+    pub fn has_strict_identity(&self) -> bool {
+        self.state.feature_level() >= STRICT_IDENTITY
+    }
+
+    pub fn begin_strict_identity(&mut self) {
+        self.transaction.put(&Key::StrictSince, &AtIndex { index: self.index() });
+    }
+
+    /// [`reaches`], for the client of this entry.
+    pub fn reaches(&self, namespace: &Name, index: Index) -> Result<bool, StateError> {
+        if !self.has_strict_identity() {
+            return Ok(true);
+        }
+        reaches(&self.transaction, self.client.as_deref(), namespace, index)
+    }
+}

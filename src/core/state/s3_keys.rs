@@ -1,0 +1,71 @@
+//! The secrets with which clients sign S3 requests.
+//!
+//! A signature is an HMAC, so every node needs the secret itself, and has it on its disk. That is why a
+//! rotation of the certificate authority, the remedy for a stolen disk, revokes all S3 keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::kv::View;
+use crate::proto::internal::v1::S3Key;
+use crate::types::{Credential, GuestRights, Name, RegisteredClient, S3KeyHash, STRICT_IDENTITY};
+
+use super::apply::Execution;
+use super::clients::client_not_found;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::{guests, read, rows};
+
+pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
+    let hashes = rows::s3_keys().rows(view).map(|row| {
+        let (client, row) = row?;
+        Ok((client, S3KeyHash::of(&rows::decode_message(row)?)))
+    });
+    hashes.collect()
+}
+
+/// An enabled client with the permissions of one S3 request, and the secret that must have signed it.
+pub fn s3_client(
+    view: &dyn View,
+    name: &Name,
+) -> Result<Option<(RegisteredClient, String)>, StateError> {
+    let client = read::client(view, name)?.filter(|client| !client.disabled);
+    let key = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))?;
+    let Some((mut client, key)) = client.zip(key) else { return Ok(None) };
+    let Some(&hash) = S3KeyHash::of(&key).valid_for(&client) else { return Ok(None) };
+    client.credential = Credential::S3Key(hash);
+    // Older releases would refuse an entry that names an S3 key.
+    if read::feature_level(view)? >= STRICT_IDENTITY {
+        client.key = hash;
+    }
+    let invitations = guests::invitations_of(view, name).collect::<Result<_, _>>()?;
+    client.guest = GuestRights::new(Arc::new(invitations));
+    Ok(Some((client, key.secret)))
+}
+
+impl Execution<'_> {
+    /// The secret is stored with the client's present key, and is valid only while the client has that key.
+    pub fn set_s3_key(&mut self, key: &S3Key) -> Result<(), RequestError> {
+        let name = Name::parse("client", &key.client)?;
+        let client =
+            self.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
+        let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
+        self.transaction.put_message(&Key::S3Secret(name.clone()), &key);
+        self.s3_keys_mut().insert(name, S3KeyHash::of(&key));
+        Ok(())
+    }
+
+    pub fn revoke_s3_key(&mut self, client: &Name) {
+        self.transaction.delete(&Key::S3Secret(client.clone()));
+        self.s3_keys_mut().remove(client);
+    }
+
+    pub fn revoke_all_s3_keys(&mut self) {
+        let all = self.state.register.s3_keys.clone();
+        all.keys().for_each(|client| self.revoke_s3_key(client));
+    }
+
+    fn s3_keys_mut(&mut self) -> &mut BTreeMap<Name, S3KeyHash> {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.state.register).s3_keys)
+    }
+}

@@ -1,0 +1,149 @@
+//! A namespace inherits nothing from an earlier one with its name.
+
+use bytes::Bytes;
+use ratoon_api::files::Chunk;
+
+use crate::pack::Pack;
+use crate::proto::internal::v1::{AddChunks, FeedCursor, NewPack};
+use crate::proto::v1::{self, event::Kind};
+use crate::state::files;
+use crate::state::read::{self, ScanBudget, UsageOptions};
+use crate::state::testing::*;
+
+/// The namespace `pr` with a record, a chunk, a load, a slot, a lease and a dropped collection.
+struct Past {
+    replica: Replica,
+    owner: RegisteredClient,
+    /// From before the record.
+    cursor: FeedCursor,
+    load: Index,
+    /// When it had all of this.
+    index: Index,
+}
+
+fn pr() -> Scope {
+    Scope::from(&name("pr"))
+}
+
+fn chunk() -> Chunk {
+    Chunk::new(Bytes::from("secret"), false).unwrap()
+}
+
+impl Past {
+    fn at_level(level: FeatureLevel) -> Past {
+        let mut replica = Replica::at_level(level);
+        let owner = replica.create_client("owner", &["*=own"]);
+        replica.run(Command::create_namespace(name("pr"))).unwrap();
+        let cursor = read::start_watch(&replica.view(), &pr(), &Moment::Now, false).unwrap();
+        let index = Pack::new(u64::MAX, vec![chunk()]).pieces.remove(0);
+        let pack =
+            Some(NewPack { deadline_ms: u64::MAX, index, holders: vec![1], store: String::new() });
+        for command in [
+            create_with_history("pr/c", 60_000),
+            create_with_history("pr/dropped", 60_000),
+            put_to("pr/c", "k", "secret"),
+            Command::drop_collection(collection("pr/dropped")),
+            FileCommand::Add(AddChunks { namespace: "pr".into(), pack, ..Default::default() })
+                .into(),
+            Command::set_slot(SetSlot::new(pr(), name("slot"), 0)),
+            open_lease("pr/c", Moment::Now, 60_000, 1_000),
+        ] {
+            replica.run(command).unwrap();
+        }
+        let collection = Some((&collection("pr/c")).into());
+        let load = replica.begin_merge(v1::BeginLoadRequest {
+            collection,
+            idle_ms: 10_000,
+            ..Default::default()
+        });
+        replica
+            .run(v1::EndLoadRequest {
+                namespace: "pr".into(),
+                began_index: load,
+                ..Default::default()
+            })
+            .unwrap();
+        replica.advance_merge(load, 3);
+        replica.finalize();
+        Past { index: replica.state.applied(), replica, owner, cursor, load }
+    }
+
+    fn drop_namespace(&mut self) {
+        let drop =
+            v1::DropNamespaceRequest { name: "pr".into(), recursive: true, ..Default::default() };
+        self.replica.run(drop).unwrap();
+    }
+
+    fn watch(&self, mut cursor: FeedCursor) -> Result<Vec<Kind>, Failure> {
+        let size = ScanBudget { rows: 100, bytes: 10_000 };
+        let page = read::watch(&self.replica.view(), &pr(), &mut cursor, false, size)?;
+        Ok(page.events.iter().map(v1::Event::kind).collect())
+    }
+
+    /// The ways by which a client reaches something of that namespace.
+    fn open_ways(&self, client: &RegisteredClient) -> String {
+        let view = &self.replica.view();
+        let runs = |command: Command| self.replica.fork().run_as(client, command).is_ok();
+        let clone = v1::CloneNamespaceRequest {
+            source: "pr".into(),
+            target: "copy".into(),
+            moment: (&Moment::Index(self.index)).into(),
+            ..Default::default()
+        };
+        let dropped = read::list_dropped(view, None, &Bytes::new(), Some(client)).unwrap().dropped;
+        let usage = read::usage(view, &UsageOptions { client, namespace: None }).unwrap();
+        let slots = read::list_slots(view, self.replica.state.time(), |_| true).unwrap();
+        let ways = [
+            ("undrop", runs(undrop("pr/dropped", None))),
+            ("clone", runs(clone.into())),
+            ("list", !dropped.is_empty()),
+            ("usage", !usage.collections.is_empty()),
+            ("chunk", files::require_chunks(view, Some(client), &[chunk().reference]).is_ok()),
+            ("merge", read::describe_merge_for(view, client, &name("pr"), self.load).is_ok()),
+            ("watch", self.watch(self.cursor.clone()).is_ok()),
+            ("slot", !slots.is_empty()),
+            ("lease", read::list_leases(view).unwrap()[0].collection.is_some()),
+        ];
+        let open = ways.into_iter().filter_map(|(way, is_open)| is_open.then_some(way));
+        Vec::from_iter(open).join(" ")
+    }
+}
+
+#[test]
+fn only_an_administrator_reaches_what_a_dropped_namespace_has_left() {
+    for level in [STRICT_IDENTITY - 1, STRICT_IDENTITY] {
+        let mut past = Past::at_level(level);
+        assert_eq!(
+            past.open_ways(&past.owner),
+            "undrop clone list usage chunk merge watch slot lease"
+        );
+        past.drop_namespace();
+        assert_eq!(past.open_ways(&past.owner), "");
+        past.replica.run(Command::create_namespace(name("pr"))).unwrap();
+        assert_eq!(past.open_ways(&past.owner), "");
+        let administrator = RegisteredClient::first([0; 32]);
+        assert_eq!(past.open_ways(&administrator), "undrop clone list usage chunk merge");
+    }
+}
+
+#[test]
+fn a_chunk_is_visible_again_only_after_the_new_namespace_has_uploaded_it() {
+    let mut past = Past::at_level(STRICT_IDENTITY);
+    let reader = past.replica.create_client("reader", &["pr=read"]);
+    past.drop_namespace();
+    past.replica.run(Command::create_namespace(name("pr"))).unwrap();
+    for (namespace, ways) in [("default", ""), ("default", ""), ("pr", "chunk")] {
+        let known = vec![chunk().reference.digest];
+        let add = AddChunks { namespace: namespace.into(), known, ..Default::default() };
+        past.replica.run(FileCommand::Add(add)).unwrap();
+        assert_eq!(past.open_ways(&reader), ways);
+    }
+}
+
+#[test]
+fn a_watch_that_is_up_to_date_sees_the_drop_of_its_namespace() {
+    let mut past = Past::at_level(STRICT_IDENTITY);
+    let cursor = read::start_watch(&past.replica.view(), &pr(), &Moment::Now, false).unwrap();
+    past.drop_namespace();
+    assert_eq!(past.watch(cursor), Ok(vec![Kind::Drop]));
+}

@@ -1,0 +1,72 @@
+//! The permissions that one request has because its client is a guest of clones.
+//!
+//! The owner of a clone invites guests without asking them, and drops the clone when it likes. So the end
+//! of an invitation must stop the requests that rely on it, and no others. Each request therefore records
+//! the invitations that it has relied on, and [`GuestRights::confirm`] checks only those. It withdraws
+//! the other ones that have ended, because their names may belong to new namespaces by now.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{Name, Right};
+
+/// The rights of one guest, by namespace.
+pub type Invitations = BTreeMap<Name, Right>;
+
+/// Clones of this value belong to the same request. None: the client is nobody's guest.
+#[derive(Clone, Debug, Default)]
+pub struct GuestRights(Option<Arc<Tracked>>);
+
+#[derive(Debug)]
+struct Tracked {
+    /// When the request was authenticated.
+    initial: Arc<Invitations>,
+    /// When it was last confirmed.
+    latest: Mutex<Arc<Invitations>>,
+    relied_on: Mutex<Invitations>,
+}
+
+impl GuestRights {
+    pub fn new(initial: Arc<Invitations>) -> GuestRights {
+        if initial.is_empty() {
+            return GuestRights::default();
+        }
+        let latest = Mutex::new(initial.clone());
+        GuestRights(Some(Arc::new(Tracked { initial, latest, relied_on: Mutex::default() })))
+    }
+
+    pub(super) fn right_in(&self, namespace: &Name) -> Option<Right> {
+        let tracked = self.0.as_ref()?;
+        tracked.initial.get(namespace).min(tracked.latest.lock().get(namespace)).copied()
+    }
+
+    pub(super) fn rely_on(&self, namespace: &Name, right: Right) {
+        let Some(tracked) = &self.0 else { return };
+        let mut relied_on = tracked.relied_on.lock();
+        let highest = relied_on.entry(namespace.clone()).or_insert(right);
+        *highest = right.max(*highest);
+    }
+
+    /// Withdraws what the client's current invitations lack. False: the request relies on some of that.
+    pub(super) fn confirm(&self, current: Option<&Arc<Invitations>>) -> bool {
+        let Some(tracked) = &self.0 else { return true };
+        let current = current.cloned().unwrap_or_default();
+        *tracked.latest.lock() = current.clone();
+        tracked.relied_on.lock().iter().all(|(name, right)| current.get(name) >= Some(right))
+    }
+
+    fn initial(&self) -> Option<&Arc<Invitations>> {
+        self.0.as_ref().map(|tracked| &tracked.initial)
+    }
+}
+
+/// Compares the invitations with which the requests began.
+impl PartialEq for GuestRights {
+    fn eq(&self, other: &GuestRights) -> bool {
+        self.initial() == other.initial()
+    }
+}
+
+impl Eq for GuestRights {}
