@@ -30,11 +30,6 @@ impl Handle {
         admin::authenticate_bearer(&self.host(), token).await
     }
 
-    /// The same by the state of this node.
-    pub fn known_bearer(&self, token: &BearerToken) -> Result<RegisteredClient, Failure> {
-        self.shared.live.register().bearer(token, self.now())
-    }
-
     /// Fails if the credential of a request has ended, or if the request has lost a permission. It reads only
     /// memory. Call it after a request has waited.
     pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {

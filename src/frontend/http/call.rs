@@ -7,9 +7,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use ratoon_core::files::FILE_TYPE;
 use ratoon_core::proto::v1::{self, condition};
-use ratoon_core::types::{
-    BearerToken, CollectionName, Consistency, Moment, Name, Scope, SessionSequence,
-};
+use ratoon_core::types::{CollectionName, Consistency, Moment, Name, Scope, SessionSequence};
 
 use super::Api;
 use super::json::parse_moment;
@@ -24,7 +22,7 @@ const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 pub(super) struct Call {
     pub api: Arc<Api>,
     pub caller: Caller,
-    pub token: BearerToken,
+
     pub head: Parts,
     pub parameters: Parameters,
 }

@@ -166,12 +166,8 @@ pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Even
     let (cursor, responses) =
         call.services().changes.open_watch(call.caller.clone(), request).await?;
     let mut position = received.unwrap_or(Position { cursor, events_after: 0 });
-    let Call { api, token, caller, .. } = call;
-    let rendered = responses.map(move |response| -> Handled<Bytes> {
-        // The services notice every end of a token but its expiry.
-        api.handle.known_bearer(&token)?;
-        position.render(response?, &namespace, &caller.budget)
-    });
+    let budget = call.caller.budget;
+    let rendered = responses.map(move |response| position.render(response?, &namespace, &budget));
     let until_failure = stream::unfold(Some(rendered), async |rendered| {
         let mut rendered = rendered?;
         Some(match rendered.next().await? {

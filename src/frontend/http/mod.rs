@@ -97,9 +97,9 @@ impl Protocol for Http {
         let serve = async |admission: Admission| {
             let Matched { route, parameters } = matched?;
             admission.set_method(route.rule);
-            let (token, client) = api.authenticate(connection, &head, is_event_stream).await?;
+            let client = api.authenticate(connection, &head, is_event_stream).await?;
             let caller = admission.admit(Arc::new(client)).await?;
-            route.run(Call { api: api.clone(), caller, token, head, parameters }, body).await
+            route.run(Call { api: api.clone(), caller, head, parameters }, body).await
         };
         match exchange.run(serve).await {
             Ok(response) => response,
@@ -145,7 +145,7 @@ impl Api {
     /// a foreign host name on loopback: a web page can make its own name resolve to that address (DNS rebinding).
     async fn metrics(&self, connection: &Connection, head: &Parts) -> Result<Response, Problem> {
         if self.is_encrypted || (self.is_on_loopback && !names_this_machine(head)) {
-            self.authenticate(connection, head, false).await?.1.require_operate()?;
+            self.authenticate(connection, head, false).await?.require_operate()?;
         }
         let text = self.handle.metrics();
         let bytes = text.len().min(METRICS_BYTES_MAX) as u32;
@@ -160,7 +160,7 @@ impl Api {
         connection: &Connection,
         head: &Parts,
         may_be_in_query: bool,
-    ) -> Result<(BearerToken, RegisteredClient), Failure> {
+    ) -> Result<RegisteredClient, Failure> {
         if !self.is_encrypted && !connection.address.ip().to_canonical().is_loopback() {
             let message =
                 "this node accepts access tokens over plain HTTP only from its own machine";
@@ -169,8 +169,7 @@ impl Api {
             return Err(Failure::new(Code::Unauthenticated, message).hint(hint));
         }
         let token = token_of(head, may_be_in_query)?;
-        let client = self.handle.bearer(&token).await?;
-        Ok((token, client))
+        self.handle.bearer(&token).await
     }
 }
 
