@@ -14,6 +14,7 @@ site() { ratoon --config-dir site/config "$@"; }
 centre namespace create catalog
 centre collection create catalog/prices
 centre namespace create sales-lyon
+centre namespace quota sales-lyon 10GiB
 centre client create lyon --grant catalog=read --grant sales-lyon=own --output lyon.toml
 
 site remote add centre lyon.toml

@@ -88,6 +88,7 @@ pub fn details_document(
     let mut whole = document(&found.collection.clone().unwrap_or_default());
     whole["index"] = found.index.into();
     whole["lineage"] = json!(found.lineage);
+    whole["charged_bytes"] = found.charged_bytes.into();
     whole["tags"] = found.tags.into();
     whole["leases"] = found.leases.into();
     whole["clones"] = json!(found.clones);
@@ -125,6 +126,7 @@ pub fn details_text(
         ("created", moment(collection.created_index, collection.created_unix_ms)),
         ("expires", collection.expires_unix_ms.map(text::time).unwrap_or_default()),
         ("holds", holds),
+        ("charged", found.charged_bytes.map(text::size).unwrap_or_default()),
         ("history", text::duration(settings.history_ms.unwrap_or_default())),
         ("undo", text::duration(settings.undo_ms.unwrap_or_default())),
         ("values up to", text::size(settings.value_bytes_max.unwrap_or_default())),

@@ -14,13 +14,14 @@ use super::{parse, text};
 const EXAMPLES: &str = "\
 Sizes are those on the disk of one node, after compression, and each byte counts once. OWN is the sum of
 RECORDS, FILES and HISTORY. SHARED is at most what a collection shows, but another one stores.
+CHARGED is what quotas count: all versions and uploads, before compression and deduplication.
 
 Examples:
   ratoon du
   ratoon du prod --top 100";
 
-const SIZES: [&str; 5] = ["OWN", "RECORDS", "FILES", "HISTORY", "SHARED"];
-const RIGHT_ALIGNED: [usize; 5] = [1, 2, 3, 4, 5];
+const SIZES: [&str; 6] = ["OWN", "RECORDS", "FILES", "HISTORY", "SHARED", "CHARGED"];
+const RIGHT_ALIGNED: [usize; 6] = [1, 2, 3, 4, 5, 6];
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -44,7 +45,7 @@ fn usage_text(usage: &v1::Usage, top: usize) -> String {
     let namespaces = usage
         .namespaces
         .iter()
-        .map(|found| row(found.namespace.clone(), found.used, quota_text(found.quota)));
+        .map(|found| row(found.namespace.clone(), found.used, quota_text(found.quota.as_ref())));
     let mut parts = vec![table("NAMESPACE", "QUOTA", namespaces.collect())];
     if !usage.collections.is_empty() {
         let mut collections = table(
@@ -71,11 +72,16 @@ fn row(name: String, used: Option<UsedBytes>, last: String) -> Vec<String> {
     let used = used.unwrap_or_default();
     let sizes =
         [used.own_bytes, used.record_bytes, used.file_bytes, used.history_bytes, used.shared_bytes];
-    [name].into_iter().chain(sizes.map(text::size)).chain([last]).collect()
+    let charged = used.charged_bytes.map(text::size).unwrap_or_default();
+    [name].into_iter().chain(sizes.map(text::size)).chain([charged, last]).collect()
 }
 
 fn collection_row(found: &v1::CollectionUsage) -> Vec<String> {
-    let notes = [(found.is_dropped, " (dropped)"), (found.is_estimate, " (files estimated)")];
+    let notes = [
+        (found.is_dropped, " (dropped)"),
+        (found.is_incoming, " (incoming)"),
+        (found.is_estimate, " (files estimated)"),
+    ];
     let notes: String =
         notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
     row(full_name(found.collection.as_ref()) + &notes, found.used, found.held_by.join(", "))
@@ -114,7 +120,12 @@ mod tests {
         let junk = v1::CollectionUsage {
             collection: Some(v1::CollectionName { namespace: "lab".into(), name: "junk".into() }),
             is_dropped: true,
-            used: Some(UsedBytes { own_bytes: 2048, history_bytes: 2048, ..Default::default() }),
+            used: Some(UsedBytes {
+                own_bytes: 2048,
+                history_bytes: 2048,
+                charged_bytes: Some(3072),
+                ..Default::default()
+            }),
             held_by: vec!["clone lab/try".into(), "tag v1".into()],
             ..Default::default()
         };
@@ -124,7 +135,7 @@ mod tests {
             ..Default::default()
         };
         let shown = usage_text(&usage, 1).split_whitespace().collect::<Vec<_>>().join(" ");
-        let expected = "lab/junk (dropped) 2.00 KiB 0 B 0 B 2.00 KiB 0 B clone lab/try, tag v1 and 3 smaller collections";
+        let expected = "lab/junk (dropped) 2.00 KiB 0 B 0 B 2.00 KiB 0 B 3.00 KiB clone lab/try, tag v1 and 3 smaller collections";
         assert!(shown.ends_with(expected), "{shown}");
     }
 }

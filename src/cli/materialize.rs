@@ -74,10 +74,10 @@ async fn follow(context: &Context, client: &Client, name: &CollectionName) -> Re
             return Err(CliError::negative(
                 "ended_early",
                 format!(
-                    "the materialization of {name} ended early: it was cancelled, or a copy \
-                     differed from its original"
+                    "the materialization of {name} ended early: it was cancelled, it reached a \
+                     quota, or a copy differed from its original"
                 ),
-                "look for `materialization` in the logs of the nodes, then try again",
+                "check `ratoon du`, look for `materialization` in the logs of the nodes, then try again",
             ));
         };
         let progress = shown.get_or_insert_with(|| match inexact {

@@ -6,14 +6,15 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, text};
-use ratoon_api::types::{Code, Name};
+use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
 use ratoon_api::v1;
 
 const QUOTA_EXAMPLES: &str = "\
-Writes beyond the quota fail with quota_exceeded. Deletions and clones always work.
+Writes beyond the quota fail with quota_exceeded. A pattern limits the sum of all namespaces that it matches.
 
 Examples:
   ratoon namespace quota lab 20GiB
+  ratoon namespace quota 'lab-*' 100GiB
   ratoon namespace quota lab none";
 
 #[derive(Debug, Subcommand)]
@@ -32,9 +33,9 @@ pub enum Verb {
     /// Limit what a namespace may store, with its history and its files.
     #[command(after_help = QUOTA_EXAMPLES)]
     Quota {
-        /// Its name. The namespace need not exist yet.
-        #[arg(value_parser = parse::namespace)]
-        name: Name,
+        /// Its name, or a prefix followed by `*`. The namespace need not exist yet.
+        #[arg(value_parser = pattern)]
+        name: NamespacePattern,
         /// A size such as 20GiB, or `none`.
         #[arg(value_parser = quota_limit)]
         limit: u64,
@@ -90,13 +91,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             output.result(document, &format!("{done} namespace {name}"))
         }
         Verb::Quota { name, limit } => {
-            let index = context.default_client()?.set_quota(&name, limit).await?;
+            let index = context.default_client()?.set_quota(name.clone(), limit).await?;
             let text = match limit {
-                0 => format!("the namespace {name} has no quota"),
-                limit => format!("the namespace {name} may store {}", text::size(limit)),
+                0 => format!("{} has no quota", name.described()),
+                limit => format!("{} may store {}", name.described(), text::size(limit)),
             };
             output.result(
-                json!({"namespace": name.as_str(), "bytes_max": limit, "index": index}),
+                json!({"namespace": name.to_string(), "bytes_max": limit, "index": index}),
                 &text,
             )
         }
@@ -106,7 +107,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 vec![
                     namespace.name.clone(),
                     text::time(namespace.created_unix_ms),
-                    quota_text(namespace.quota),
+                    quota_text(namespace.quota.as_ref()),
                     namespace.source.clone().unwrap_or_default(),
                     namespace.expires_unix_ms.map(text::time).unwrap_or_default(),
                 ]
@@ -123,11 +124,21 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     }
 }
 
-/// `1.50 GiB of 20.00 GiB`, or nothing.
-pub fn quota_text(quota: Option<v1::Quota>) -> String {
-    quota.map_or_else(String::new, |quota| {
-        format!("{} of {}", text::size(quota.used_bytes), text::size(quota.bytes_max))
-    })
+/// `1.50 GiB of 20.00 GiB for lab-*`, or nothing.
+pub fn quota_text(quota: Option<&v1::Quota>) -> String {
+    let Some(quota) = quota else { return String::new() };
+    let mut shown = format!("{} of {}", text::size(quota.used_bytes), text::size(quota.bytes_max));
+    if let Some(pattern) = &quota.pattern {
+        shown += &format!(" for {pattern}");
+    }
+    if quota.uploaded_bytes > 0 {
+        shown += &format!(" ({} in unfinished uploads)", text::size(quota.uploaded_bytes));
+    }
+    shown
+}
+
+fn pattern(text: &str) -> Result<NamespacePattern, String> {
+    text.parse().map_err(|failure: Failure| failure.message)
 }
 
 /// 0: none.

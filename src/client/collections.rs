@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name, Note,
-    OpenLease, Scope, SettingsChange,
+    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Moment, Name,
+    NamespacePattern, Note, OpenLease, Scope, SettingsChange,
 };
 use ratoon_api::v1;
 
@@ -54,11 +54,15 @@ impl Client {
         Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.namespaces)
     }
 
-    /// Limits the bytes that a namespace may store; 0 removes the limit. Writes beyond it fail with
-    /// `quota_exceeded`. Only for administrators. Returns the log index of the change.
-    pub async fn set_quota(&self, namespace: &Name, bytes_max: u64) -> Result<Index, Failure> {
-        let request =
-            v1::SetQuotaRequest { namespace: namespace.to_string(), bytes_max, session: None };
+    /// Limits the bytes that a namespace may store, or all that match a pattern together; 0 removes the limit.
+    /// Writes beyond it fail with `quota_exceeded`. Only for administrators. Returns the log index of the change.
+    pub async fn set_quota(
+        &self,
+        namespaces: impl Into<NamespacePattern>,
+        bytes_max: u64,
+    ) -> Result<Index, Failure> {
+        let namespace = namespaces.into().to_string();
+        let request = v1::SetQuotaRequest { namespace, bytes_max, session: None };
         Ok(self.write_in_session(request, rpc::collections::set_quota).await?.index)
     }
 

@@ -258,9 +258,9 @@ pub use ratoon_api::proto::Run;
 pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
     Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion, LinkAction,
-    MergeOptions, MergeRules, Moment, Name, NodeId, Note, OnConflict, OpenLease, Record,
-    Resolution, Retry, ScanOptions, ScanPage, ScanShow, Scope, SettingsChange, SnapshotId, TokenId,
-    Write, WriteBatch,
+    MergeOptions, MergeRules, Moment, Name, NamespacePattern, NodeId, Note, OnConflict, OpenLease,
+    Record, Resolution, Retry, ScanOptions, ScanPage, ScanShow, Scope, SettingsChange, SnapshotId,
+    TokenId, Write, WriteBatch,
 };
 pub use ratoon_api::v1::{self, BatchResponse as Written};
 

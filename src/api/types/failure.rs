@@ -256,7 +256,7 @@ impl Code {
             Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
             Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
             Code::QuotaExceeded => {
-                "`ratoon du` shows what is stored; deleted data counts until it leaves the history; `ratoon namespace quota` changes the quota"
+                "`ratoon du` shows what is stored; deleted and replaced data counts until `ratoon collection set --history 0s --undo 0s` or time frees it; `ratoon namespace quota` changes the quota"
             }
             Code::DiskFull => "free some disk on the node, then try again",
             Code::LocalFault => {

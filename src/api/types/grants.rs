@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Code, Failure, Name};
+use super::{Code, Failure, Name, NamespacePattern};
 use crate::limits::GRANTS_MAX;
 
 /// What a client may do with the collections of a namespace. Each right includes those before it.
@@ -93,13 +93,10 @@ impl Grants {
 
     /// Returns the right that the same name or pattern had before.
     fn add(&mut self, pattern: &str, right: Right) -> Result<Option<Right>, Failure> {
-        let Some(prefix) = pattern.strip_suffix('*') else {
-            return Ok(self.namespaces.insert(Name::parse("namespace", pattern)?, right));
-        };
-        if !prefix.is_empty() {
-            Name::parse("namespace", prefix)?;
-        }
-        Ok(self.prefixes.insert(prefix.to_owned(), right))
+        Ok(match pattern.parse()? {
+            NamespacePattern::Exact(name) => self.namespaces.insert(name, right),
+            NamespacePattern::Prefix(prefix) => self.prefixes.insert(prefix, right),
+        })
     }
 
     /// The highest right in a namespace.

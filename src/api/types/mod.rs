@@ -9,6 +9,7 @@ mod failure;
 mod grants;
 mod id;
 mod name;
+mod pattern;
 mod read;
 mod release;
 mod scope;
@@ -35,13 +36,14 @@ pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Right};
 pub use id::{ClusterId, CollectionId, Digest, Index, LayerId, NodeId, SnapshotId, Term, TokenId};
 pub use name::{CollectionName, DEFAULT_NAMESPACE, Name};
+pub use pattern::NamespacePattern;
 pub use read::{
     Consistency, HistoryOptions, HistoryPage, KeyVersion, Moment, Record, ScanOptions, ScanPage,
     ScanShow,
 };
 pub use release::{
-    COMPRESSED_PACKS, FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES, Release,
-    STRICT_IDENTITY,
+    COMPRESSED_PACKS, EXACT_QUOTAS, FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES,
+    Release, STRICT_IDENTITY,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};

@@ -49,6 +49,10 @@ rows! {
     Counters = "counters row", 17;
     Namespace = "namespace row", 2;
     Quota = "quota row", 1;
+    Account = "account row", 1;
+    PrefixLengths = "prefix lengths row", 1;
+    Incoming = "incoming row", 1;
+    Upload = "upload row", 1;
     CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
     Layer = "layer row", 8;
@@ -198,7 +202,41 @@ pub struct SourceNamespace {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Deadline(pub RunningTime);
 
-/// The limit of a namespace, whose name is the key. The times are those of the monotonic clock.
+/// A quota with its exact use; its pattern is the key. See `state/quotas`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Account {
+    pub bytes_max: u64,
+    pub charge: Charge,
+}
+
+/// What namespaces are charged, or a change of that. Files can share content, so the sum of their sizes
+/// can exceed 64 bits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Charge {
+    pub stored_bytes: i128,
+    pub uploaded_bytes: i128,
+}
+
+/// The lengths of the prefixes that have an account, ascending.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct PrefixLengths(pub Vec<u8>);
+
+/// The name under which a link began to receive a collection that it has not published; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Incoming {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// A chunk that a namespace has sent, and has not used yet; namespace and digest are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Upload {
+    pub bytes: u64,
+    /// Monotonic time of the last renewal.
+    pub since_ms: u64,
+}
+
+/// The limit of a namespace below feature level 3; its name is the key. The times are monotonic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Quota {
     pub bytes_max: u64,

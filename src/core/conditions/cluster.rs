@@ -22,10 +22,10 @@ pub(super) fn findings(
     found.extend(backups::list(view, now)?.iter().filter_map(backup));
     found.extend(links::list_links(view, now)?.iter().filter_map(|(_, status)| link(status)));
     found.extend(read::list_slots(view, now, |_| true)?.iter().filter_map(slot));
-    for (namespace, quota) in read::list_quotas(view, QUOTA_PERCENT_MAX)? {
+    for (pattern, quota) in read::list_quotas(view, QUOTA_PERCENT_MAX)? {
         let [used, limit] = [quota.used_bytes, quota.bytes_max].map(ShownSize);
-        let message = format!("the namespace {namespace} uses {used} of its quota of {limit}");
-        found.push(Finding::new(Code::QuotaReached, namespace, message));
+        let message = format!("{} uses {used} of its quota of {limit}", pattern.described());
+        found.push(Finding::new(Code::QuotaReached, pattern, message));
     }
     Ok(found)
 }

@@ -26,7 +26,9 @@ use crate::objects::PutMode;
 use crate::pack::{Pack, PackId, StoredChunk};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack};
 use crate::proto::v1::FileStorage;
-use crate::types::{Command, Failure, FileCommand, Name, NodeId, RegisteredClient, Request};
+use crate::types::{
+    Command, Consistency, Failure, FileCommand, Name, NodeId, RegisteredClient, Request,
+};
 
 use super::{Chunk, ChunkRef};
 use crate::state::{files, read};
@@ -59,9 +61,15 @@ impl User {
 }
 
 /// The row of a chunk that is already stored well enough for an upload to `store`.
-fn reusable(view: &dyn View, chunk: &ChunkRef, store: &str) -> Result<Option<ChunkRow>, Failure> {
+fn reusable(
+    view: &dyn View,
+    user: &User,
+    chunk: &ChunkRef,
+    store: &str,
+) -> Result<Option<ChunkRow>, Failure> {
     let Some(row) = files::chunk(view, chunk)? else { return Ok(None) };
-    Ok(files::is_reusable(view, &row, store)?.then_some(row))
+    let is_usable = files::is_reusable(view, &row, store)? && user.can_see(view, &row)?;
+    Ok(is_usable.then_some(row))
 }
 
 /// Whether any stored chunk may be damaged, have too few copies, or be in the wrong kind of store.
@@ -115,10 +123,7 @@ impl Packs {
         let lists_count_as_missing =
             may_lack_content(&storage, &read::conf_state(&*view)?.voters, &store);
         for chunk in chunks {
-            let row = match reusable(&*view, chunk, &store)? {
-                Some(row) if user.can_see(&*view, &row)? => Some(row),
-                _ => None,
-            };
+            let row = reusable(&*view, user, chunk, &store)?;
             missing.push(row.is_none() || (lists_count_as_missing && chunk.is_list()));
             // The upload will rely on this chunk, so it must not be swept meanwhile.
             if row.is_some_and(|row| self.is_expiring(&row)) {
@@ -154,8 +159,9 @@ impl Packs {
         Ok(())
     }
 
-    /// Makes chunks durable, and commits their rows. Only chunks that the cluster lacks go into a
-    /// new pack.
+    /// Makes chunks durable, and commits their rows. A chunk that the user may not see goes into the
+    /// new pack even if the cluster has it, so that neither a refusal nor the duration reveals that. The
+    /// entry keeps only one copy.
     pub async fn store(&self, user: &User, chunks: Vec<Chunk>) -> Result<(), Failure> {
         let view = self.host.state()?;
         let mut add = AddChunks::default();
@@ -163,19 +169,31 @@ impl Packs {
         let store = user.store(&*view)?;
         let level = read::feature_level(&*view)?;
         for chunk in chunks {
-            match reusable(&*view, &chunk.reference, &store)? {
-                Some(row) if user.can_see(&*view, &row)? && !self.is_expiring(&row) => {}
+            match reusable(&*view, user, &chunk.reference, &store)? {
+                Some(row) if !self.is_expiring(&row) => {}
                 // A list is never just marked as known. Its entry checks that the client may see
                 // the chunks in it.
                 _ if chunk.reference.is_list() => add.lists.push(chunk.bytes),
                 Some(_) => add.known.push(chunk.reference.digest),
-                None => new.push(StoredChunk::new(chunk, level)),
+                None => new.push(chunk),
             }
         }
         if !new.is_empty() {
-            add.pack = Some(self.write_pack(store, new).await?);
+            self.require_quota(user, new.iter().map(|chunk| chunk.reference.size).sum()).await?;
+            let stored = new.into_iter().map(|chunk| StoredChunk::new(chunk, level)).collect();
+            add.pack = Some(self.write_pack(store, stored).await?);
         }
         self.add(user, add).await
+    }
+
+    /// A pack whose entry is refused stays on the disks until its deadline, so it must not be written.
+    async fn require_quota(&self, user: &User, bytes: u64) -> Result<(), Failure> {
+        if read::require_quota_for_pack(&*self.host.state()?, &user.namespace, bytes).is_ok() {
+            return Ok(());
+        }
+        // This node may not know yet that there is room again.
+        let current = self.host.view(Consistency::Linearizable).await?;
+        Ok(read::require_quota_for_pack(&*current.view, &user.namespace, bytes)?)
     }
 
     /// Commits the entry, unless it is empty.

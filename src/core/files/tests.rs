@@ -5,7 +5,7 @@ use crate::host::Host;
 use crate::integrity::Cause;
 use crate::memory::MemoryObjects;
 use crate::memory::testing::{Cluster, noise};
-use crate::proto::v1::SetFileStoreRequest;
+use crate::proto::v1::{SetFileStoreRequest, SetQuotaRequest};
 use crate::state::testing::*;
 use crate::state::{files, read};
 
@@ -55,6 +55,38 @@ fn equal_content_is_stored_once() {
     cluster.write_file("b", &noise(1, 3_000));
     assert_eq!(cluster.packs(), packs);
     assert_eq!(cluster.read_file("b"), Ok(noise(1, 3_000)));
+}
+
+#[test]
+fn a_quota_does_not_reveal_the_content_of_another_namespace() {
+    let chunk = |seed| Chunk::new(vec![seed; 100].into(), false).unwrap();
+    for (bytes_max, expected) in [(50, (Err(Code::QuotaExceeded), 0)), (500, (Ok(()), 100))] {
+        for guess in [1, 2] {
+            let cluster = Cluster::of(1);
+            let store = |namespace, seed| {
+                let user = User { namespace: name(namespace), client: None };
+                cluster.machine.run(Packs::new(cluster.host()).store(&user, vec![chunk(seed)]))
+            };
+            store("default", 1).unwrap();
+            let chunks = vec![chunk(1).reference];
+            let file = File { size: 100, chunks, ..File::default() };
+            cluster.run(write_to("c", write("f", Condition::Always, file.put()))).unwrap();
+            cluster
+                .run(SetQuotaRequest { namespace: "lab".into(), bytes_max, session: None })
+                .unwrap();
+            let stored = store("lab", guess).map_err(|failure| failure.code);
+            let quota = read::quota_of(&*cluster.view(), &name("lab")).unwrap().unwrap();
+            assert_eq!((stored, quota.used_bytes), expected, "guess {guess}");
+        }
+    }
+}
+
+#[test]
+fn an_upload_beyond_the_quota_writes_no_pack() {
+    let cluster = Cluster::of(1);
+    cluster.run(SetQuotaRequest { namespace: "*".into(), bytes_max: 50, session: None }).unwrap();
+    assert_refused(cluster.upload(&noise(1, 600)), Code::QuotaExceeded);
+    assert_eq!(copies(&cluster), [0]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Applies one committed entry: its time, its command, and the rows that every entry changes.
 //!
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
-//! index, the time, the refusal in the client's session, and a new count of a quota.
+//! index, the time, the refusal in the client's session, and below feature level 3 a new count of a quota.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -150,7 +150,10 @@ impl<'a> Execution<'a> {
             return Ok(Ok(None));
         }
         match plan_request(request.clone()) {
-            Ok(planned) => Ok(Ok(Some((planned, request)))),
+            Ok(planned) => {
+                let supported = planned.plan.require_level(self.state.feature_level());
+                Ok(supported.map(|()| Some((planned, request))))
+            }
             Err(error) => self.refuse(error),
         }
     }
@@ -170,7 +173,7 @@ impl<'a> Execution<'a> {
         let audit = rules.audit.map(|audit| self.classify(audit)).transpose()?;
         let result = self.attempt(|execution| {
             let reply = execution.perform(effect)?;
-            execution.charge_growth(rules.may_overdraw_quota).map(|()| reply)
+            execution.settle(rules.may_overdraw_quota).map(|()| reply)
         })?;
         if let Ok(reply) = &result {
             self.audit(audit, reply)?;
@@ -193,7 +196,7 @@ impl<'a> Execution<'a> {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
                 self.state.register = register;
-                self.forget_growth();
+                self.reset_ledger();
                 Ok(Err(refusal.into()))
             }
         }

@@ -19,7 +19,6 @@
 //! 10. The row of a thaw has no time.
 
 use bytes::Bytes;
-use ratoon_api::files::content_bytes;
 
 use crate::codec::stored::{Commit, CommitTime, Cut, FreezeReason, Frozen, Layer};
 use crate::kv::{Family, View};
@@ -232,8 +231,8 @@ impl Execution<'_> {
         let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
         let record = rows::decode_record(&stored)?;
         let chunks = super::files::references(&record)?;
-        self.count_references(&chunks, -1)?;
-        layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(content_bytes(&chunks));
+        let file_bytes = self.count_references(&chunks, -1)?;
+        layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(file_bytes);
         let bytes = (key.len() + record.value_bytes()) as u64;
         layer.stored.versions = layer.stored.versions.saturating_sub(1);
         layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);

@@ -290,7 +290,7 @@ impl Execution<'_> {
             self.put_layer(entry.layer, &layer)?;
         }
         let may_overdraw = true;
-        match self.charge_growth(may_overdraw) {
+        match self.settle(may_overdraw) {
             Err(RequestError::State(error)) => Err(error),
             // What may overdraw a quota is never refused.
             _ => Ok(()),

@@ -6,7 +6,7 @@ use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use crate::kv::View;
 use crate::types::{
-    Code, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply, STRICT_IDENTITY,
+    Code, EXACT_QUOTAS, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply, STRICT_IDENTITY,
 };
 
 /// Fails unless `release` can continue a state at this level.
@@ -47,6 +47,9 @@ impl Execution<'_> {
         }
         if new_levels.contains(&FAIR_AUDIT) {
             self.count_audit_shares()?;
+        }
+        if new_levels.contains(&EXACT_QUOTAS) {
+            self.open_accounts()?;
         }
         Ok(Reply::Started)
     }

@@ -18,7 +18,9 @@ use bytes::Bytes;
 
 use crate::kv::{Family, VERSION_BYTES};
 use crate::pack::PackId;
-use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope, TokenId};
+use crate::types::{
+    CollectionId, CollectionName, Index, LayerId, Name, NamespacePattern, NodeId, Scope, TokenId,
+};
 
 use super::error::StateError;
 
@@ -78,6 +80,11 @@ pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
 pub const MERGE_BASE: u8 = 0x54;
 pub const MERGE_OUTCOME: u8 = 0x55;
+pub const ACCOUNT: u8 = 0x60;
+pub const PREFIX_LENGTHS: u8 = 0x61;
+pub const INCOMING: u8 = 0x62;
+pub const UPLOAD: u8 = 0x63;
+pub const UPLOAD_ORDER: u8 = 0x64;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -167,8 +174,15 @@ pub enum Key {
     Due(u64, Expiring),
     Remote(Name),
     Link(Scope),
-    /// By namespace.
+    /// By namespace. Feature level 3 replaces it with an account.
     Quota(Name),
+    Account(NamespacePattern),
+    PrefixLengths,
+    Incoming(CollectionId),
+    /// By namespace and digest.
+    Upload(Name, Bytes),
+    /// The uploads again, ordered by their monotonic time.
+    UploadOrder(u64, Name, Bytes),
     Node(NodeId),
     RemovedNode(NodeId),
     /// A pin, by its receiver.
@@ -380,6 +394,13 @@ impl Key {
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
             Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
+            Key::Account(pattern) => tagged(ACCOUNT, &[pattern.to_string().as_bytes()]),
+            Key::PrefixLengths => vec![PREFIX_LENGTHS],
+            Key::Incoming(id) => tagged(INCOMING, &[&id.to_be_bytes()]),
+            Key::Upload(name, digest) => tagged(UPLOAD, &[digest, name.as_str().as_bytes()]),
+            Key::UploadOrder(ms, name, digest) => {
+                tagged(UPLOAD_ORDER, &[&ms.to_be_bytes(), digest, name.as_str().as_bytes()])
+            }
             Key::Remote(name) => tagged(REMOTE, &[name.as_str().as_bytes()]),
             Key::Link(Scope { namespace, name }) => {
                 let name = name.as_ref().map_or("", Name::as_str);
@@ -551,6 +572,12 @@ fn name(what: &str, bytes: &[u8]) -> Option<Name> {
     Name::parse(what, std::str::from_utf8(bytes).ok()?).ok()
 }
 
+/// Digest, namespace.
+fn upload(bytes: &[u8]) -> Option<(Name, Bytes)> {
+    let (digest, namespace) = bytes.split_first_chunk::<32>()?;
+    Some((name("namespace", namespace)?, Bytes::copy_from_slice(digest)))
+}
+
 /// Namespace, 00, name.
 pub fn full_name(name: &CollectionName) -> Vec<u8> {
     [name.namespace.as_str().as_bytes(), &[0], name.name.as_str().as_bytes()].concat()
@@ -606,6 +633,15 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             Some(Key::Due(u64::from_be_bytes(*ms), Expiring::decode(owner)?))
         }
         QUOTA => name("namespace", rest).map(Key::Quota),
+        ACCOUNT => std::str::from_utf8(rest).ok()?.parse().ok().map(Key::Account),
+        PREFIX_LENGTHS => rest.is_empty().then_some(Key::PrefixLengths),
+        INCOMING => number(rest).map(Key::Incoming),
+        UPLOAD => upload(rest).map(|(name, digest)| Key::Upload(name, digest)),
+        UPLOAD_ORDER => {
+            let (ms, rest) = rest.split_first_chunk::<8>()?;
+            let (name, digest) = upload(rest)?;
+            Some(Key::UploadOrder(u64::from_be_bytes(*ms), name, digest))
+        }
         REMOTE => name("remote", rest).map(Key::Remote),
         LINK => Some(Key::Link(match rest.strip_suffix(&[0]) {
             Some(namespace) => (&name("namespace", namespace)?).into(),

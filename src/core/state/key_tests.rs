@@ -74,6 +74,13 @@ fn any_key() -> impl Strategy<Value = Key> {
         (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
         (number(), number()).prop_map(|(layer, end)| Key::Window { layer, end }),
         number().prop_map(Key::MergeBase),
+        Just(Key::PrefixLengths),
+        number().prop_map(Key::Incoming),
+        "[a-z]{1,3}\\*?|\\*".prop_map(|pattern| Key::Account(pattern.parse().unwrap())),
+        (collection_name(), any::<[u8; 32]>())
+            .prop_map(|(name, digest)| Key::Upload(name.name, digest.to_vec().into())),
+        (number(), collection_name(), any::<[u8; 32]>())
+            .prop_map(|(ms, name, digest)| Key::UploadOrder(ms, name.name, digest.to_vec().into())),
         number().prop_map(Key::MergeOutcome),
         number().prop_map(|index| Key::Deadline(Expiring::MergeOutcome(index))),
         number().prop_map(|index| Key::Deadline(Expiring::Load(index))),

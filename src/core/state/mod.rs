@@ -20,6 +20,7 @@
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
 //! | know who may do what | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
+//! | charge what is stored, and limit it | `quotas/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
 //! | know which formats entries write | `feature_level.rs` |

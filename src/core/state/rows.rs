@@ -11,7 +11,9 @@ use crate::codec::stored::{
     Retention, Tag, TimeRow,
 };
 use crate::kv::{Family, View};
-use crate::types::{CollectionId, CollectionName, Index, LayerId, Name, NodeId, Scope, TokenId};
+use crate::types::{
+    CollectionId, CollectionName, Index, LayerId, Name, NamespacePattern, NodeId, Scope, TokenId,
+};
 
 use super::error::StateError;
 use super::key::{self, Key, RetainedBy, after_prefix, full_name, tagged};
@@ -281,6 +283,21 @@ pub fn slots() -> Table<CollectionName, stored::Slot> {
 
 pub fn quotas() -> Table<Name, stored::Quota> {
     Table::new(Family::Meta, vec![key::QUOTA], fields!(Key::Quota(name) => name))
+}
+
+pub fn accounts() -> Table<NamespacePattern, stored::Account> {
+    Table::new(Family::Meta, vec![key::ACCOUNT], fields!(Key::Account(pattern) => pattern))
+}
+
+/// With their namespaces.
+pub fn uploads() -> Table<Name, stored::Upload> {
+    Table::new(Family::Meta, vec![key::UPLOAD], fields!(Key::Upload(namespace, _) => namespace))
+}
+
+/// The oldest first.
+pub fn upload_order() -> Table<(u64, Name, Bytes), stored::Encoded> {
+    let take = fields!(Key::UploadOrder(ms, namespace, digest) => (ms, namespace, digest));
+    Table::new(Family::Meta, vec![key::UPLOAD_ORDER], take)
 }
 
 pub fn remotes() -> Table<Name, stored::Encoded> {

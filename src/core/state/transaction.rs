@@ -9,7 +9,7 @@ use twox_hash::XxHash3_64;
 
 use crate::codec::stored::{self, Row};
 use crate::fault::{self, Point};
-use crate::kv::{Batch, Cursor, Family, FamilyWrites, KeyWrites, KvError, View};
+use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
 
 use super::key::Key;
 
@@ -142,6 +142,29 @@ impl<'a> Transaction<'a> {
         for Undo { family, key_offset, previous } in self.undo.drain(writes..).rev() {
             self.batch.set(family, self.undo_keys.drain(key_offset..).collect(), previous);
         }
+    }
+
+    /// The writes that would restore the rows of `Family::Meta` with these tags to what they were before
+    /// this transaction.
+    pub fn undo_of_meta(&self, tags: &[u8]) -> Result<Batch, KvError> {
+        let mut batch = Batch::default();
+        let mut key_end = self.undo_keys.len();
+        for Undo { family, key_offset, previous } in self.undo.iter().rev() {
+            let key = &self.undo_keys[*key_offset..key_end];
+            key_end = *key_offset;
+            if *family != Family::Meta || !key.first().is_some_and(|tag| tags.contains(tag)) {
+                continue;
+            }
+            let value = match previous {
+                KeyWrites { put: None, deletion: None } => {
+                    self.view.get(*family, key)?.map(Vec::from)
+                }
+                KeyWrites { put, .. } => put.clone(),
+            };
+            let deletion = value.is_none().then_some(Deletion::Any);
+            batch.set(*family, key.to_vec(), KeyWrites { deletion, put: value });
+        }
+        Ok(batch)
     }
 
     fn over<'b>(&'b self, family: Family, store: Box<dyn Cursor + 'b>) -> Box<dyn Cursor + 'b> {

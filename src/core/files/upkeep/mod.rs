@@ -118,7 +118,9 @@ impl Packs {
         let host = &self.host;
         let options = self.options();
         let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
-        while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty() {
+        while !files::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty()
+            || !files::expired_uploads(&*host.state()?, sweep, host.now(), 1)?.is_empty()
+        {
             let began_ms = host.elapsed_ms();
             let reply = self.commit(FileCommand::Sweep(sweep)).await?;
             if let Reply::Purged { done: true, .. } = reply {

@@ -19,13 +19,12 @@ use crate::codec::stored::{
 };
 use crate::kv::{Family, View};
 use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Reply};
-use ratoon_api::files::content_bytes;
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
-use crate::state::quotas::Growth;
+use crate::state::quotas::legacy::Growth;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
@@ -42,10 +41,19 @@ impl Execution<'_> {
         let layer = self.collection(name)?.layer;
         let count = u64::from(self.want_copies(layer, wanted)?);
         if wanted && count > 0 {
-            let Layer { counts, copies, .. } = self.layer(layer)?;
-            self.require_quota(&name.namespace, counts.bytes.saturating_sub(copies.bytes))?;
+            let bytes = self.estimate_copies(&self.layer(layer)?)?;
+            self.require_quota(&name.namespace, bytes)?;
         }
         Ok(Reply::Collections { count, index: self.index() })
+    }
+
+    /// The bytes that are left to copy.
+    fn estimate_copies(&self, layer: &Layer) -> Result<u64, RequestError> {
+        let bytes = layer.counts.bytes.saturating_sub(layer.copies.bytes);
+        let Some(next_key) = layer.copies.next_key.clone() else { return Ok(bytes) };
+        let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
+        let mut budget = ScanBudget::of_step(0);
+        Ok(bytes.saturating_add(self.estimate_file_bytes(&below, next_key.into(), &mut budget)?))
     }
 
     pub(super) fn want_copies(&mut self, id: LayerId, wanted: bool) -> Result<bool, StateError> {
@@ -74,16 +82,28 @@ impl Execution<'_> {
     }
 
     /// Copies one range. A step that does not start where the last one ended copies nothing: the
-    /// leader that proposed it had not applied an earlier step yet.
+    /// leader that proposed it had not applied an earlier step yet. A step that exceeds a quota
+    /// cancels the materialization, and the clone goes on reading its source.
     pub fn copy_below(&mut self, step: &CopyBelow) -> Result<Reply, RequestError> {
         if !step.to.is_empty() && step.to <= step.from {
             let message = "the step ends before it begins";
             return Err(Failure::new(Code::InvalidArgument, message).into());
         }
-        let Some(mut layer) = self.copying_layer(step.layer)? else { return Ok(Reply::Done) };
+        let Some(layer) = self.copying_layer(step.layer)? else { return Ok(Reply::Done) };
         if layer.copies.next_key.as_deref() != Some(&step.from[..]) {
             return Ok(Reply::Done);
         }
+        let copied = self.attempt(|execution| {
+            execution.copy_range(step, layer)?;
+            execution.check_quotas()
+        })?;
+        if copied.is_err() {
+            self.want_copies(step.layer, false)?;
+        }
+        Ok(Reply::Done)
+    }
+
+    fn copy_range(&mut self, step: &CopyBelow, mut layer: Layer) -> Result<(), StateError> {
         let keys = Keys { start: step.from.clone(), end: step.to.clone(), ..Keys::default() };
         let below = ReadView::below_layer(&layer, self.index(), BEFORE_EXPIRY);
         let mut originals =
@@ -106,22 +126,23 @@ impl Execution<'_> {
         drop(originals);
         layer.stored.versions += copies.len() as u64;
         layer.stored.bytes += bytes;
-        let file_bytes =
-            copies.iter().map(|(_, _, chunks)| content_bytes(chunks)).fold(0, u64::saturating_add);
-        layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
-        self.note_growth(layer.collection_id, Growth { bytes, file_bytes, is_refusable: true });
         let progress = &mut layer.copies;
         progress.records += copies.len() as u64;
         progress.bytes += bytes;
         progress.last_from = step.from.to_vec();
         progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
+        let mut file_bytes = 0_u64;
         for (row, copy, chunks) in copies {
-            self.count_references(&chunks, 1)?;
+            file_bytes = file_bytes.saturating_add(self.count_references(&chunks, 1)?);
             self.transaction.put_bytes(Family::Records, row, copy);
         }
+        layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
+        self.note_legacy_growth(
+            layer.collection_id,
+            Growth { bytes, file_bytes, is_refusable: true },
+        );
         self.transaction.put(&Key::Layer(step.layer), &layer);
-        self.ignore_growth(step.layer, bytes.cast_signed())?;
-        Ok(Reply::Done)
+        self.ignore_growth(step.layer, bytes.cast_signed())
     }
 
     /// The layer, if records may be copied into it now.

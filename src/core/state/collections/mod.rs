@@ -369,7 +369,7 @@ impl Execution<'_> {
             last.namespace != descriptor.namespace
                 || (last.name == UPLOADS_COLLECTION && last.name != descriptor.name)
         }) {
-            self.note_arrival(collection_id)?;
+            self.note_legacy_arrival(collection_id)?;
         }
         self.put_event(collection_id, before)
     }

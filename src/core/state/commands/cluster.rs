@@ -58,6 +58,7 @@ pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Result<Plan,
     });
     Ok(Rules::admin()
         .audit(audit)
+        .overdraws_quota()
         .call(move |execution| execution.raise_feature_level(level, &confirmed)))
 }
 

@@ -10,8 +10,8 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::collections::Disposal;
 use crate::types::{
-    CloneCollection, Dependants, Failure, Name, Right, Scope, SettingsChange, ShownDuration,
-    ShownSize,
+    CloneCollection, Code, Dependants, EXACT_QUOTAS, Failure, Name, NamespacePattern, Right, Scope,
+    SettingsChange, ShownDuration, ShownSize,
 };
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
@@ -92,12 +92,16 @@ fn guests_from(grants: &[String]) -> Result<Vec<(Name, Right)>, Failure> {
 }
 
 pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
-    let name = namespace_from(&request.namespace)?;
+    let pattern: NamespacePattern = request.namespace.parse()?;
     let bytes_max = request.bytes_max;
     let limit = if bytes_max == 0 { "none".to_owned() } else { ShownSize(bytes_max).to_string() };
-    Ok(Rules::admin()
-        .audit(Audit::access("set quota", format!("{name} to {limit}")))
-        .call(move |execution| execution.set_quota(&name, bytes_max)))
+    let rules = match pattern {
+        NamespacePattern::Exact(_) => Rules::admin(),
+        NamespacePattern::Prefix(_) => Rules::admin().since(EXACT_QUOTAS, Code::InvalidName),
+    };
+    Ok(rules
+        .audit(Audit::access("set quota", format!("{pattern} to {limit}")))
+        .call(move |execution| execution.set_quota(&pattern, bytes_max)))
 }
 
 pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, DecodeError> {

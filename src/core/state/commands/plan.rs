@@ -5,7 +5,9 @@ use std::fmt;
 use crate::state::apply::Execution;
 use crate::state::audit::Audit;
 use crate::state::error::RequestError;
-use crate::types::{Failure, MembershipChange, Name, RegisteredClient, Reply, Right, WriteBatch};
+use crate::types::{
+    Code, Failure, FeatureLevel, MembershipChange, Name, RegisteredClient, Reply, Right, WriteBatch,
+};
 
 pub struct Plan {
     pub(in crate::state) rules: Rules,
@@ -18,8 +20,10 @@ pub(in crate::state) struct Rules {
     stores_data: bool,
     /// Refused while its client has taken too much of the applier's time; see `work.rs`.
     pub is_metered: bool,
-    /// A step of background work that has begun. Its refusal would block that work for ever.
+    /// Its refusal would block the cluster's own work for ever. Steps that store data check the quotas themselves.
     pub may_overdraw_quota: bool,
+    /// The feature level that it needs, and the code with which earlier releases refuse to decode it.
+    since: Option<(FeatureLevel, Code)>,
     pub audit: Option<Audit>,
 }
 
@@ -49,6 +53,17 @@ impl Plan {
     /// or that only adds a few rows which are needed for that, is always accepted.
     pub fn stores_data(&self) -> bool {
         self.rules.stores_data
+    }
+
+    /// Fails if a release that has only this level could not decode the command.
+    pub(in crate::state) fn require_level(&self, level: FeatureLevel) -> Result<(), Failure> {
+        match self.rules.since {
+            Some((needed, code)) if level < needed => {
+                let message = format!("this needs feature level {needed}, the cluster has {level}");
+                Err(Failure::new(code, message).hint("run `ratoon upgrade finalize`"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the client may not execute the command. Some commands concern further objects, which
@@ -91,6 +106,7 @@ impl Rules {
             stores_data: false,
             is_metered: false,
             may_overdraw_quota: false,
+            since: None,
             audit: None,
         }
     }
@@ -131,6 +147,10 @@ impl Rules {
 
     pub fn overdraws_quota(self) -> Rules {
         Rules { may_overdraw_quota: true, ..self }
+    }
+
+    pub fn since(self, level: FeatureLevel, refusal: Code) -> Rules {
+        Rules { since: Some((level, refusal)), ..self }
     }
 
     pub fn metered(self) -> Rules {

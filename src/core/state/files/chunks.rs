@@ -17,13 +17,18 @@ use crate::codec::stored::Encoded;
 use crate::limits::{CHUNK_NAMESPACES_MAX, REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, SweepChunks};
 use crate::types::{Name, Reply};
-use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
+use ratoon_api::files::{Chunk, ChunkRef, chunks_of, content_bytes};
 
-use super::{expired_chunks, list, miscounted, require_chunks, too_late};
+use super::{chunk, expired_chunks, expired_uploads, list, miscounted, require_chunks, too_late};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs};
 use crate::state::rows;
+
+/// The lists of chunks of the usual size are smaller than this share of their content, and cost nothing. Lists
+/// that are padded, or name tiny chunks, are charged the rest.
+const CONTENT_BYTES_PER_LIST_BYTE: u64 = 1_024;
 
 impl Execution<'_> {
     /// Fails if a value is a malformed file, or names chunks that the client does not have.
@@ -33,16 +38,19 @@ impl Execution<'_> {
         require_chunks(&self.transaction, self.client.as_deref(), &chunks)
     }
 
-    /// Adds `by`, which may be negative, to the reference count of each chunk.
-    pub fn count_references(&mut self, chunks: &[ChunkRef], by: i64) -> Result<(), StateError> {
+    /// Adds `by`, which may be negative, to the reference count of each chunk. Returns the bytes
+    /// that one reference to all of them is charged.
+    pub fn count_references(&mut self, chunks: &[ChunkRef], by: i64) -> Result<u64, StateError> {
+        let mut charged_bytes = 0_u64;
         for ChunkRef { digest, .. } in chunks {
             let mut row = self.take_chunk(digest)?.ok_or_else(miscounted)?;
             row.references = row.references.checked_add_signed(by).ok_or_else(miscounted)?;
             row.since_ms = self.time().monotonic_ms;
             row.is_uploaded = false;
             self.put_chunk(digest, &row);
+            charged_bytes = charged_bytes.saturating_add(row.charged_bytes());
         }
-        Ok(())
+        Ok(charged_bytes)
     }
 
     /// Reads the row of a chunk, and removes it from the queue until `put_chunk`.
@@ -88,7 +96,14 @@ impl Execution<'_> {
         // A command that replaces packs comes from the leader, and has no namespace.
         let is_upload = add.replaces.is_empty();
         if is_upload {
-            Name::parse("namespace", &add.namespace)?;
+            let namespace = Name::parse("namespace", &add.namespace)?;
+            if add.pack.is_none() {
+                // The content may be paid for already: the lists that complete an S3 upload name
+                // the chunks of its parts.
+                self.allow_overdraft(FULL_OVERDRAFT);
+            } else if self.has_accounts() {
+                self.allow_overdraft(overdraft_for_packs(&self.transaction, &namespace)?);
+            }
         }
         if let Some(pack) = &add.pack {
             self.add_pack(pack, add)?;
@@ -97,6 +112,10 @@ impl Execution<'_> {
             let row = self
                 .take_chunk(digest)?
                 .ok_or_else(|| too_late("a chunk has just been deleted"))?;
+            // Only this upload keeps the chunk.
+            if is_upload && row.references == 0 {
+                self.charge_upload(&Name::parse("namespace", &add.namespace)?, digest, &row)?;
+            }
             self.put_uploaded(digest, row, &add.namespace);
         }
         for bytes in &add.lists {
@@ -118,9 +137,34 @@ impl Execution<'_> {
             self.count_references(&children, 1)?;
             self.transaction.put(&Key::ChunkList(digest.clone()), &Encoded(bytes.to_vec()));
         }
-        let row = known.unwrap_or(ChunkRow { size, level, ..ChunkRow::default() });
+        let row = match known {
+            Some(row) => row,
+            None => {
+                let excess_bytes = self.excess_of_list(bytes, &children)?;
+                ChunkRow { size, level, excess_bytes, ..ChunkRow::default() }
+            }
+        };
+        if self.has_exact_quotas() {
+            let namespace = Name::parse("namespace", namespace)?;
+            children.iter().try_for_each(|child| self.refund_upload(&namespace, &child.digest))?;
+            self.charge_upload(&namespace, &digest, &row)?;
+        }
         self.put_uploaded(&digest, row, namespace);
         Ok(())
+    }
+
+    /// The bytes of a new list, and of those below it, that the size of their content does not pay for.
+    fn excess_of_list(&self, list: &[u8], children: &[ChunkRef]) -> Result<u64, StateError> {
+        if !self.has_exact_quotas() {
+            return Ok(0);
+        }
+        let free_bytes = content_bytes(children) / CONTENT_BYTES_PER_LIST_BYTE;
+        let mut excess_bytes = (list.len() as u64).saturating_sub(free_bytes);
+        for child in children.iter().filter(|child| child.is_list()) {
+            let row = chunk(&self.transaction, child)?.ok_or_else(miscounted)?;
+            excess_bytes = excess_bytes.saturating_add(row.excess_bytes);
+        }
+        Ok(excess_bytes)
     }
 
     /// Deletes a limited number of expired chunks. Deleting a list releases its children.
@@ -146,6 +190,14 @@ impl Execution<'_> {
             if work >= SWEEP_ROWS_MAX {
                 break;
             }
+        }
+        // After the chunks, so that none outlasts its charge.
+        let work_left = SWEEP_ROWS_MAX.saturating_sub(work);
+        for (namespace, digest) in
+            expired_uploads(&self.transaction, sweep, self.time(), work_left)?
+        {
+            self.refund_upload(&namespace, &digest)?;
+            work += 1;
         }
         Ok(Reply::Purged { rows, bytes: 0, done: work < SWEEP_ROWS_MAX })
     }

@@ -7,13 +7,14 @@
 //! The entry that stores or deletes a version of a record also counts its references to chunks
 //! (`chunks.rs`). A chunk without references waits in a queue until a *sweep* deletes it. The row
 //! of a pack is deleted with its last chunk (`packs.rs`). `journal.rs` tells jobs which packs have
-//! changed.
+//! changed. `uploads.rs` charges chunks that no record names yet.
 
 mod chunks;
 mod journal;
 mod losses;
 mod packs;
 mod read;
+mod uploads;
 
 use bytes::Bytes;
 
@@ -36,6 +37,7 @@ pub use super::s3_keys::s3_client;
 pub use journal::{PackWalk, changed_packs};
 pub use losses::{hide_incomplete_files, incomplete_files};
 pub use read::*;
+pub use uploads::expired_uploads;
 
 /// In each namespace, the collection with the parts of unfinished S3 uploads.
 pub const UPLOADS_COLLECTION: &str = "s3.uploads";
@@ -55,6 +57,11 @@ fn too_late(problem: &str) -> RequestError {
 }
 
 impl ChunkRow {
+    /// What a version or an upload pays for this chunk. It never changes while the row exists.
+    fn charged_bytes(&self) -> u64 {
+        self.size.saturating_add(self.excess_bytes)
+    }
+
     /// The key of this chunk in the queue for the sweep. None: it has references, and is not
     /// queued.
     fn queued(&self, digest: &Bytes) -> Option<Key> {

@@ -65,7 +65,7 @@ impl Execution<'_> {
         if is_upload {
             // A quota counts the sizes of files, however they are stored.
             let content_bytes = row.bytes + row.saved_bytes;
-            self.charge_upload(&Name::parse("namespace", &add.namespace)?, content_bytes)?;
+            self.charge_legacy_upload(&Name::parse("namespace", &add.namespace)?, content_bytes)?;
         }
         for Extent { chunk: ChunkRef { digest, size, .. }, offset, length } in index {
             let known = self.take_chunk(&digest)?;
@@ -91,6 +91,7 @@ impl Execution<'_> {
                 row.live_bytes += length;
             }
             if is_upload {
+                self.charge_upload(&Name::parse("namespace", &add.namespace)?, &digest, &chunk)?;
                 self.put_uploaded(&digest, chunk, &add.namespace);
             } else {
                 self.put_chunk(&digest, &chunk);

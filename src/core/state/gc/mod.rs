@@ -11,8 +11,6 @@ pub(super) mod rules;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use ratoon_api::files::content_bytes;
-
 use crate::codec::stored::{
     Commit, CommitTime, Copies, Frozen, Horizons, Layer, Pass, RunningTime,
 };
@@ -207,13 +205,12 @@ impl Execution<'_> {
                     if !version.chunks.is_empty() || !key.is_complete() {
                         self.delete_pending(removed);
                     }
-                    self.count_references(&version.chunks, -1)?;
+                    let file_bytes = self.count_references(&version.chunks, -1)?;
                     removed.add(version.bytes);
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;
                     subtract(&mut stored.bytes, version.bytes)?;
-                    stored.file_bytes =
-                        stored.file_bytes.saturating_sub(content_bytes(&version.chunks));
+                    stored.file_bytes = stored.file_bytes.saturating_sub(file_bytes);
                     if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
                         counts.inexact |= version.expires.is_some();
                     }
@@ -336,6 +333,7 @@ impl Execution<'_> {
             is_last &= self.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
         }
         if is_last {
+            self.unregister_incoming(collection_id)?;
             self.clear_log(collection_id)?;
             self.set_merge_base(collection_id, None)?;
         }

@@ -9,6 +9,7 @@
 //! layer can no longer be read (it is *dead*). Expired records and range deletions are not counted,
 //! so passes for them start after a time that grows with the size of the layer. Other passes wait for a part of
 //! that time, because each also steps over the rows that earlier ones have deleted, until the store compacts them.
+//! Near a quota, any superseded version is treated like an expired one.
 //!
 //! Under steady writes, one pass may follow the other. So the change log is also trimmed during a pass. The two
 //! take turns, so that a backlog of either does not stop the other.
@@ -45,6 +46,7 @@ use crate::state::deadlines;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::merge::first_to_advance;
+use crate::state::quotas::is_space_scarce;
 use crate::state::read::lookup::Lookup;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::read::range_deletions::RangeDeletion;
@@ -548,6 +550,10 @@ impl Inspector<'_> {
         }
         if elapsed_ms < delay_ms {
             return Ok(false);
+        }
+        // One superseded version among many may be a large file.
+        if stored.superseded > 0 && is_space_scarce(self.view, layer.collection_id)? {
+            return Ok(true);
         }
         Ok(stored.next_expiry.is_some_and(|expiry| expiry.has_passed(horizon.time))
             || self.has_obsolete_range(id, layer, horizon.index)?)

@@ -57,7 +57,7 @@ impl Execution<'_> {
                     want(&mut link.wanted, WantedRange::whole(Kind::Copy, id));
                     want(&mut link.wanted, WantedRange::whole(Kind::Prove, id));
                 }
-                self.add_hidden_member(link, source)?;
+                self.add_hidden_member(scope, link, source)?;
             }
         }
         // Readers have never seen a hidden member, so it can be removed before the next publication.
@@ -72,6 +72,7 @@ impl Execution<'_> {
     /// next publication.
     fn add_hidden_member(
         &mut self,
+        scope: &Scope,
         link: &mut Link,
         source: SourceCollection,
     ) -> Result<(), RequestError> {
@@ -83,7 +84,9 @@ impl Execution<'_> {
         layer.changes.trimmed_to = u64::MAX;
         self.cut(id, &mut layer, link.freeze_reason(), BEFORE_EXPIRY);
         self.put_layer(id, &layer)?;
-        link.members.push(Member { layer: id, source: Some(source), is_hidden: true });
+        let member = Member { layer: id, source: Some(source), is_hidden: true };
+        self.register_incoming(scope, &member)?;
+        link.members.push(member);
         Ok(())
     }
 }

@@ -67,6 +67,7 @@ impl Execution<'_> {
         for member in std::mem::take(&mut link.members) {
             self.release_member(&member)?;
         }
+        link.staged = None;
         link.forget_position();
         Ok(())
     }

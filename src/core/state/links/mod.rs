@@ -22,6 +22,7 @@ mod failover;
 mod members;
 mod phase;
 mod publish;
+mod quota;
 mod ranges;
 mod receive;
 mod reservations;
@@ -50,6 +51,7 @@ use super::read::ScanBudget;
 use super::read::feed::{cursor_after, feed, scope_hash};
 use super::rows;
 
+pub(super) use quota::is_updated_by_link;
 pub use source::{Preparation, is_idle, prepare, read_pages, restrict_to_push};
 pub(super) use status::require_fresh;
 pub use status::{

@@ -31,6 +31,7 @@ impl Execution<'_> {
         link: &mut Link,
         time: CommitTime,
     ) -> Result<(), RequestError> {
+        self.require_quota_to_publish(scope, link, time)?;
         let members_before = link.members.len();
         let renamed = self.publish_names(scope, link)?;
         let mut has_changes = link.members.len() < members_before || !renamed.is_empty();
@@ -79,6 +80,7 @@ impl Execution<'_> {
         mut layer: Layer,
     ) -> Result<(), RequestError> {
         member.is_hidden = false;
+        self.unregister_incoming(member.layer)?;
         self.require_capacity(1)?;
         layer.changes.trimmed_to = self.index();
         self.put_collection(&name_of(scope, member)?, member.layer, &layer, None)?;
@@ -193,7 +195,7 @@ fn adopt_settings(layer: &mut Layer, member: &Member) -> bool {
     has_changed
 }
 
-fn name_of(scope: &Scope, member: &Member) -> Result<CollectionName, Failure> {
+pub(super) fn name_of(scope: &Scope, member: &Member) -> Result<CollectionName, Failure> {
     let name = member.source.as_ref().map_or("", |source| &source.name);
     Ok(scope.with_name(Name::parse("collection", name)?))
 }

@@ -39,6 +39,7 @@ use super::receive::malformed;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::quotas::FULL_OVERDRAFT;
 use crate::state::read::ScanBudget;
 use crate::state::read::feed::feed;
 use crate::state::read::lookup::Value;
@@ -66,6 +67,9 @@ impl Execution<'_> {
         layers: &Layers,
         page: &Page,
     ) -> Result<(), RequestError> {
+        if link.updates_collections() {
+            self.allow_overdraft(FULL_OVERDRAFT);
+        }
         let mut values = self.values_of(link, layers, page)?;
         self.add_deletions(link, layers, page, &mut values)?;
         let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
@@ -76,6 +80,12 @@ impl Execution<'_> {
             let received = link.received.get_or_insert_default();
             received.records += written.rows as u64;
             received.bytes += written.bytes;
+            if written.rows > 0 && self.has_exact_quotas() {
+                let staged = link.staged.get_or_insert_default();
+                staged.has_values |= values.values().any(Option::is_some);
+                staged.obsolete_bytes =
+                    staged.obsolete_bytes.saturating_add(written.obsolete_bytes);
+            }
         }
         Ok(())
     }

@@ -39,6 +39,7 @@ use super::apply::Execution;
 use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
+use super::quotas::FULL_OVERDRAFT;
 use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
 use super::read::diff::{Comparison, Difference, Resolver};
 use super::read::lookup::Value;
@@ -48,7 +49,7 @@ use super::write::{Values, shown_key};
 use super::{epochs, namesakes, rows};
 
 /// The work charged for each row that a merge reads, so that a writer cannot occupy the applier.
-const ROW_COST_BYTES: usize = 1_024;
+pub const ROW_COST_BYTES: usize = 1_024;
 
 /// The status of a merge, reset or load that has taken several entries. Its request has named `namespace`.
 pub fn describe_merge(
@@ -115,6 +116,11 @@ impl Merge {
 
     fn is_load(&self) -> bool {
         self.kind() == Kind::Import
+    }
+
+    /// A reset writes versions again that the history still has, so they count twice until it has passed.
+    fn overdraft_bytes(&self) -> u64 {
+        if self.kind() == Kind::Reset { FULL_OVERDRAFT } else { 0 }
     }
 
     fn budget(&self) -> ScanBudget {
@@ -228,18 +234,27 @@ impl Execution<'_> {
         for pair in &pairs {
             merge.parts.push(self.new_part(pair, direction, from_index)?);
         }
-        let mut added_bytes = 0;
+        let mut added_bytes = 0_u64;
+        let mut budget = ScanBudget::of_step(0);
         for member in &additions {
             let theirs = self.content_at(member, from_index)?;
             self.retain_side(&theirs)?;
-            added_bytes += self.layer(theirs.top().layer)?.published_counts().bytes;
+            // The additions of an update are clones, which store nothing.
+            if direction == Direction::Merge {
+                added_bytes = added_bytes
+                    .saturating_add(self.layer(theirs.top().layer)?.published_counts().bytes)
+                    .saturating_add(self.estimate_file_bytes(
+                        &theirs,
+                        Bytes::new(),
+                        &mut budget,
+                    )?);
+            }
             merge.additions.push(MergeAddition {
                 from: Some((&member.name).into()),
                 theirs: Some(theirs.top()),
             });
         }
-        // The additions of an update are clones, which store nothing.
-        if direction == Direction::Merge && added_bytes > 0 {
+        if added_bytes > 0 {
             self.require_quota(&target.namespace, added_bytes)?;
         }
         self.begin_merge(merge)
@@ -394,6 +409,7 @@ impl Execution<'_> {
 
     /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
     fn begin_merge(&mut self, mut merge: Merge) -> Result<Reply, RequestError> {
+        self.allow_overdraft(merge.overdraft_bytes());
         let mut budget = merge.budget();
         let mut all = Vec::new();
         let mut is_complete = true;

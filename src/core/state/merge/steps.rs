@@ -14,7 +14,7 @@
 //! | staging | it has caught up | the merge is published |
 //! | staging | the catch-up takes too many steps | staging, and writers wait |
 //! | staging | the deferred keys exceed one entry | restarting |
-//! | staging | a refusal, such as a conflict | failing |
+//! | staging | a refusal, such as a conflict or a full quota | failing |
 //! | restarting | no staged row is left | staging from the start, and writers wait |
 //! | failing | no staged row is left | the merge has failed |
 
@@ -159,6 +159,8 @@ impl Execution<'_> {
             self.publish_merge(merge, deferred)?;
             progress = Progress::Ended;
         }
+        self.allow_overdraft(merge.overdraft_bytes());
+        self.check_quotas()?;
         Ok(progress)
     }
 

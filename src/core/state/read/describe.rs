@@ -22,6 +22,7 @@ use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::namesakes;
+use crate::state::quotas::collection_bytes;
 use crate::state::rows::{self, Table};
 
 /// About a tenth of a second.
@@ -143,6 +144,7 @@ pub fn details(
         collection: Some(collection),
         index: 0,
         now_unix_ms: 0,
+        charged_bytes: Some(collection_bytes(view, id)?),
         lineage,
         tags: rows::tags(id).all(view)?.len() as u64,
         leases: leases.iter().filter(|(_, lease)| lease.collection_id == id).count() as u64,

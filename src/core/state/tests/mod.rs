@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access_tokens;
+mod accounting;
 mod branches;
 mod changes;
 mod chunks;

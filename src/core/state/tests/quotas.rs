@@ -4,11 +4,11 @@ use crate::proto::v1;
 use crate::state::read;
 use crate::state::testing::*;
 
-fn set_quota(namespace: &str, bytes_max: u64) -> v1::SetQuotaRequest {
+pub fn set_quota(namespace: &str, bytes_max: u64) -> v1::SetQuotaRequest {
     v1::SetQuotaRequest { namespace: namespace.to_owned(), bytes_max, session: None }
 }
 
-fn used(replica: &Replica, namespace: &str) -> u64 {
+pub fn used(replica: &Replica, namespace: &str) -> u64 {
     read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap().used_bytes
 }
 
@@ -95,4 +95,51 @@ fn a_quota_counts_what_was_stored_before_it_and_can_be_removed() {
     assert_refused(replica.run(put_ten("c", "y")), Code::QuotaExceeded);
     let listed = |percent| read::list_quotas(&replica.view(), percent).unwrap().len();
     assert_eq!((listed(80), listed(90)), (1, 0));
+}
+
+#[test]
+fn a_pattern_limits_the_sum_of_its_namespaces_including_dropped_ones() {
+    let mut replica = Replica::with_collection();
+    replica.run(set_quota("lab-*", 25)).unwrap();
+    replica.run(set_quota("lab-3", 1_000)).unwrap();
+    for clone in ["lab", "lab-1", "lab-2", "lab-3"] {
+        replica.run(Command::clone_namespace(name("default"), name(clone), Moment::Now)).unwrap();
+    }
+    for clone in ["lab/c", "lab-1/c", "lab-2/c"] {
+        replica.run(put_ten(clone, "a")).unwrap();
+    }
+    replica.run(rename("lab-2/c", "lab-3/moved")).unwrap();
+    replica.run(drop_with("lab-1/c", Dependants::Refuse)).unwrap();
+    replica.run(Command::drop_namespace(name("lab-1"))).unwrap();
+    assert_refused(replica.run(put_ten("lab-3/c", "a")), Code::QuotaExceeded);
+    let shown = read::quota_of(&replica.view(), &name("lab-3")).unwrap().unwrap();
+    assert_eq!((shown.pattern(), shown.used_bytes), ("lab-*", 20));
+    replica.run(set_quota("lab-*", 0)).unwrap();
+    replica.run(put_ten("lab-3/c", "a")).unwrap();
+}
+
+#[test]
+fn before_the_upgrade_a_pattern_writes_the_same_as_an_invalid_name() {
+    let [pattern, invalid] = ["lab-*", "lab-?"].map(|namespace| {
+        let mut replica = Replica::at_level(EXACT_QUOTAS - 1);
+        replica.run(Command::OPEN_SESSION).unwrap();
+        let outcome = replica.run_in(replica.state.applied(), 1, set_quota(namespace, 1).into());
+        (outcome.reply.unwrap_err().code, replica.all_rows())
+    });
+    assert_eq!(pattern, invalid);
+}
+
+#[test]
+fn a_full_namespace_can_restore_a_dropped_collection() {
+    let mut replica = full();
+    replica.run(drop_with("c", Dependants::Refuse)).unwrap();
+    replica.run(undrop("c", None)).unwrap();
+    assert_eq!(used(&replica, "default"), 20);
+}
+
+#[test]
+fn clones_cannot_store_tombstones_beyond_the_quota() {
+    let mut replica = full();
+    replica.run(clone_now("c", "d")).unwrap();
+    assert_refused(replica.run(delete_from("d", "a")), Code::QuotaExceeded);
 }

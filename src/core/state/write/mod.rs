@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ratoon_api::files::content_bytes;
+use ratoon_api::files::{chunks_of, content_bytes};
 
 use crate::codec::stored::{
     self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings,
@@ -25,7 +25,7 @@ use crate::types::{
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, after_prefix, record_row, versions_of};
-use super::quotas::Growth;
+use super::quotas::legacy::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::ReadView;
@@ -55,6 +55,14 @@ pub fn records_of(values: &Values) -> SortedRecords<'_> {
         }
     });
     records.collect()
+}
+
+pub struct WrittenRecords {
+    pub rows: usize,
+    /// Of their keys and values.
+    pub bytes: u64,
+    /// Of the versions that they supersede, with their files, and of the tombstones for those.
+    pub obsolete_bytes: u64,
 }
 
 /// A collection that a batch writes to.
@@ -282,7 +290,7 @@ impl Execution<'_> {
         layer: &mut Layer,
         values: &Values,
         read_bytes_max: u64,
-    ) -> Result<ScanBudget, RequestError> {
+    ) -> Result<WrittenRecords, RequestError> {
         self.write_records(id, layer, records_of(values), read_bytes_max)
     }
 
@@ -294,18 +302,23 @@ impl Execution<'_> {
         layer: &mut Layer,
         records: SortedRecords<'_>,
         read_bytes_max: u64,
-    ) -> Result<ScanBudget, RequestError> {
+    ) -> Result<WrittenRecords, RequestError> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
         let are_all_new = self.has_no_rows_among(&newest, &records)?;
         let mut lookup = Lookup::new(&self.transaction);
         let mut checked = Vec::with_capacity(records.len());
         let mut written = ScanBudget::default();
+        let mut obsolete_bytes = 0_u64;
         for (key, record) in records {
             let is_equal = Cell::new(false);
+            let old_file_bytes = Cell::new(0);
             let take = |old_type: &str, old_value: &[u8]| {
                 if let Record::Value { content_type, value, .. } = record {
                     is_equal.set((old_value, old_type) == (value, content_type));
                 }
+                // A stored file was validated when it was written.
+                old_file_bytes
+                    .set(content_bytes(&chunks_of(old_type, old_value).unwrap_or_default()));
                 self.work_bytes.update(|bytes| bytes + old_value.len());
                 old_value.len()
             };
@@ -324,6 +337,11 @@ impl Execution<'_> {
                 (Some(_), Record::Tombstone) => written.add(key, &[]),
                 (_, Record::Value { value, .. }) => written.add(key, value),
             }
+            if let Some(Found { depth: 0, taken: value_bytes, .. }) = old {
+                let tombstone_bytes = if record == Record::Tombstone { key.len() } else { 0 };
+                let row_bytes = (key.len() + value_bytes + tombstone_bytes) as u64;
+                obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes.get());
+            }
             checked.push(NewVersion { key, record, old });
         }
         drop(lookup);
@@ -334,7 +352,7 @@ impl Execution<'_> {
         }
         let version = layer.staging.map_or(self.index(), |staging| staging.version);
         self.store_sorted(id, layer, version, checked)?;
-        Ok(written)
+        Ok(WrittenRecords { rows: written.rows, bytes: written.bytes, obsolete_bytes })
     }
 
     /// Whether one seek in each layer shows that none has a row from the first to the last of these keys. A
@@ -423,19 +441,23 @@ impl Execution<'_> {
         if stored.first_write == 0 || index < stored.first_write {
             stored.first_write = index;
         }
-        stored.superseded +=
-            u64::from(old.is_some_and(|old| old.depth == 0)) + u64::from(added.is_none());
+        let supersedes = old.is_some_and(|old| old.depth == 0);
+        stored.superseded += u64::from(supersedes) + u64::from(added.is_none());
+        // The tombstone of an inherited record frees nothing, and any number of clones could store one.
+        if supersedes && added.is_none() {
+            self.exempt_tombstone(layer, key_bytes);
+        }
         if let Record::Value { expires, .. } = record {
             stored.next_expiry = earliest(stored.next_expiry, expires);
             stored.has_expiry |= expires.is_some();
         }
         let chunks = super::files::references(&record)?;
-        let file_bytes = content_bytes(&chunks);
+        let file_bytes = self.count_references(&chunks, 1)?;
         stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
-        self.count_references(&chunks, 1)?;
+        self.complete_uploads(row.collection_id, &chunks)?;
         let growth =
             Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
-        self.note_growth(row.collection_id, growth);
+        self.note_legacy_growth(row.collection_id, growth);
         let version = record_row(layer, key, index);
         Ok((change, self.transaction.chain_put(Family::Records, version, stored::encode(&record))))
     }

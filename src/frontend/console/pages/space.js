@@ -51,6 +51,7 @@ function namespaceTable(namespaces) {
     if (namespaces.length === 0) return empty("There is no namespace that your token may read.");
     const quota = ({ quota }) => (quota?.bytes_max > 0 ? [
         `${format.size(quota.used_bytes)} of ${format.size(quota.bytes_max)}`,
+        quota.pattern ? ` for ${quota.pattern}` : "",
         bar([["neutral", quota.used_bytes]], quota.bytes_max),
     ] : h("span.muted", "none"));
     return table("Namespaces", namespaces, [

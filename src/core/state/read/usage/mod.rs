@@ -44,6 +44,7 @@ struct Part {
     layer: Layer,
     name: CollectionName,
     is_dropped: bool,
+    is_incoming: bool,
     used: UsedBytes,
     is_estimate: bool,
 }
@@ -55,6 +56,7 @@ fn add(sum: &mut UsedBytes, more: &UsedBytes) {
     sum.own_bytes = sum.record_bytes + sum.file_bytes + sum.history_bytes;
     sum.shared_bytes = sum.shared_bytes.saturating_add(more.shared_bytes);
     sum.store_bytes += more.store_bytes;
+    sum.charged_bytes = Some(sum.charged_bytes().saturating_add(more.charged_bytes()));
 }
 
 /// In `node`, it sets only the sizes that the state knows.
@@ -78,6 +80,7 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
             collection: Some((&parts[0].name).into()),
             collection_id: parts[0].layer.collection_id,
             is_dropped: parts[0].is_dropped,
+            is_incoming: parts[0].is_incoming,
             used: Some(used),
             held_by: if used.history_bytes > 0 {
                 holders(view, &parts, &slots, options.client)?
@@ -119,19 +122,20 @@ fn parts(view: &dyn View, client: &RegisteredClient) -> Result<Vec<Part>, StateE
     let mut parts = Vec::new();
     for row in rows::layers().rows(view) {
         let (id, layer) = row?;
-        // A collection that a link still receives has no name yet.
-        let Some(descriptor) = catalog::descriptor_at(view, layer.collection_id, Index::MAX)?
-        else {
-            continue;
+        let descriptor = catalog::descriptor_at(view, layer.collection_id, Index::MAX)?;
+        let name = match &descriptor {
+            Some(descriptor) => Some(catalog::name_in(descriptor)?),
+            None => quotas::owner(view, layer.collection_id)?,
         };
-        let name = catalog::name_in(&descriptor)?;
+        let Some(name) = name else { continue };
         if client.may_monitor(&name.namespace) {
             let used = rows_of_layer(view, id, &layer)?;
             parts.push(Part {
                 id,
                 layer,
                 name,
-                is_dropped: descriptor.dropped,
+                is_incoming: descriptor.is_none(),
+                is_dropped: descriptor.is_some_and(|descriptor| descriptor.dropped),
                 used,
                 is_estimate: false,
             });
@@ -154,6 +158,7 @@ fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedByte
     Ok(UsedBytes {
         record_bytes,
         history_bytes: versions_bytes - record_bytes + changes_bytes,
+        charged_bytes: Some(quotas::layer_bytes(layer)),
         ..UsedBytes::default()
     })
 }
@@ -204,9 +209,15 @@ fn by_namespace(
     parts: &[Part],
     is_listed: impl Fn(&Name) -> bool,
 ) -> Result<Vec<v1::NamespaceUsage>, StateError> {
+    let charged = |bytes| UsedBytes { charged_bytes: Some(bytes), ..UsedBytes::default() };
     let existing = rows::namespaces().all(view)?.into_iter().filter(|(name, _)| is_listed(name));
     let mut sums: BTreeMap<Name, UsedBytes> =
-        existing.map(|(name, _)| (name, UsedBytes::default())).collect();
+        existing.map(|(name, _)| (name, charged(0))).collect();
+    for (name, uploads) in quotas::uploads_by_namespace(view)? {
+        if is_listed(&name) {
+            sums.insert(name, charged(quotas::clamped(uploads.total())));
+        }
+    }
     for part in parts {
         add(sums.entry(part.name.namespace.clone()).or_default(), &part.used);
     }

@@ -1,7 +1,6 @@
-//! Limits what a namespace stores: the keys, values and file sizes of all versions in the layers of its
-//! collections, including dropped ones. A clone costs only what is written to it.
+//! Quotas at feature levels 1 and 2. What this file writes is released, and must not change.
 //!
-//! A command notes what it adds in a `Ledger`, and `charge_growth` then accepts or refuses it as a whole.
+//! A command notes what it adds in a `Ledger`, and `charge_legacy_growth` then accepts or refuses it as a whole.
 //! Deletions are never refused, and garbage collection does not know of quotas: the stored sum only grows,
 //! and is counted anew when it reaches the limit.
 
@@ -11,14 +10,16 @@ use crate::codec::stored::{Layer, Quota};
 use crate::kv::View;
 use crate::limits::NAMESPACES_MAX;
 use crate::proto::v1;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Name, Reply, ShownSize};
+use crate::types::{
+    Code, CollectionId, CollectionName, Failure, Name, NamespacePattern, Reply, ShownSize,
+};
 
-use super::apply::Execution;
-use super::collections::limit_reached;
-use super::error::{RequestError, StateError};
-use super::files::UPLOADS_COLLECTION;
-use super::key::Key;
-use super::{catalog, rows};
+use crate::state::apply::Execution;
+use crate::state::collections::limit_reached;
+use crate::state::error::{RequestError, StateError};
+use crate::state::files::UPLOADS_COLLECTION;
+use crate::state::key::Key;
+use crate::state::{catalog, rows};
 
 /// A count reads a row of every collection in the namespace, so refused writes must not repeat it at will.
 const COUNT_INTERVAL_MS: u64 = 1_000;
@@ -70,7 +71,10 @@ pub fn quota_of(view: &dyn View, namespace: &Name) -> Result<Option<v1::Quota>, 
 }
 
 /// The quotas of which at least this many percent are used.
-pub fn list_quotas(view: &dyn View, percent: u64) -> Result<Vec<(Name, v1::Quota)>, StateError> {
+pub fn list_quotas(
+    view: &dyn View,
+    percent: u64,
+) -> Result<Vec<(NamespacePattern, v1::Quota)>, StateError> {
     let reaches = |used_bytes: u64, bytes_max: u64| {
         u128::from(used_bytes) * 100 >= u128::from(bytes_max) * u128::from(percent)
     };
@@ -79,16 +83,17 @@ pub fn list_quotas(view: &dyn View, percent: u64) -> Result<Vec<(Name, v1::Quota
         let (namespace, quota) = row?;
         if reaches(quota.used_bytes, quota.bytes_max) {
             let counted = describe(view, &namespace, quota)?;
-            listed.extend(
-                reaches(counted.used_bytes, counted.bytes_max).then_some((namespace, counted)),
-            );
+            if reaches(counted.used_bytes, counted.bytes_max) {
+                listed.push((NamespacePattern::Exact(namespace), counted));
+            }
         }
     }
     Ok(listed)
 }
 
 fn describe(view: &dyn View, namespace: &Name, quota: Quota) -> Result<v1::Quota, StateError> {
-    Ok(v1::Quota { bytes_max: quota.bytes_max, used_bytes: count_namespace(view, namespace)? })
+    let used_bytes = count_namespace(view, namespace)?;
+    Ok(v1::Quota { bytes_max: quota.bytes_max, used_bytes, ..v1::Quota::default() })
 }
 
 fn count_namespace(view: &dyn View, namespace: &Name) -> Result<u64, StateError> {
@@ -120,7 +125,11 @@ fn count_collection(view: &dyn View, id: CollectionId) -> Result<Growth, StateEr
 }
 
 impl Execution<'_> {
-    pub fn set_quota(&mut self, namespace: &Name, bytes_max: u64) -> Result<Reply, RequestError> {
+    pub fn set_legacy_quota(
+        &mut self,
+        namespace: &Name,
+        bytes_max: u64,
+    ) -> Result<Reply, RequestError> {
         let key = Key::Quota(namespace.clone());
         let others = self.state.counters.quotas - u64::from(self.find::<Quota>(&key)?.is_some());
         if bytes_max == 0 {
@@ -140,24 +149,24 @@ impl Execution<'_> {
     }
 
     /// Call it for all that is added to a layer of the collection.
-    pub fn note_growth(&mut self, id: CollectionId, growth: Growth) {
-        if self.state.counters.quotas > 0 {
-            self.ledger.growth.entry(id).or_default().add(growth);
+    pub fn note_legacy_growth(&mut self, id: CollectionId, growth: Growth) {
+        if self.has_legacy_quotas() {
+            self.ledger.legacy.growth.entry(id).or_default().add(growth);
         }
     }
 
     /// A collection has entered a namespace, or the part of it that counts in full, with all that it stores.
-    pub fn note_arrival(&mut self, id: CollectionId) -> Result<(), StateError> {
-        if self.state.counters.quotas > 0 {
-            self.note_growth(id, count_collection(&self.transaction, id)?);
+    pub fn note_legacy_arrival(&mut self, id: CollectionId) -> Result<(), StateError> {
+        if self.has_legacy_quotas() {
+            self.note_legacy_growth(id, count_collection(&self.transaction, id)?);
         }
         Ok(())
     }
 
     /// Adds the growth of a command to the quotas. Fails if one is exceeded, unless the command may overdraw it.
-    pub fn charge_growth(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
+    pub fn charge_legacy_growth(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
         let mut by_namespace = BTreeMap::<Name, Growth>::new();
-        for (id, growth) in std::mem::take(&mut self.ledger.growth) {
+        for (id, growth) in std::mem::take(&mut self.ledger.legacy.growth) {
             // A collection that a link still receives has no name. It is charged when it gets one.
             if let Some(descriptor) = catalog::descriptor_at(&self.transaction, id, u64::MAX)? {
                 let name = catalog::name_in(&descriptor)?;
@@ -177,21 +186,29 @@ impl Execution<'_> {
     }
 
     /// Call it after refused work was rolled back. Its new counts stay.
-    pub fn forget_growth(&mut self) {
-        self.ledger.growth.clear();
-        for (namespace, quota) in std::mem::take(&mut self.ledger.new_counts) {
+    pub fn forget_legacy_growth(&mut self) {
+        self.ledger.legacy.growth.clear();
+        for (namespace, quota) in std::mem::take(&mut self.ledger.legacy.new_counts) {
             self.transaction.put(&Key::Quota(namespace), &quota);
         }
     }
 
     /// Fails unless this much fits. For commands that start background work, whose steps are never refused.
-    pub fn require_quota(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
+    pub fn require_legacy_quota(
+        &mut self,
+        namespace: &Name,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
         let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
         self.fit(namespace, &mut quota, bytes, 0)
     }
 
     /// The content of a file arrives before its record, and must not fill the disk until then.
-    pub fn charge_upload(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
+    pub fn charge_legacy_upload(
+        &mut self,
+        namespace: &Name,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
         let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
         let now_ms = self.time().monotonic_ms;
         let earlier_bytes =
@@ -205,8 +222,12 @@ impl Execution<'_> {
         Ok(())
     }
 
+    fn has_legacy_quotas(&self) -> bool {
+        !self.has_exact_quotas() && self.state.counters.quotas > 0
+    }
+
     fn quota(&self, namespace: &Name) -> Result<Option<Quota>, StateError> {
-        if self.state.counters.quotas == 0 {
+        if !self.has_legacy_quotas() {
             return Ok(None);
         }
         self.find(&Key::Quota(namespace.clone()))
@@ -226,7 +247,7 @@ impl Execution<'_> {
             quota.used_bytes =
                 count_namespace(&self.transaction, namespace)?.saturating_sub(written_bytes);
             quota.counted_ms = now_ms;
-            self.ledger.new_counts.push((namespace.clone(), *quota));
+            self.ledger.legacy.new_counts.push((namespace.clone(), *quota));
         }
         if fits(quota) {
             return Ok(());

@@ -1,0 +1,83 @@
+//! Makes a namespace pay for chunks from their arrival until a record pays for them. Since feature level 3.
+//!
+//! Each chunk that a namespace sends gets an *upload* row, whether or not the cluster has the chunk already.
+//! The row ends when a list or a record of that namespace names the chunk, because their sizes include it.
+//! Otherwise it expires in the sweep that deletes the unused chunk.
+
+use bytes::Bytes;
+use ratoon_api::files::ChunkRef;
+
+use crate::codec::stored::Upload;
+use crate::kv::View;
+use crate::proto::internal::v1::{ChunkRow, SweepChunks};
+use crate::state::apply::Execution;
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::{quotas, rows};
+use crate::types::{CollectionId, CommitTime, Name};
+
+/// The namespaces and digests of the oldest uploads that were not renewed in time.
+pub fn expired_uploads(
+    view: &dyn View,
+    sweep: SweepChunks,
+    now: CommitTime,
+    count_max: usize,
+) -> Result<Vec<(Name, Bytes)>, StateError> {
+    let mut expired = Vec::new();
+    for row in rows::upload_order().rows(view).take(count_max) {
+        let ((since_ms, namespace, digest), _) = row?;
+        if since_ms.saturating_add(sweep.upload_ms) > now.monotonic_ms {
+            break;
+        }
+        expired.push((namespace, digest));
+    }
+    Ok(expired)
+}
+
+impl Execution<'_> {
+    /// Adds or renews the upload row of a chunk.
+    pub(super) fn charge_upload(
+        &mut self,
+        namespace: &Name,
+        digest: &Bytes,
+        chunk: &ChunkRow,
+    ) -> Result<(), StateError> {
+        if !self.has_exact_quotas() {
+            return Ok(());
+        }
+        self.refund_upload(namespace, digest)?;
+        let since_ms = self.time().monotonic_ms;
+        let upload = Upload { bytes: chunk.charged_bytes(), since_ms };
+        self.transaction.put(&Key::Upload(namespace.clone(), digest.clone()), &upload);
+        let order = Key::UploadOrder(since_ms, namespace.clone(), digest.clone());
+        self.transaction.put_message(&order, &());
+        Ok(())
+    }
+
+    /// Deletes the upload row of a chunk, if the namespace has one.
+    pub(super) fn refund_upload(
+        &mut self,
+        namespace: &Name,
+        digest: &Bytes,
+    ) -> Result<(), StateError> {
+        let key = Key::Upload(namespace.clone(), digest.clone());
+        if let Some(Upload { since_ms, .. }) = self.find(&key)? {
+            self.transaction.delete(&key);
+            self.transaction.delete(&Key::UploadOrder(since_ms, namespace.clone(), digest.clone()));
+        }
+        Ok(())
+    }
+
+    /// A new version in a collection names these chunks.
+    pub fn complete_uploads(
+        &mut self,
+        id: CollectionId,
+        chunks: &[ChunkRef],
+    ) -> Result<(), StateError> {
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let Some(owner) = quotas::owner(&self.transaction, id)? else { return Ok(()) };
+        chunks.iter().try_for_each(|chunk| self.refund_upload(&owner.namespace, &chunk.digest))
+    }
+}

@@ -1,0 +1,168 @@
+//! The *account* of a quota: its limit, and the sum of the charges of all namespaces that its pattern matches.
+//!
+//! An account is counted once, when it is opened. From then on, every entry keeps it exact. A write finds its
+//! accounts without a scan: one row lists the lengths of all prefixes that have one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::codec::stored::{Account, Charge, Counters, PrefixLengths};
+use crate::kv::View;
+use crate::limits::NAMESPACES_MAX;
+use crate::proto::v1;
+use crate::state::apply::Execution;
+use crate::state::collections::limit_reached;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::{read, rows};
+use crate::types::{CollectionId, EXACT_QUOTAS, Name, NamespacePattern, Reply};
+
+use super::{charges, clamped, legacy};
+
+/// From this share of a quota on, any garbage is worth collecting.
+const SCARCE_PERCENT: u64 = 50;
+
+impl Account {
+    fn open(pattern: &NamespacePattern, bytes_max: u64, all: &BTreeMap<Name, Charge>) -> Account {
+        let mut charge = Charge::default();
+        for (namespace, more) in all {
+            if pattern.matches(namespace) {
+                charge += *more;
+            }
+        }
+        Account { bytes_max, charge }
+    }
+
+    fn reaches(&self, percent: u64) -> bool {
+        self.charge.total() * 100 >= i128::from(self.bytes_max) * i128::from(percent)
+    }
+
+    fn describe(&self, pattern: &NamespacePattern) -> v1::Quota {
+        v1::Quota {
+            bytes_max: self.bytes_max,
+            used_bytes: clamped(self.charge.total()),
+            uploaded_bytes: clamped(self.charge.uploaded_bytes),
+            pattern: matches!(pattern, NamespacePattern::Prefix(_)).then(|| pattern.to_string()),
+        }
+    }
+}
+
+/// Of the quotas that cover a namespace, the one with the least room.
+pub fn quota_of(view: &dyn View, namespace: &Name) -> Result<Option<v1::Quota>, StateError> {
+    if read::feature_level(view)? < EXACT_QUOTAS {
+        return legacy::quota_of(view, namespace);
+    }
+    let tightest = covering(view, namespace)?
+        .into_iter()
+        .min_by_key(|(_, account)| i128::from(account.bytes_max) - account.charge.total());
+    Ok(tightest.map(|(pattern, account)| account.describe(&pattern)))
+}
+
+/// The quotas of which at least this many percent are used.
+pub fn list_quotas(
+    view: &dyn View,
+    percent: u64,
+) -> Result<Vec<(NamespacePattern, v1::Quota)>, StateError> {
+    if read::feature_level(view)? < EXACT_QUOTAS {
+        return legacy::list_quotas(view, percent);
+    }
+    let mut listed = Vec::new();
+    for row in rows::accounts().rows(view) {
+        let (pattern, account) = row?;
+        if account.reaches(percent) {
+            let quota = account.describe(&pattern);
+            listed.push((pattern, quota));
+        }
+    }
+    Ok(listed)
+}
+
+/// Whether the garbage of a collection may soon make a quota refuse writes.
+pub fn is_space_scarce(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
+    if rows::required::<Counters>(view, &Key::Counters)?.quotas == 0 {
+        return Ok(false);
+    }
+    let Some(owner) = charges::owner(view, id)? else { return Ok(false) };
+    let accounts = covering(view, &owner.namespace)?;
+    Ok(accounts.iter().any(|(_, account)| account.reaches(SCARCE_PERCENT)))
+}
+
+/// The accounts whose patterns match a namespace.
+pub fn covering(
+    view: &dyn View,
+    namespace: &Name,
+) -> Result<Vec<(NamespacePattern, Account)>, StateError> {
+    let PrefixLengths(lengths) = rows::find(view, &Key::PrefixLengths)?.unwrap_or_default();
+    let prefixes = lengths
+        .into_iter()
+        .filter_map(|length| namespace.as_str().get(..length.into()))
+        .map(|prefix| NamespacePattern::Prefix(prefix.to_owned()));
+    let mut accounts = Vec::new();
+    for pattern in prefixes.chain([namespace.into()]) {
+        if let Some(account) = rows::find(view, &Key::Account(pattern.clone()))? {
+            accounts.push((pattern, account));
+        }
+    }
+    Ok(accounts)
+}
+
+impl Execution<'_> {
+    /// A limit of 0 removes the quota.
+    pub fn set_quota(
+        &mut self,
+        pattern: &NamespacePattern,
+        bytes_max: u64,
+    ) -> Result<Reply, RequestError> {
+        if let NamespacePattern::Exact(namespace) = pattern
+            && !self.has_exact_quotas()
+        {
+            return self.set_legacy_quota(namespace, bytes_max);
+        }
+        let key = Key::Account(pattern.clone());
+        match (self.find::<Account>(&key)?, bytes_max) {
+            (None, 0) => {}
+            (Some(_), 0) => {
+                self.transaction.delete(&key);
+                self.state.counters.quotas -= 1;
+            }
+            (Some(account), _) => self.transaction.put(&key, &Account { bytes_max, ..account }),
+            (None, _) => {
+                if self.state.counters.quotas >= NAMESPACES_MAX as u64 {
+                    return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
+                }
+                let charges = charges::count(&self.transaction)?;
+                self.transaction.put(&key, &Account::open(pattern, bytes_max, &charges));
+                self.state.counters.quotas += 1;
+            }
+        }
+        if matches!(pattern, NamespacePattern::Prefix(_)) {
+            self.index_prefixes()?;
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Converts the quotas of an earlier feature level.
+    pub fn open_accounts(&mut self) -> Result<(), RequestError> {
+        if self.state.counters.quotas > 0 {
+            let charges = charges::count(&self.transaction)?;
+            for (namespace, quota) in rows::quotas().all(&self.transaction)? {
+                let charge = charges.get(&namespace).copied().unwrap_or_default();
+                let account = Account { bytes_max: quota.bytes_max, charge };
+                self.transaction.put(&Key::Account((&namespace).into()), &account);
+                self.transaction.delete(&Key::Quota(namespace));
+            }
+        }
+        // After the count, because `settle` charges what this entry changes.
+        self.register_all_incoming()
+    }
+
+    fn index_prefixes(&mut self) -> Result<(), StateError> {
+        let mut lengths = BTreeSet::new();
+        for row in rows::accounts().rows(&self.transaction) {
+            if let (NamespacePattern::Prefix(prefix), _) = row? {
+                lengths.insert(prefix.len() as u8);
+            }
+        }
+        self.transaction.put(&Key::PrefixLengths, &PrefixLengths(Vec::from_iter(lengths)));
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! Limits what namespaces store. The entry that stores a byte charges it, and the entry that deletes it
+//! refunds it.
+//!
+//! Commands do not report what they store. The *charge* of a namespace is a function of the rows
+//! (`charges.rs`). After each command, `settle` evaluates it for the rows that the command has written,
+//! before and after, and adds the difference to the *account* of every quota that covers the namespace
+//! (`accounts.rs`). If an account has grown beyond its limit, the command is rolled back.
+//!
+//! A charge has two parts:
+//!
+//! | part | is | may grow while |
+//! |---|---|---|
+//! | *stored* | keys, values and file sizes of all versions | stored ≤ limit |
+//! | *uploaded* | content that is not a complete file yet | stored + uploaded ≤ limit |
+//!
+//! So an upload that was too large does not block the writes of records until it expires.
+//!
+//! A command must ask for every exception, so an omission refuses too much and never too little:
+//!
+//! - A tombstone that lets garbage collection free a record always fits (`exempt_tombstone`).
+//! - Work that needs the same content twice for a while gets an *overdraft* (`allow_overdraft`).
+//!
+//! A cluster without quotas keeps no accounts. Feature levels 1 and 2 use `legacy.rs` instead.
+
+mod accounts;
+mod charges;
+mod estimate;
+pub mod legacy;
+
+use std::collections::BTreeMap;
+
+use crate::codec::stored::{Account, Charge};
+use crate::kv::View;
+use crate::types::{Code, EXACT_QUOTAS, Failure, LayerId, Name, NamespacePattern, ShownSize};
+
+use super::apply::Execution;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::links::is_updated_by_link;
+use charges::Change;
+
+pub use accounts::{is_space_scarce, list_quotas, quota_of};
+pub use charges::{collection_bytes, layer_bytes, owner, uploads_by_namespace};
+
+/// The largest overdraft: as much again as the quota.
+pub const FULL_OVERDRAFT: u64 = u64::MAX;
+
+/// The exceptions that the running command has asked for.
+#[derive(Default)]
+pub struct Ledger {
+    tombstone_bytes: BTreeMap<LayerId, u64>,
+    overdraft_bytes: u64,
+    legacy: legacy::Ledger,
+}
+
+/// What the running entry changes in one account.
+struct Posting {
+    pattern: NamespacePattern,
+    /// As it was before the entry.
+    account: Account,
+    change: Change,
+}
+
+impl Posting {
+    /// Fails if a part of the charge grows beyond the limit.
+    fn check(&self, overdraft_bytes: u64) -> Result<(), Failure> {
+        let Change { growth, exempt_bytes } = self.change;
+        if growth.stored_bytes > exempt_bytes {
+            self.check_stored(overdraft_bytes)?;
+        }
+        if growth.uploaded_bytes > 0 {
+            self.require_room(self.account.charge.total(), growth.total(), overdraft_bytes)?;
+        }
+        Ok(())
+    }
+
+    fn check_stored(&self, overdraft_bytes: u64) -> Result<(), Failure> {
+        let used = self.account.charge.stored_bytes;
+        self.require_room(used, self.change.growth.stored_bytes, overdraft_bytes)
+    }
+
+    fn require_room(&self, used: i128, more: i128, overdraft_bytes: u64) -> Result<(), Failure> {
+        let limit = self.account.bytes_max;
+        if used + more <= i128::from(limit) + i128::from(overdraft_bytes.min(limit)) {
+            return Ok(());
+        }
+        let mut message = format!(
+            "{} uses {} of its quota of {}",
+            self.pattern.described(),
+            ShownSize(clamped(used)),
+            ShownSize(limit),
+        );
+        if more > 0 {
+            message += &format!(", and cannot take {} more", ShownSize(clamped(more)));
+        }
+        Err(Failure::new(Code::QuotaExceeded, message))
+    }
+}
+
+/// The content of a link's files arrives before its pages, and needs the same overdraft.
+pub fn overdraft_for_packs(view: &dyn View, namespace: &Name) -> Result<u64, StateError> {
+    Ok(if is_updated_by_link(view, namespace)? { FULL_OVERDRAFT } else { 0 })
+}
+
+/// Fails if the entry that adds a pack with this much content would be refused.
+pub fn require_quota_for_pack(
+    view: &dyn View,
+    namespace: &Name,
+    bytes: u64,
+) -> Result<(), RequestError> {
+    let growth = Charge { stored_bytes: 0, uploaded_bytes: bytes.into() };
+    let change = Change { growth, exempt_bytes: 0 };
+    for (pattern, account) in accounts::covering(view, namespace)? {
+        Posting { pattern, account, change }.check(overdraft_for_packs(view, namespace)?)?;
+    }
+    Ok(())
+}
+
+/// A part of a charge, for the API.
+pub fn clamped(bytes: i128) -> u64 {
+    u64::try_from(bytes.max(0)).unwrap_or(u64::MAX)
+}
+
+impl Execution<'_> {
+    pub fn has_exact_quotas(&self) -> bool {
+        self.state.feature_level() >= EXACT_QUOTAS
+    }
+
+    pub fn has_accounts(&self) -> bool {
+        self.has_exact_quotas() && self.state.counters.quotas > 0
+    }
+
+    /// Charges all that this entry has written, so call it once. Fails if that exceeds a quota, unless it
+    /// `may_overdraw`.
+    pub fn settle(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
+        if !self.has_exact_quotas() {
+            return self.charge_legacy_growth(may_overdraw);
+        }
+        for posting in self.postings(self.changes()?)? {
+            if !may_overdraw {
+                posting.check(self.ledger.overdraft_bytes)?;
+            }
+            let Posting { pattern, mut account, change } = posting;
+            if change.growth != Charge::default() {
+                account.charge += change.growth;
+                self.transaction.put(&Key::Account(pattern), &account);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if `settle` would. Background work calls it within `attempt`, so that it can end itself instead
+    /// of repeating a refused step.
+    pub fn check_quotas(&self) -> Result<(), RequestError> {
+        for posting in self.postings(self.changes()?)? {
+            posting.check(self.ledger.overdraft_bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless a namespace can store this much more than the entry has written. It reserves nothing.
+    pub fn require_quota(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
+        if !self.has_exact_quotas() {
+            return self.require_legacy_quota(namespace, bytes);
+        }
+        let mut change = self.changes()?.remove(namespace).unwrap_or_default();
+        change.growth.stored_bytes += i128::from(bytes);
+        for posting in self.postings([(namespace.clone(), change)].into())? {
+            posting.check_stored(self.ledger.overdraft_bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Lets this entry exceed each quota by `bytes`, but at most by the size of that quota.
+    pub fn allow_overdraft(&mut self, bytes: u64) {
+        self.ledger.overdraft_bytes = bytes;
+    }
+
+    /// The tombstone is charged, but is no reason for a refusal.
+    pub fn exempt_tombstone(&mut self, id: LayerId, bytes: u64) {
+        if self.has_accounts() {
+            *self.ledger.tombstone_bytes.entry(id).or_default() += bytes;
+        }
+    }
+
+    /// Call it after refused work was rolled back.
+    pub fn reset_ledger(&mut self) {
+        self.forget_legacy_growth();
+        self.ledger = Ledger::default();
+    }
+
+    fn changes(&self) -> Result<BTreeMap<Name, Change>, StateError> {
+        if !self.has_accounts() {
+            return Ok(BTreeMap::new());
+        }
+        charges::changes(&self.transaction, &self.ledger.tombstone_bytes)
+    }
+
+    /// Sums the changes for each account, so a rename within a pattern costs that pattern nothing.
+    fn postings(&self, changes: BTreeMap<Name, Change>) -> Result<Vec<Posting>, StateError> {
+        let mut postings = BTreeMap::new();
+        for (namespace, change) in changes {
+            for (pattern, account) in accounts::covering(&self.transaction, &namespace)? {
+                let empty =
+                    Posting { pattern: pattern.clone(), account, change: Change::default() };
+                let sum = &mut postings.entry(pattern).or_insert(empty).change;
+                sum.growth += change.growth;
+                sum.exempt_bytes += change.exempt_bytes;
+            }
+        }
+        Ok(postings.into_values().collect())
+    }
+}
