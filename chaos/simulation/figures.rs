@@ -78,6 +78,7 @@ figures! {
     Usual repairs "states repaired",
     Usual rebuilds_refused "repairs refused by full disks",
     Usual overruled "nodes overruled",
+    Usual accounts_compared "accounts compared with the stored bytes",
     Usual quota_refusals "refusals by a quota",
     Usual namespace_merges "merges of namespaces",
     Usual loads "loads published",

@@ -1,6 +1,7 @@
 //! Invariants, one per file. The checks only observe the nodes. They do not use the code under
-//! test, except for codecs and for `replay`, which applies the log with the real state machine.
+//! test, except for codecs and for `replay` and `accounting`, which apply the log with the real state machine.
 
+pub mod accounting;
 pub mod applied;
 pub mod bounds;
 pub mod clock;
@@ -31,7 +32,7 @@ use bytes::Bytes;
 use ratoon_core::kv::View;
 use ratoon_core::raft::{Boot, HardState, InstallPlan, LogStart, LogWrite, RaftStatus};
 use ratoon_core::state::{ContentDigest, read};
-use ratoon_core::storage::memory::MemoryLog;
+use ratoon_core::storage::memory::{MemoryLog, MemoryState};
 use ratoon_core::types::{Committed, Index, NodeId, Pin, Reply, Role, SnapshotId, Term};
 
 use message::Message;
@@ -44,6 +45,8 @@ pub const DIGEST_EVERY: Index = 16;
 
 #[derive(Default)]
 pub struct Checks {
+    /// None until the cluster is founded.
+    accounting: Option<accounting::Accounting>,
     elections: elections::Elections,
     log_matching: log_matching::LogMatching,
     committed: committed::CommittedLog,
@@ -79,6 +82,27 @@ impl Checks {
 
     fn has_model(&self) -> bool {
         self.committed.skipped == 0
+    }
+
+    /// The cluster begins with this state.
+    pub fn founded(&mut self, state: &MemoryState) {
+        match accounting::Accounting::begin(state) {
+            Ok(accounting) => self.accounting = Some(accounting),
+            Err(error) => self.pending_violation = Some(format!("{error:#}")),
+        }
+    }
+
+    /// Checks what the entries since the last call have charged.
+    pub fn follow_accounting(&mut self) -> Result<()> {
+        match &mut self.accounting {
+            Some(accounting) => accounting.follow(self.committed.entries()),
+            None => Ok(()),
+        }
+    }
+
+    /// Number of comparisons of stored and charged bytes so far.
+    pub fn accounts_compared(&self) -> u64 {
+        self.accounting.as_ref().map_or(0, |accounting| accounting.compared)
     }
 
     /// A process is about to start from its disk.
@@ -308,6 +332,9 @@ impl Checks {
 
     /// Checks the whole run. Returns the number of histories that were too complex to decide.
     pub fn judge(&mut self, founded: &ratoon_core::state::Genesis) -> Result<u64> {
+        if let Some(accounting) = &mut self.accounting {
+            accounting.finish(self.committed.entries())?;
+        }
         if !self.has_model() {
             return Ok(0);
         }

@@ -84,6 +84,7 @@ impl Cluster {
         hard_state: HardState,
     ) {
         state.flush().expect("memory does not fail");
+        self.checks.founded(state);
         let disk = Disk::empty(start, hard_state, BTreeSet::new(), self.settings.pin_policy());
         disk.data.directory().insert(1, state);
         disk.data.directory().set_first_generation(1).expect("the generation exists");

@@ -221,6 +221,7 @@ impl Cluster {
         let mut figures = self.figures.clone();
         figures.simulated_ms = self.now_us / 1000;
         figures.digests_compared = self.checks.digests_compared();
+        figures.accounts_compared = self.checks.accounts_compared();
         let resent = &self.checks.resent;
         figures.bytes_pulled = resent.delivered;
         figures.bytes_resent = resent.repeated;

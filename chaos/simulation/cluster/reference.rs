@@ -100,6 +100,7 @@ impl Cluster {
 
     /// Applies the entries that were committed since the last call.
     pub fn follow_log(&mut self) -> Result<()> {
+        self.checks.follow_accounting()?;
         let Some(Reference { state, db, entries }) = &mut self.reference else { return Ok(()) };
         while let Some(committed) = self.checks.entry(state.applied() + 1) {
             let mut batch = Batch::default();

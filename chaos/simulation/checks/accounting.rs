@@ -1,0 +1,346 @@
+//! Every quota is charged exactly the bytes that its namespaces store, and nothing is stored for free.
+//!
+//! Only quotas have accounts, and most simulated namespaces have none. So this check applies the log to a
+//! replica of its own, in which it gives an unlimited quota to every namespace and to `*`.
+//!
+//! It counts the bytes from the raw rows of versions and lists. It trusts none of the sums that the state
+//! machine keeps, and has its own copy of the layout of the keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use ratoon_core::codec::stored::{self, Descriptor, Encoded, Incoming, Layer, Record, Upload};
+use ratoon_core::codec::{encode_entry, encode_request};
+use ratoon_core::files::{ChunkRef, chunks_of};
+use ratoon_core::kv::{Batch, Family, KeyWrites, View};
+use ratoon_core::proto::internal::v1::{ChunkRow, RaiseFeatureLevel};
+use ratoon_core::proto::v1::{ChunkList, SetQuotaRequest};
+use ratoon_core::state::{State, applied_key, read};
+use ratoon_core::storage::StateStorage;
+use ratoon_core::storage::memory::MemoryState;
+use ratoon_core::types::{
+    Command, Committed, EXACT_QUOTAS, Index, Name, NamespacePattern, Payload, Request,
+};
+
+/// An account that is wrong stays wrong, so few comparisons suffice.
+const COMPARE_EVERY: usize = 16;
+/// Some clusters never finalize their upgrade. This replica does so after this many entries.
+const FINALIZE_AFTER: usize = 8 * COMPARE_EVERY;
+
+const DESCRIPTOR: u8 = 0x12;
+const LAYER: u8 = 0x13;
+const CHUNK: u8 = 0x45;
+const CHUNK_LIST: u8 = 0x46;
+const INCOMING: u8 = 0x62;
+const UPLOAD: u8 = 0x63;
+
+pub struct Accounting {
+    state: State,
+    db: MemoryState,
+    followed: usize,
+    inherited: Inherited,
+    pub compared: u64,
+}
+
+/// What may have been written below feature level 3, which did not charge everything.
+#[derive(Default)]
+struct Inherited {
+    index: Index,
+    time_ms: u64,
+    /// The digests of the lists that are charged only the size of their content.
+    free_lists: BTreeSet<Vec<u8>>,
+}
+
+impl Accounting {
+    pub fn begin(first: &MemoryState) -> Result<Accounting> {
+        let db = MemoryState::from_checkpoint(&first.checkpoint()?);
+        let state = State::load(&db.latest())?;
+        let inherited = Inherited::default();
+        let mut accounting = Accounting { state, db, followed: 0, inherited, compared: 0 };
+        accounting.note_inherited()?;
+        accounting.add_quotas()?;
+        Ok(accounting)
+    }
+
+    /// Takes all committed entries, and applies the new ones.
+    pub fn follow(&mut self, entries: &[Committed]) -> Result<()> {
+        for entry in &entries[self.followed..] {
+            self.apply(entry)
+                .with_context(|| format!("the accounting after entry {}", entry.index))?;
+        }
+        Ok(())
+    }
+
+    pub fn finish(&mut self, entries: &[Committed]) -> Result<()> {
+        self.follow(entries)?;
+        self.finalize()?;
+        self.compare()
+            .with_context(|| format!("the accounting after entry {}", self.state.applied()))
+    }
+
+    fn apply(&mut self, entry: &Committed) -> Result<()> {
+        let was_exact = self.is_exact();
+        let mut batch = Batch::default();
+        self.state.apply(&self.db.latest(), &mut batch, entry)?;
+        self.db.write(&batch)?;
+        self.followed += 1;
+        for key in batch.family(Family::Meta).deletions.keys() {
+            if let [CHUNK_LIST, digest @ ..] = &key[..] {
+                self.inherited.free_lists.remove(digest);
+            }
+        }
+        if self.is_exact() && !was_exact {
+            self.note_inherited()?;
+        }
+        if self.followed == FINALIZE_AFTER {
+            self.finalize()?;
+        }
+        if self.followed.is_multiple_of(COMPARE_EVERY) {
+            self.add_quotas()?;
+            self.compare()?;
+        }
+        Ok(())
+    }
+
+    fn is_exact(&self) -> bool {
+        self.state.feature_level() >= EXACT_QUOTAS
+    }
+
+    fn finalize(&mut self) -> Result<()> {
+        if self.is_exact() {
+            return Ok(());
+        }
+        let confirmed = self.state.nodes().iter().map(|node| node.id.0).collect();
+        self.insert(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed }.into())?;
+        self.note_inherited()
+    }
+
+    fn note_inherited(&mut self) -> Result<()> {
+        let mut free_lists = BTreeSet::new();
+        for_each_row(&self.db.latest(), Family::Meta, &[CHUNK], |digest, row| {
+            let chunk: ChunkRow = message(row)?;
+            if chunk.level > 0 && chunk.excess_bytes == 0 {
+                free_lists.insert(digest.to_vec());
+            }
+            Ok(())
+        })?;
+        let time_ms = self.state.time().monotonic_ms;
+        self.inherited = Inherited { index: self.state.applied(), time_ms, free_lists };
+        Ok(())
+    }
+
+    fn add_quotas(&mut self) -> Result<()> {
+        let namespaces = read::list_namespaces(&self.db.latest())?;
+        let mut missing: BTreeSet<_> = namespaces.into_iter().map(|found| found.name).collect();
+        if self.is_exact() {
+            missing.insert("*".to_owned());
+        }
+        for (pattern, _) in read::list_quotas(&self.db.latest(), 0)? {
+            missing.remove(&pattern.to_string());
+        }
+        for namespace in missing {
+            self.insert(SetQuotaRequest { namespace, bytes_max: u64::MAX, session: None }.into())?;
+        }
+        Ok(())
+    }
+
+    /// Applies a command between two entries of the log. It takes no index.
+    fn insert(&mut self, command: Command) -> Result<()> {
+        let request = encode_request(&Request::from(command));
+        let payload = Payload::Command(encode_entry(self.state.time().monotonic_ms, &request));
+        let entry =
+            Committed { index: self.state.applied() + 1, term: self.state.applied_term(), payload };
+        let mut batch = Batch::default();
+        self.state.apply(&self.db.latest(), &mut batch, &entry)?.reply?;
+        batch.set(Family::Meta, applied_key(), KeyWrites::default());
+        for time in batch.family(Family::Times).puts.clone().into_keys() {
+            batch.set(Family::Times, time, KeyWrites::default());
+        }
+        self.db.write(&batch)?;
+        self.state = State::load(&self.db.latest())?;
+        Ok(())
+    }
+
+    fn compare(&mut self) -> Result<()> {
+        if !self.is_exact() {
+            return Ok(());
+        }
+        let view = &self.db.latest();
+        let mut count = Count { view, inherited: &self.inherited, bytes: BTreeMap::new() };
+        count.add_layers()?;
+        count.add_uploads()?;
+        for (pattern, quota) in read::list_quotas(view, 0)? {
+            let stored = count.sum(&pattern);
+            let charged = quota.used_bytes;
+            ensure!(stored == charged, "{pattern} stores {stored} bytes, but is charged {charged}");
+            self.compared += 1;
+        }
+        Ok(())
+    }
+}
+
+/// The bytes of each namespace, by the rows of one state.
+struct Count<'a> {
+    view: &'a dyn View,
+    inherited: &'a Inherited,
+    bytes: BTreeMap<Name, u64>,
+}
+
+impl Count<'_> {
+    fn sum(&self, pattern: &NamespacePattern) -> u64 {
+        self.bytes.iter().filter(|(name, _)| pattern.matches(name)).map(|(_, bytes)| bytes).sum()
+    }
+
+    fn add(&mut self, namespace: &str, bytes: u64) -> Result<()> {
+        *self.bytes.entry(Name::parse("namespace", namespace)?).or_default() += bytes;
+        Ok(())
+    }
+
+    fn add_layers(&mut self) -> Result<()> {
+        let mut by_layer = BTreeMap::<[u8; 8], u64>::new();
+        for_each_row(self.view, Family::Records, &[], |key, row| {
+            let (layer, key) = key.split_first_chunk().context("a version has no layer")?;
+            *by_layer.entry(*layer).or_default() += self.version_bytes(key, row)?;
+            Ok(())
+        })?;
+        for (id, bytes) in by_layer {
+            let row = self.row(LAYER, &id)?.context("versions have outlasted their layer")?;
+            let layer: Layer = stored::decode(&row)?;
+            match self.namespace_of(layer.collection_id)? {
+                Some(namespace) => self.add(&namespace, bytes)?,
+                None => ensure!(
+                    layer.closed_at.is_some_and(|index| index <= self.inherited.index),
+                    "nobody is charged the {bytes} bytes of collection {}",
+                    layer.collection_id
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    fn namespace_of(&self, collection_id: u64) -> Result<Option<String>> {
+        let id = collection_id.to_be_bytes();
+        let descriptors = [&[DESCRIPTOR], &id[..]].concat();
+        let mut cursor = self.view.cursor(Family::Meta);
+        cursor.seek(&descriptors);
+        if let Some((_, newest)) = cursor.entry().filter(|(key, _)| key.starts_with(&descriptors)) {
+            return Ok(Some(stored::decode::<Descriptor>(newest)?.namespace));
+        }
+        let Some(row) = self.row(INCOMING, &id)? else { return Ok(None) };
+        Ok(Some(stored::decode::<Incoming>(&row)?.namespace))
+    }
+
+    fn version_bytes(&self, key: &[u8], row: &[u8]) -> Result<u64> {
+        // A terminator of 2 bytes and the version follow the user's key, in which a zero takes 2 bytes.
+        let escaped = &key[..key.len() - 10];
+        let mut bytes = escaped.iter().filter(|byte| **byte != 0).count() as u64;
+        if let Record::Value { content_type, value, .. } = stored::decode(row)? {
+            bytes += value.len() as u64;
+            for chunk in chunks_of(content_type, value)? {
+                bytes += self.chunk_bytes(&chunk)?;
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// The content below a chunk, and what its lists have beyond a 1,024th of theirs.
+    fn chunk_bytes(&self, chunk: &ChunkRef) -> Result<u64> {
+        if !chunk.is_list() || self.inherited.free_lists.contains(&chunk.digest[..]) {
+            return Ok(chunk.size);
+        }
+        let row = self.row(CHUNK_LIST, &chunk.digest)?.context("a list is missing")?;
+        let Encoded(list) = stored::decode(&row)?;
+        let mut bytes = (list.len() as u64).saturating_sub(chunk.size / 1_024);
+        for child in ChunkList::decode(&list[..])?.chunks {
+            bytes += self.chunk_bytes(&child)?;
+        }
+        Ok(bytes)
+    }
+
+    /// Also checks that somebody pays for each chunk that only an upload keeps.
+    fn add_uploads(&mut self) -> Result<()> {
+        let mut paid = BTreeMap::<Vec<u8>, u64>::new();
+        for_each_row(self.view, Family::Meta, &[UPLOAD], |key, row| {
+            let (digest, namespace) = key.split_at(32);
+            let Upload { bytes, .. } = stored::decode(row)?;
+            *paid.entry(digest.to_vec()).or_default() += bytes;
+            self.add(std::str::from_utf8(namespace)?, bytes)
+        })?;
+        for_each_row(self.view, Family::Meta, &[CHUNK], |digest, row| {
+            let ChunkRow { size, level, references, is_uploaded, since_ms, .. } = message(row)?;
+            if references == 0 && is_uploaded && since_ms > self.inherited.time_ms {
+                let stored =
+                    self.chunk_bytes(&ChunkRef { digest: digest.to_vec().into(), size, level })?;
+                let charged = paid.get(digest).copied().unwrap_or(0);
+                ensure!(
+                    charged >= stored,
+                    "an upload keeps {stored} bytes, but is charged {charged}"
+                );
+            }
+            Ok(())
+        })
+    }
+
+    fn row(&self, tag: u8, key: &[u8]) -> Result<Option<bytes::Bytes>> {
+        Ok(self.view.get(Family::Meta, &[&[tag], key].concat())?)
+    }
+}
+
+/// Visits the rows whose keys have a prefix, with the rest of their keys.
+fn for_each_row(
+    view: &dyn View,
+    family: Family,
+    prefix: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> Result<()> {
+    let mut cursor = view.cursor(family);
+    cursor.seek(prefix);
+    while let Some((key, row)) = cursor.entry()
+        && let Some(rest) = key.strip_prefix(prefix)
+    {
+        visit(rest, row)?;
+        cursor.next();
+    }
+    Ok(cursor.status()?)
+}
+
+fn message<M: Message + Default>(row: &[u8]) -> Result<M> {
+    let Encoded(bytes) = stored::decode(row)?;
+    Ok(M::decode(&bytes[..])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_core::state::{Genesis, genesis};
+    use ratoon_core::types::{
+        Addresses, ClusterId, CollectionName, Keyring, Node, NodeId, RegisteredClient,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_version_that_no_entry_has_charged_is_a_violation() -> Result<()> {
+        let id = NodeId(1);
+        let first = MemoryState::new();
+        first.write(&genesis(&Genesis {
+            cluster: ClusterId([1; 16]),
+            node: Node { id, addresses: Addresses::default(), learner: false, lacks_packs: false },
+            keyring: Keyring::of_node((id, [0; 32])),
+            created_unix_ms: 1,
+            client: RegisteredClient::first([0; 32]),
+            feature_level: EXACT_QUOTAS,
+        }))?;
+        let mut accounting = Accounting::begin(&first)?;
+        accounting.insert(Command::create_collection(CollectionName::parse("default", "c")?))?;
+        accounting.compare()?;
+
+        let mut batch = Batch::default();
+        let key = [&1_u64.to_be_bytes()[..], b"key\x00\x01", &[0xff; 8]].concat();
+        batch.put(Family::Records, key, stored::encode(&Record::Tombstone));
+        accounting.db.write(&batch)?;
+        let violation = accounting.compare().err().context("it was not found")?;
+        assert_eq!(violation.to_string(), "* stores 3 bytes, but is charged 0");
+        Ok(())
+    }
+}
