@@ -114,7 +114,7 @@ fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
 #[test]
 fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
     let far = Cluster::of_one(&[]);
-    let near = Cluster::of_one(&[]);
+    let mut near = Cluster::of_one(&["files.grace_ms=500"]);
     run(
         &far,
         &format!("{PUT_BIG}; ratoon client create near --grant default=own --output near.toml"),
@@ -131,7 +131,9 @@ fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
     run(&far, "same default/back own own; random big 6M");
     let version = far.ok(&["file", "put", "default/c", "big", "big"])["version"].clone();
     run(&near, &format!("same mirror/c@source={version} big {there}/big"));
-    assert_eq!([&far, &near].map(|it| pack_mib(it, 1)), [31; 2]);
+    assert_eq!(pack_mib(&far, 1), 31);
+    // Content that another namespace has is written like new content, and deleted after the grace time.
+    near.wait_for("one copy of each chunk", |near| (pack_mib(near, 1) == 31).then_some(()));
 }
 
 #[test]
