@@ -51,6 +51,7 @@ pub struct NewEpoch {
     pub lost_packs: BTreeSet<PackId>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a restore has one")]
 pub enum ClusterIdentity {
     /// The old cluster may still run, so the new one continues none of its backups, and calls no remote.
     /// Unless it `keeps_stores`, its node holds the packs that were in object stores.

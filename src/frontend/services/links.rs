@@ -260,8 +260,7 @@ impl Links for LinksService {
         client: Caller,
         request: ReadPagesRequest,
     ) -> Result<Messages<ReadPagesResponse>, Failure> {
-        let pieces = self.send_pages(client, request).await;
-        pieces
+        self.send_pages(client, request).await
     }
 
     async fn poll_push(
@@ -269,8 +268,7 @@ impl Links for LinksService {
         client: Caller,
         request: PollPushRequest,
     ) -> Result<PushState, Failure> {
-        let state = self.note_push(client, request).await;
-        state
+        self.note_push(client, request).await
     }
 
     async fn write_pages(
@@ -278,8 +276,7 @@ impl Links for LinksService {
         client: Caller,
         request: Messages<WritePagesRequest>,
     ) -> Result<Messages<Receipt>, Failure> {
-        let receipts = self.receive_pages(client, request).await;
-        receipts
+        self.receive_pages(client, request).await
     }
 }
 
