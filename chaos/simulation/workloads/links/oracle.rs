@@ -90,6 +90,8 @@ struct Cluster {
     has_published: bool,
     /// The last own index that a promoted mirror has.
     promoted_at: Option<Index>,
+    /// The epoch and the id of the collection that its present link has last published.
+    followed: Option<(u64, u64)>,
     has_remote: bool,
     has_namespace: bool,
     /// By the id of a clone.
@@ -284,6 +286,7 @@ impl Oracle {
                 "the copy differs from its source at {}: {copy:?}, {source:?}",
                 link.source_index
             );
+            self.check_same_source(at, &link)?;
             self.clusters[at].has_published = true;
             figures.publications += 1;
         }
@@ -328,11 +331,28 @@ impl Oracle {
         Ok(has_published)
     }
 
+    /// The mirror of a collection must not replace its content with that of a later one with the same name.
+    fn check_same_source(&mut self, at: usize, link: &v1::Link) -> Result<()> {
+        let Some(name) = &self.plan.scope.name else { return Ok(()) };
+        let Some(source) = self.at(1 - at, link.source_index).get(name.as_str()) else {
+            return Ok(());
+        };
+        let id = source.id;
+        if let Some((epoch, earlier_id)) = self.clusters[at].followed.replace((link.epoch, id)) {
+            ensure!(
+                epoch != link.epoch || earlier_id == id,
+                "a mirror follows a namesake of its source"
+            );
+        }
+        Ok(())
+    }
+
     /// Notes whether the cluster takes writes after a command.
     fn track_role(&mut self, at: usize, command: &Command, becomes: impl Fn(LinkState) -> bool) {
         let cluster = &mut self.clusters[at];
         (cluster.is_primary, cluster.is_read_only) = match command {
             Command::StartLink(options) => {
+                cluster.followed = None;
                 if options.overwrite > 0 || !cluster.is_read_only {
                     cluster.promoted_at = None;
                 }
