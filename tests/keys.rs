@@ -127,7 +127,7 @@ pub async fn attack(cluster: &Cluster, stolen: &Identity, authority: &Certificat
         [(Channel::Raft, node.addresses.raft), (Channel::Bulk, node.addresses.bulk)]
     {
         // As itself, as a member, and as a node that seems new.
-        for id in [None, Some(2), Some(999)] {
+        for id in [None, Some(cluster.node(2).id), Some(999)] {
             let identity = id.map_or(stolen.clone(), |id| stolen.sponsored(NodeId(id)).unwrap());
             let endpoint = bind(channel, "127.0.0.1:0".parse().unwrap(), &identity);
             match (id, connect(&endpoint, (node.id, address)).await) {
