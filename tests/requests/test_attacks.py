@@ -4,8 +4,10 @@ import base64
 import contextlib
 import dataclasses
 import hashlib
+import json
 import os
 import resource
+import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +16,7 @@ import botocore.config
 import pytest
 from nodes import COLLECTION, MIB, wait_for
 from target import Target
-from wire import S3, Call, Http, ask, begin_http2, connect, sign, unsigned_chunks
+from wire import S3, Call, Grpc, Http, ask, begin_http2, connect, sign, unsigned_chunks
 
 SIGNED_CHUNKS = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
 
@@ -88,6 +90,21 @@ def test_unread_downloads_stay_within_the_share_of_their_client(lab):
         call.read(seconds=0.02, head_only=True)
     target.ok(S3("", "GET", f"/{COLLECTION}/a"))
     assert target.take_peak_bytes() - before < 150 * MIB
+
+
+@pytest.mark.parametrize("window_bytes, keys, value_bytes", [(0, 50, 0), (1 << 30, 1, 10_000)], ids=["queues", "streams"])
+def test_unread_watches_stay_within_the_share_of_their_client(lab, window_bytes, keys, value_bytes):
+    """Without a window, small events wait for the watch. With one, they wait for the socket."""
+    target = Target(lab)
+    watch = Grpc("", "/ratoon.v1.Changes/Watch", [[(1, COLLECTION.encode()), (8, b"k")]])
+    lab.cleanup.enter_context(watch.send_unread(target.client("watcher", "prod=read"), 1000, window_bytes))
+    writes = [{"op": "put", "collection": COLLECTION, "key": f"k{key}", "value": "v" * value_bytes} for key in range(keys)]
+    before = target.take_peak_bytes()
+    for _ in range(40):
+        target.ok(Http("", "POST", "/v1/batch", body=json.dumps({"writes": writes}).encode()))
+        # A busy feed would join the events of several writes.
+        time.sleep(0.5)
+    assert target.take_peak_bytes() - before < 200 * MIB
 
 
 def test_s3_logs_refusals_and_does_not_say_which_keys_exist(lab):

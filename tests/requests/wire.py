@@ -17,6 +17,7 @@ import h2.config
 import h2.connection
 import h2.events
 import h2.exceptions
+import h2.settings
 
 TIMEOUT_SECONDS = 60
 # What a client sees when the node closes the connection, or does not answer.
@@ -174,6 +175,19 @@ class Grpc:
 
     def send(self, identity: Identity) -> Call:
         return GrpcCall(self.connect(identity), self._head(), self._body())
+
+    def send_unread(self, identity: Identity, streams: int, window_bytes: int) -> socket.socket:
+        """Sends the request many times on one connection. Each stream has this window beyond 1 KiB."""
+        connection = h2.connection.H2Connection()
+        connection.initiate_connection()
+        connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1024 + window_bytes})
+        connection.increment_flow_control_window(1 << 30)
+        for stream in range(1, 2 * streams, 2):
+            connection.send_headers(stream, self._head())
+            connection.send_data(stream, self._body(), end_stream=True)
+        opened = self.connect(identity)
+        opened.sendall(connection.data_to_send())
+        return opened
 
 
 @dataclass

@@ -5,16 +5,18 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
+use futures::task::AtomicWaker;
 use http_body_util::BodyExt;
 use hyper::Version;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::API_IDLE_MS_MAX;
+use ratoon_core::limits::{API_IDLE_MS_MAX, API_SMALL_ANSWER_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
 use ratoon_node::meters::Protocol;
 
@@ -22,7 +24,7 @@ use super::{Exchange, Units};
 use crate::grpc::framing::trailers;
 
 const IDLE: Duration = Duration::from_millis(API_IDLE_MS_MAX);
-/// What a piece of a request takes beside its bytes, of which it may have only one.
+/// What a piece of a body takes beside its bytes, of which it may have only one.
 const PIECE_OVERHEAD_BYTES: usize = 256;
 
 /// The same bytes, which keep `owned` until their last slice is dropped.
@@ -111,6 +113,7 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        ready!(self.exchange.small_parts.poll_room(context));
         let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(polled.map(|frame| self.count(frame?)))
     }
@@ -137,6 +140,40 @@ impl ResponseBody {
     }
 }
 
+/// The unsent parts of an answer that are too small for a reservation. The HTTP library would queue thousands of
+/// them for each stream of a client that does not read. So the answer pauses once they are no longer small together.
+#[derive(Default)]
+pub(super) struct SmallParts {
+    bytes: AtomicUsize,
+    body: AtomicWaker,
+}
+
+impl SmallParts {
+    fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
+        self.body.register(context.waker());
+        if self.bytes.load(Ordering::Acquire) > API_SMALL_ANSWER_BYTES_MAX {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
+    }
+
+    fn add(&self, part_bytes: usize) {
+        self.bytes.fetch_add(Self::cost(part_bytes), Ordering::AcqRel);
+    }
+
+    fn remove(&self, part_bytes: usize) {
+        let before = self.bytes.fetch_sub(Self::cost(part_bytes), Ordering::AcqRel);
+        if before > API_SMALL_ANSWER_BYTES_MAX {
+            self.body.wake();
+        }
+    }
+
+    fn cost(part_bytes: usize) -> usize {
+        if part_bytes > API_SMALL_ANSWER_BYTES_MAX { 0 } else { part_bytes + PIECE_OVERHEAD_BYTES }
+    }
+}
+
 /// A part of an answer that the client has not taken yet.
 struct Unsent {
     exchange: Arc<Exchange>,
@@ -152,6 +189,7 @@ impl Unsent {
         };
         let unsent = Unsent { exchange: exchange.clone(), bytes, _reserved: reserved };
         exchange.connection.deadlines.add(unsent.request_id(), bytes, Instant::now());
+        exchange.small_parts.add(bytes);
         Ok(unsent)
     }
 
@@ -163,6 +201,7 @@ impl Unsent {
 
 impl Drop for Unsent {
     fn drop(&mut self) {
+        self.exchange.small_parts.remove(self.bytes);
         self.exchange.connection.deadlines.note_taken(
             self.request_id(),
             self.bytes,

@@ -16,12 +16,14 @@ use ratoon_node::meters::trace;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use super::body::SmallParts;
 use super::{Budget, Connection};
 use crate::methods::{Access, Effect, Method};
 
 /// It lives until the client has taken the last byte of the response.
 pub(crate) struct Exchange {
     pub connection: Arc<Connection>,
+    pub(super) small_parts: SmallParts,
     arrival: Arrival,
     method: OnceLock<Method>,
     client: OnceLock<Arc<RegisteredClient>>,
@@ -57,6 +59,7 @@ impl Exchange {
     ) -> Arc<Exchange> {
         Arc::new(Exchange {
             connection,
+            small_parts: SmallParts::default(),
             arrival,
             method: OnceLock::new(),
             client: OnceLock::new(),

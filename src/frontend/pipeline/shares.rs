@@ -117,6 +117,11 @@ impl Units {
         self.count
     }
 
+    /// Moves all units to a new reservation.
+    pub fn split_off(&mut self) -> Units {
+        std::mem::replace(self, self.share.none_of(self.resource))
+    }
+
     /// Takes or returns units without waiting. False: there are not enough.
     pub fn resize(&mut self, count: usize) -> bool {
         let position = self.resource as usize;

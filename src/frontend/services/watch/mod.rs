@@ -137,7 +137,11 @@ impl Watcher {
         self.progress = match std::mem::replace(&mut self.progress, Progress::Behind) {
             _ if !response.caught_up => Progress::Behind,
             Progress::Joining(subscription) => Progress::Subscribed(subscription),
-            _ if may_share => Progress::Joining(self.feeds.subscribe(&self.scope, &self.cursor)),
+            _ if may_share => Progress::Joining(self.feeds.subscribe(
+                &self.scope,
+                &self.cursor,
+                &self.client.budget,
+            )),
             _ => Progress::CaughtUp,
         };
         Ok(response)
@@ -146,7 +150,7 @@ impl Watcher {
     /// Moves the cursor over a delivery of the shared feed. None: there is nothing to send yet.
     async fn accept(
         &mut self,
-        delivery: Delivery,
+        mut delivery: Delivery,
         heartbeat_due: Instant,
     ) -> Result<Option<WatchResponse>, Failure> {
         let has_ended = delivery.has_ended;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::HEARTBEAT;
 use super::subscribers::{Delivery, SubscriberId, Subscribers};
-use crate::pipeline::blocking;
+use crate::pipeline::{Budget, Resource, blocking};
 use ratoon_node::Handle;
 
 /// With more changes in one round, the watches read them by themselves.
@@ -63,7 +63,12 @@ impl SharedFeeds {
 
     /// The subscription gets the events after some index that this node has already applied. `cursor` must
     /// be between two commits.
-    pub(super) fn subscribe(&self, scope: &Scope, cursor: &FeedCursor) -> Subscription {
+    pub(super) fn subscribe(
+        &self,
+        scope: &Scope,
+        cursor: &FeedCursor,
+        budget: &Budget,
+    ) -> Subscription {
         let collection_id = cursor.scope_id;
         let with_previous = cursor.with_previous;
         let feed = FeedId { scope: scope.clone(), collection_id, with_previous };
@@ -75,7 +80,9 @@ impl SharedFeeds {
             subscribers
         });
         let wake = Arc::new(Notify::new());
-        let id = subscribers.lock().add(cursor.prefix.clone(), wake.clone());
+        // A watch may wait for answer bytes while its queue fills, so the queue must not hold those.
+        let memory = budget.none_of(Resource::RequestBytes);
+        let id = subscribers.lock().add(cursor.prefix.clone(), memory, wake.clone());
         Subscription { subscribers: subscribers.clone(), id, wake }
     }
 

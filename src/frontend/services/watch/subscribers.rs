@@ -14,8 +14,12 @@ use ratoon_core::proto::v1::Event;
 use ratoon_core::proto::v1::event::Kind;
 use tokio::sync::Notify;
 
-/// The encoded events that wait for one watch.
-const QUEUE_BYTES_MAX: usize = 32 * KIB;
+use crate::pipeline::Units;
+
+/// The memory of the events that wait for one watch.
+const QUEUE_BYTES_MAX: usize = 64 * KIB;
+/// What an event takes beside its encoding: its allocations, and its place in a list that may be half empty.
+const EVENT_OVERHEAD_BYTES: usize = 3 * size_of::<Event>();
 
 pub(super) type SubscriberId = u64;
 
@@ -31,7 +35,8 @@ pub(super) struct Subscribers {
 struct Queue {
     prefix: Bytes,
     events: Vec<Event>,
-    bytes: usize,
+    /// For `events`, in the share of the client.
+    memory: Units,
     /// Where the subscription has ended.
     end: Option<FeedCursor>,
     wake: Arc<Notify>,
@@ -40,6 +45,7 @@ struct Queue {
 /// The events of one subscriber since its last delivery, up to a position.
 pub(super) struct Delivery {
     events: Vec<Event>,
+    _memory: Units,
     position: FeedCursor,
     pub has_ended: bool,
 }
@@ -47,14 +53,32 @@ pub(super) struct Delivery {
 impl Delivery {
     /// Moves the cursor of a watch to the end of this delivery, and returns the events that it passes. The
     /// cursor must be between two commits. It may be ahead, because the watch has also read by itself.
-    pub fn advance(mut self, cursor: &mut FeedCursor) -> Vec<Event> {
+    pub fn advance(&mut self, cursor: &mut FeedCursor) -> Vec<Event> {
         if self.position.index < cursor.index {
             return Vec::new();
         }
         self.events.retain(|event| event.index >= cursor.index);
         let FeedCursor { prefix, with_content, .. } = std::mem::take(cursor);
-        *cursor = FeedCursor { prefix, with_content, ..self.position };
-        self.events
+        *cursor = FeedCursor { prefix, with_content, ..self.position.clone() };
+        std::mem::take(&mut self.events)
+    }
+}
+
+impl Queue {
+    /// False: there is no room for all of the events, so none was added.
+    fn push(&mut self, events: &[&Event]) -> bool {
+        let added: usize =
+            events.iter().map(|event| event.encoded_len() + EVENT_OVERHEAD_BYTES).sum();
+        let bytes = self.memory.count() + added;
+        if bytes > QUEUE_BYTES_MAX {
+            return false;
+        }
+        if !self.memory.resize(bytes) {
+            return false;
+        }
+        self.events.extend(events.iter().copied().cloned());
+        self.wake.notify_one();
+        true
     }
 }
 
@@ -72,11 +96,11 @@ impl Subscribers {
         self.by_prefix.is_empty()
     }
 
-    /// `wake` is notified when there is a delivery.
-    pub fn add(&mut self, prefix: Bytes, wake: Arc<Notify>) -> SubscriberId {
+    /// `wake` is notified when there is a delivery. `memory` is empty, and grows with the queue.
+    pub fn add(&mut self, prefix: Bytes, memory: Units, wake: Arc<Notify>) -> SubscriberId {
         self.next_id += 1;
         self.by_prefix.entry(prefix.clone()).or_default().insert(self.next_id);
-        let queue = Queue { prefix, events: Vec::new(), bytes: 0, end: None, wake };
+        let queue = Queue { prefix, events: Vec::new(), memory, end: None, wake };
         self.queues.insert(self.next_id, queue);
         self.next_id
     }
@@ -88,9 +112,9 @@ impl Subscribers {
 
     pub fn take(&mut self, id: SubscriberId) -> Delivery {
         let queue = self.queues.get_mut(&id).expect("a subscriber stays until it is removed");
-        queue.bytes = 0;
         Delivery {
             events: std::mem::take(&mut queue.events),
+            _memory: queue.memory.split_off(),
             has_ended: queue.end.is_some(),
             position: queue.end.clone().unwrap_or_else(|| self.position.clone()),
         }
@@ -107,12 +131,8 @@ impl Subscribers {
         let woken = matched.len();
         for (id, events) in matched {
             let queue = self.queues.get_mut(&id).expect("every prefix has its queues");
-            queue.bytes += events.iter().map(|event| event.encoded_len()).sum::<usize>();
-            if queue.bytes > QUEUE_BYTES_MAX {
+            if !queue.push(&events) {
                 self.end(id);
-            } else {
-                queue.events.extend(events.into_iter().cloned());
-                queue.wake.notify_one();
             }
         }
         self.position = next;
@@ -161,6 +181,15 @@ mod tests {
     use ratoon_core::proto::v1::Record;
 
     use super::*;
+    use crate::pipeline::{Budget, Resource};
+
+    fn subscribe(subscribers: &mut Subscribers, prefix: &'static str) -> SubscriberId {
+        subscribers.add(
+            prefix.into(),
+            Budget::for_tests().none_of(Resource::RequestBytes),
+            Arc::default(),
+        )
+    }
 
     /// The cursor before the commit at `index`.
     fn before(index: u64) -> FeedCursor {
@@ -175,7 +204,7 @@ mod tests {
 
     /// The indexes that a watch at `from` gets, where it is then, and whether its subscription has ended.
     fn taken(subscribers: &mut Subscribers, id: SubscriberId, from: u64) -> (Vec<u64>, u64, bool) {
-        let delivery = subscribers.take(id);
+        let mut delivery = subscribers.take(id);
         let mut cursor = before(from);
         let has_ended = delivery.has_ended;
         let indexes = delivery.advance(&mut cursor).iter().map(|event| event.index).collect();
@@ -186,7 +215,7 @@ mod tests {
     fn an_event_wakes_only_its_prefixes_but_moves_every_cursor() {
         let mut subscribers = Subscribers::new(before(1));
         let [short, long, other] =
-            ["a", "ab", "b"].map(|prefix| subscribers.add(prefix.into(), Arc::default()));
+            ["a", "ab", "b"].map(|prefix| subscribe(&mut subscribers, prefix));
         assert_eq!(subscribers.publish(&[put(1, "a", 0), put(2, "abc", 0)], before(3)), 2);
         assert_eq!(taken(&mut subscribers, short, 1), (vec![1, 2], 3, false));
         assert_eq!(taken(&mut subscribers, long, 1), (vec![2], 3, false));
@@ -196,7 +225,7 @@ mod tests {
     #[test]
     fn a_watch_that_has_read_ahead_gets_no_event_twice_and_never_moves_back() {
         let mut subscribers = Subscribers::new(before(1));
-        let id = subscribers.add("a".into(), Arc::default());
+        let id = subscribe(&mut subscribers, "a");
         subscribers.publish(&[put(1, "a", 0)], before(2));
         assert_eq!(taken(&mut subscribers, id, 3), (vec![], 3, false));
         subscribers.publish(&[put(2, "a", 0), put(3, "a", 0)], before(4));
@@ -206,7 +235,7 @@ mod tests {
     #[test]
     fn a_full_queue_ends_its_subscription_before_the_first_event_that_it_lacks() {
         let mut subscribers = Subscribers::new(before(1));
-        let [slow, other] = ["a", "b"].map(|prefix| subscribers.add(prefix.into(), Arc::default()));
+        let [slow, other] = ["a", "b"].map(|prefix| subscribe(&mut subscribers, prefix));
         for index in 1..4 {
             subscribers.publish(&[put(index, "a", QUEUE_BYTES_MAX / 2)], before(index + 1));
         }
@@ -215,9 +244,22 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_counts_against_its_client_and_ends_if_that_has_no_memory() {
+        let budget = Budget::for_tests();
+        let mut subscribers = Subscribers::new(before(1));
+        let id =
+            subscribers.add("a".into(), budget.none_of(Resource::RequestBytes), Arc::default());
+        subscribers.publish(&[put(1, "a", KIB)], before(2));
+        while budget.keep(KIB).is_ok() {}
+        subscribers.publish(&[put(2, "a", KIB)], before(3));
+        assert_eq!(taken(&mut subscribers, id, 1), (vec![1], 2, true));
+        assert!(budget.keep(KIB).is_ok(), "the delivery has returned its memory");
+    }
+
+    #[test]
     fn an_event_of_a_collection_ends_all_subscriptions_before_its_page() {
         let mut subscribers = Subscribers::new(before(1));
-        let id = subscribers.add("a".into(), Arc::default());
+        let id = subscribe(&mut subscribers, "a");
         let truncate = Event { kind: Kind::Truncate.into(), index: 2, ..Event::default() };
         subscribers.publish(&[put(1, "a", 0), truncate], before(3));
         assert_eq!(taken(&mut subscribers, id, 1), (vec![], 1, true));
