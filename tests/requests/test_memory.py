@@ -11,6 +11,8 @@ from target import MEMORY_BYTES, Target
 from wire import S3, Answer, Call, Grpc, Http, Identity
 
 CALLERS = 16
+# A client gets half of each budget. These callers of a second client take the rest, until the peak is reached.
+ACCOMPLICES = 8
 # Callers that wait for memory get no answer until others give up theirs. They do after this time without progress.
 STALL_SECONDS = 0.5
 
@@ -18,11 +20,10 @@ STALL_SECONDS = 0.5
 def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab):
     target = Target(lab)
     corpus = Corpus(target, value_bytes=4 * MIB)
-    # A client gets half of each budget, so two take all.
-    hostile = [target.client(name, "admin") for name in ["mallory", "trudy"]]
+    hostile = [target.client("mallory", "admin")] * CALLERS + [target.client("trudy", "admin")] * ACCOMPLICES
     requests = [*corpus.grpc(), *corpus.grpc_lists(), *corpus.http(), *corpus.s3()]
     peaks = []
-    with ThreadPoolExecutor(CALLERS) as pool:
+    with ThreadPoolExecutor(len(hostile)) as pool:
         for request in requests:
             if not re.search(os.environ.get("METHODS", ""), request.name):
                 continue
@@ -40,24 +41,24 @@ def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab
 def attack(pool: ThreadPoolExecutor, target: Target, request: Grpc | Http, hostile: list[Identity]) -> set:
     """Leaves all answers unread. Returns their statuses."""
 
-    def begin(caller: int) -> tuple[Call, Answer]:
-        call = request.send(hostile[caller % 2])
+    def begin(caller: Identity) -> tuple[Call, Answer]:
+        call = request.send(caller)
         return call, call.read(head_only=True)
 
     def close(futures: list) -> None:
         for future in futures:
             future.add_done_callback(lambda done: done.result()[0].close())
 
-    futures = [pool.submit(begin, caller) for caller in range(CALLERS)]
+    futures = [pool.submit(begin, caller) for caller in hostile]
     waiting = wait(futures, return_when="FIRST_COMPLETED").not_done
     while waiting and (still := wait(waiting, STALL_SECONDS).not_done) != waiting:
         waiting = still
-    # One hostile client keeps all that it has.
-    close(futures[1::2])
-    wait(futures[1::2])
+    # The callers keep all that they have.
+    close(futures[CALLERS:])
+    wait(futures[CALLERS:])
     # An empty object needs no memory. A slow machine may still be applying the writes of the attack.
     wait_for("the earlier writes", lambda: target.ok(S3("", "PUT", "/prod/probe")))
     target.ok(S3("", "PUT", "/prod/probe", body=bytes(100_000)))
     assert len(target.ok(S3("", "GET", "/prod/probe")).body) == 100_000
-    close(futures[::2])
+    close(futures[:CALLERS])
     return {future.result()[1].status for future in futures}
