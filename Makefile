@@ -229,6 +229,11 @@ FUZZ = $(CARGO) test $(FLAGS) --lib -- fuzz::
 fuzz: prepare ## Fuzz every parser, SECONDS=60 each.
 	FUZZ_SECONDS=$(SECONDS) FUZZ_KEEP="$(TARGET)/fuzz" $(FUZZ) --nocapture --test-threads="$$(nproc)"
 
+.PHONY: fuzz-guided
+fuzz-guided: prepare ## Fuzz the parsers of the listeners with libFuzzer, for SECONDS=60. Others: ARGS='ratoon-core codec::fuzz'.
+	@.ci/prepare --libfuzzer
+	FUZZ_SECONDS=$(SECONDS) FUZZ_KEEP="$(TARGET)/fuzz" tests/fuzz/run-guided $(or $(ARGS),ratoon-frontend fuzz::requests)
+
 .PHONY: fuzz-corpus
 fuzz-corpus: prepare ## Update the valid examples of every parser in the corpus.
 	FUZZ_WRITE_CORPUS=1 $(FUZZ)

@@ -10,6 +10,8 @@ mod methods;
 mod pipeline;
 mod s3;
 mod services;
+#[cfg(test)]
+mod testing;
 
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,8 @@
 //! shrunk. This crate is only used by tests and does not depend on any parser.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(libfuzzer)]
+mod guided;
 mod mutation;
 mod unimplemented;
 
@@ -84,6 +86,8 @@ impl Target {
     /// and must depend only on the input, so that the input is enough to repeat a failure.
     pub fn run(self, check: impl Fn(&[u8]) -> Verdict) {
         let seeds = self.corpus(&check);
+        #[cfg(libfuzzer)]
+        guided::run(&self, &seeds, &check);
         let run = Run { name: self.name, words: self.words, check, found: RefCell::default() };
         let started = Instant::now();
         match std::env::var(SECONDS_VARIABLE) {

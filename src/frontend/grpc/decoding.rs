@@ -37,7 +37,7 @@ fn check(name: &str, bytes: &[u8], budget: Option<&Budget>) -> Result<(), Failur
 
 /// Rejects a message that is truncated, contains a group, or has more fields than any message of
 /// the API.
-pub fn check_fields(bytes: &[u8]) -> Result<(), Failure> {
+fn check_fields(bytes: &[u8]) -> Result<(), Failure> {
     let mut fields = 0;
     for field in Fields::of(bytes) {
         field.map_err(malformed)?;

@@ -92,7 +92,9 @@ impl Schema {
         let mut items = 0;
         for field in Fields::of(bytes) {
             let (number, content) = field.map_err(malformed)?;
-            items += usize::from(message.lists.contains(&number));
+            if message.lists.contains(&number) {
+                items += 1;
+            }
             match message.fields.get(&number) {
                 Some(Some(nested)) if depth < DEPTH_MAX => {
                     items += self.count(*nested, content, is_in_write, depth + 1)?;

@@ -185,7 +185,7 @@ pub(super) fn entity_tag(version: u64) -> String {
     format!("\"{version}\"")
 }
 
-fn write_condition(
+pub(super) fn write_condition(
     if_match: Option<&str>,
     if_none_match: Option<&str>,
 ) -> Handled<Option<condition::Kind>> {

@@ -113,7 +113,7 @@ fn is_listed(tags: &str, version: u64) -> bool {
 }
 
 /// None: the header is ignored, as the RFC demands for other units and permits for several ranges.
-fn parse_range(header: &str, size: u64) -> Handled<Option<Range<u64>>> {
+pub(super) fn parse_range(header: &str, size: u64) -> Handled<Option<Range<u64>>> {
     let parse = || {
         let (first, last) = header.strip_prefix("bytes=")?.split_once('-')?;
         if first.is_empty() {

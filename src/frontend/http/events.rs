@@ -97,13 +97,13 @@ impl Event {
 }
 
 /// What the client has received: all events before a cursor, and some after it.
-struct Position {
+pub(super) struct Position {
     cursor: Bytes,
     events_after: usize,
 }
 
 impl Position {
-    fn parse(id: &str) -> Handled<Position> {
+    pub(super) fn parse(id: &str) -> Handled<Position> {
         let parts = id.split_once('.').filter(|(cursor, _)| !cursor.is_empty());
         let parts = parts.and_then(|(cursor, count)| Some((cursor, count.parse().ok()?)));
         let (cursor, events_after) = parts.ok_or_else(|| {

@@ -105,7 +105,7 @@ async fn collect_document(body: RequestBody, budget: &Budget) -> Handled<Bytes> 
     Ok(document)
 }
 
-fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Handled<T> {
+pub(super) fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Handled<T> {
     serde_json::from_slice(bytes).map_err(|error| {
         Problem::invalid(format!("the body is invalid: {}", shortened(&error)), SEE_DOCUMENT)
     })

@@ -17,6 +17,8 @@ mod console;
 mod content;
 mod diff;
 mod events;
+#[cfg(test)]
+mod fuzz;
 mod input;
 mod json;
 mod monitoring;

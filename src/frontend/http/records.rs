@@ -215,6 +215,16 @@ fn one_of(
     }
 }
 
+impl Batch {
+    pub fn into_writes(self) -> Handled<Vec<v1::Write>> {
+        self.writes
+            .into_iter()
+            .enumerate()
+            .map(|(position, write)| write.into_write(position))
+            .collect()
+    }
+}
+
 impl BatchWrite {
     fn into_write(self, position: usize) -> Handled<v1::Write> {
         let invalid = |problem: &str| {
@@ -279,10 +289,7 @@ pub(super) async fn batch(
     _: NoQuery,
     Json(batch): Json<Batch>,
 ) -> Handled<Json<BatchResult>> {
-    let writes =
-        batch.writes.into_iter().enumerate().map(|(position, write)| write.into_write(position));
-    let v1::BatchResponse { version, existed, sums } =
-        execute(&call, writes.collect::<Handled<_>>()?).await?;
+    let v1::BatchResponse { version, existed, sums } = execute(&call, batch.into_writes()?).await?;
     Ok(Json(BatchResult { version, existed, sums }))
 }
 

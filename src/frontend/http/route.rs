@@ -37,6 +37,8 @@ pub(super) struct Route {
     pub headers: &'static [Header],
     pub is_event_stream: bool,
     pub describe: fn(&mut SchemaGenerator) -> Description,
+    #[cfg(test)]
+    pub check_query: fn(Option<&str>) -> Handled<()>,
     handler: Handler,
 }
 
@@ -92,6 +94,8 @@ impl Route {
                 request_body: In::describe(generator),
                 responses: Out::describe(generator),
             },
+            #[cfg(test)]
+            check_query: |query| parse_query::<Query>(query).map(drop),
             handler: Box::new(handler),
         }
     }

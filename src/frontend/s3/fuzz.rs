@@ -1,23 +1,25 @@
-//! Fuzzes the parts of an S3 request that the endpoint parses itself: keys, tokens, ranges,
-//! conditions and checksums.
+//! Fuzzes all that reads an S3 request: the guard, the library behind it, and our parsers of keys, tokens,
+//! ranges, conditions and checksums.
 //!
-//! An input is a request line followed by headers, one on each line. The fuzzer mutates `EXAMPLES`,
-//! and inserts `WORDS`. A request may be refused, but it must never cause a panic or break an
-//! assertion.
+//! An input is a request line, a line for each header, and perhaps an empty line and a body. A request may be
+//! refused, but it must never cause a panic or break an assertion.
 #![allow(clippy::unwrap_used)]
 
-use hyper::HeaderMap;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream};
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, Request};
 use s3s::dto::Range;
+use s3s::service::S3ServiceBuilder;
 
 use super::conditions::{Preconditions, select};
 use super::error::Outcome;
-use super::guard::{self, Credential};
-use super::keys::{Location, Reserved, VersionId};
+use super::guard::{self, BodyError, Credential};
+use super::keys::{Location, PastKey, Reserved, VersionId};
 use super::listing::{KeyEncoding, decode_token, encode_token};
 use super::multipart::parse_copy_range;
-use super::testing::parse_head;
-use super::{checksums, content, features, header_text};
+use super::{checksums, content, features, header_text, server};
+use crate::testing::parse_request;
 use ratoon_core::files::File;
 use ratoon_core::types::Name;
 use ratoon_fuzz::{Target, Verdict, bounded};
@@ -41,8 +43,39 @@ const WORDS: &[&str] = &[
     "&partNumber=",
     "SignedHeaders=",
     "aws-chunked",
+    "@",
+    "=?",
+    "?=",
+    "\r\n",
+    "<![CDATA[",
+    "&#x",
 ];
-const EXAMPLES: [(&str, &str); 6] = [
+const EXAMPLES: [(&str, &str); 10] = [
+    (
+        "chunks",
+        "PUT /media/c/k\n\
+         authorization: AWS4-HMAC-SHA256 Credential=c/19700112/r/s3/aws4_request, \
+         SignedHeaders=x-amz-date;x-amz-decoded-content-length, Signature=0\n\
+         x-amz-date: 19700112T134640Z\n\
+         x-amz-content-sha256: STREAMING-AWS4-HMAC-SHA256-PAYLOAD\n\
+         x-amz-decoded-content-length: 3\n\n\
+         3;chunk-signature=a\r\nabc\r\n0;chunk-signature=b\r\n",
+    ),
+    (
+        "metadata",
+        "PUT /media/c@-10m/k?Expires=1&AWSAccessKeyId=c&Signature=0\n\
+         x-amz-meta-a: =?UTF-8?Q?a=20b?= =?UTF-8?B?YQ==?=",
+    ),
+    (
+        "deletions",
+        "POST /media?delete&Expires=1&AWSAccessKeyId=c&Signature=0\n\n\
+         <Delete><Object><Key>a&amp;b</Key><VersionId>7</VersionId></Object><Quiet>true</Quiet></Delete>",
+    ),
+    (
+        "completion",
+        "POST /media/c/k?uploadId=1&Expires=1&AWSAccessKeyId=c&Signature=0\n\n\
+         <CompleteMultipartUpload><Part><ETag>\"a\"</ETag><PartNumber>1</PartNumber></Part></CompleteMultipartUpload>",
+    ),
     (
         "put",
         "PUT /media/c/k\n\
@@ -79,19 +112,45 @@ const EXAMPLES: [(&str, &str); 6] = [
     ),
 ];
 
-#[test]
-fn heads_of_requests() {
-    let examples = EXAMPLES.map(|(name, head)| (name, head.as_bytes().to_vec()));
+/// The library parses a request completely before it finds that the operation is missing.
+struct NoOperations;
+
+impl s3s::S3 for NoOperations {}
+
+#[tokio::test]
+async fn requests() {
+    let examples = EXAMPLES.map(|(name, request)| (name, request.as_bytes().to_vec()));
     let target = Target { words: WORDS, ..Target::new("s3-request", examples.into()) };
-    target.run(|input| match parse_head(input) {
-        Some(mut head) => Verdict::of(&bounded(input, || check_request(&mut head))),
+    target.run(|input| match parse_request(input) {
+        Some((head, body)) => Verdict::of(&bounded(input, || check_request(head, body))),
         None => Verdict::Refused,
     });
 }
 
-fn check_request(head: &mut Parts) -> Outcome<()> {
-    guard::prepare(&Credential::parse(head, NOW_UNIX_SECONDS)?, head)?;
-    features::require_supported(head)?;
+/// The steps of the server, which here continue after a wrong signature.
+fn check_request(mut head: Parts, body: &[u8]) -> Outcome<()> {
+    let library = || S3ServiceBuilder::new(NoOperations);
+    let pieces = || stream::iter([Ok(Bytes::copy_from_slice(body))]).boxed();
+    let credential = Credential::parse(&mut head, NOW_UNIX_SECONDS)?;
+
+    let request = Request::from_parts(head.clone(), pieces());
+    let length = Some(body.len() as u64);
+    let errors = BodyError::default();
+    // It waits only to delay a refusal.
+    let verified =
+        guard::verify(library(), &credential, "secret".to_owned(), request, length, &errors)
+            .now_or_never();
+    assert!(!matches!(verified, Some(Ok(_))), "accepted without the secret");
+    guard::check_chunks(&credential, pieces()).count().now_or_never();
+
+    guard::prepare(&credential, &mut head)?;
+    features::require_supported(&head)?;
+    let request = Request::from_parts(head.clone(), Bytes::copy_from_slice(body).into());
+    server::call(&library().build(), request).now_or_never().unwrap();
+    check_head(&head)
+}
+
+fn check_head(head: &Parts) -> Outcome<()> {
     let path = head.uri.path();
     check_key(path.strip_prefix("/media/").unwrap_or(path));
     let query = head.uri.query().unwrap_or_default();
@@ -111,7 +170,9 @@ fn check_request(head: &mut Parts) -> Outcome<()> {
 
 /// The record of an object and its entry in a listing both lead back to its key.
 fn check_key(key: &str) {
-    let location = Location::of_object(&Name::parse("bucket", "media").unwrap(), key);
+    let bucket = Name::parse("bucket", "media").unwrap();
+    let _past = PastKey::parse(&bucket, key);
+    let location = Location::of_object(&bucket, key);
     let record_key = std::str::from_utf8(&location.key).unwrap();
     match Reserved::of(&location.collection) {
         None => assert_eq!(format!("{}/{record_key}", location.collection.name), key),

@@ -7,7 +7,7 @@ use super::cluster::{node, token_ttl};
 use super::collections::within;
 use super::enrollment::joining;
 use super::snapshots::snapshot_id;
-use crate::grpc::decoding::check_fields;
+use crate::grpc::decoding;
 use ratoon_client::status::{failure_in_status, failure_to_status};
 use ratoon_core::codec::{decode_request, encode_request};
 use ratoon_core::proto::v1::*;
@@ -26,9 +26,8 @@ const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// for the log. The outer `None` means that the transport rejects the message.
 type Method = fn(&[u8]) -> Option<Result<Option<Request>, Failure>>;
 
-fn decode<M: Message + Default>(input: &[u8]) -> Option<M> {
-    check_fields(input).ok()?;
-    M::decode(input).ok()
+fn decode<M: prost::Name + Default>(input: &[u8]) -> Option<M> {
+    decoding::decode(bytes::Bytes::copy_from_slice(input), None).ok()
 }
 
 /// The methods, selected by the byte before the message.
@@ -220,6 +219,8 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn requests_of_callers() {
     let examples = [write_examples(), other_examples()].concat();
+    // The first request builds the schema, which is no memory of that request.
+    decode::<PutRequest>(&[]).unwrap();
     Target::new("api-request", examples).run(|input| {
         let Some((method, message)) = input.split_first() else { return Verdict::Refused };
         let Some(method) = METHODS.get(usize::from(*method)) else { return Verdict::Refused };

@@ -85,9 +85,9 @@ pub(super) async fn verify(
     body_error: &BodyError,
 ) -> Result<Request<Pieces>, HttpResponse> {
     let (mut head, pieces) = request.into_parts();
+    let pieces = check_chunks(credential, pieces);
     let mut withheld = None;
     let body = match (credential.chunking, length) {
-        (Some(chunking), _) => body_error.watch(chunked::check(pieces, chunking)),
         (None, Some(0)) => Body::empty(),
         // The library refuses an upload without a length.
         (None, None) if head.method == Method::PUT => {
@@ -95,7 +95,7 @@ pub(super) async fn verify(
             withheld = Some(pieces);
             Body::empty()
         }
-        (None, _) => body_error.watch(pieces),
+        _ => body_error.watch(pieces),
     };
     let verified = Verified::default();
     library.set_auth(SimpleAuth::from_single(credential.access_key.clone(), secret));
@@ -118,6 +118,14 @@ pub(super) async fn verify(
         request.extensions_mut().insert(trailers);
     }
     Ok(request)
+}
+
+/// Fails at the first fault in the framing of a body, if it has one.
+pub(super) fn check_chunks(credential: &Credential, pieces: Pieces) -> Pieces {
+    match credential.chunking {
+        Some(chunking) => chunked::check(pieces, chunking),
+        None => pieces,
+    }
 }
 
 /// Gives a verified request the form in which the library reads its operation correctly.

@@ -5,7 +5,8 @@ use futures::stream;
 use super::chunked::{Chunking, check};
 use super::*;
 use crate::s3::features::{UNSUPPORTED_HEADERS, require_supported};
-use crate::s3::testing::{code, parse_head};
+use crate::s3::testing::code;
+use crate::testing::parse_head;
 
 const NOW: u64 = 1_000_000;
 const SIGNED: &str = "PUT /media/a\nhost: h\nx-amz-date: 1\nx-amz-content-sha256: 2\n\

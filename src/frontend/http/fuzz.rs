@@ -1,0 +1,77 @@
+//! Fuzzes the parsers of the HTTP API: paths, queries, headers and documents.
+//!
+//! An input is a request line, a line for each header, and perhaps an empty line and a body.
+
+use hyper::http::request::Parts;
+use ratoon_core::types::Scope;
+use ratoon_fuzz::{Target, Verdict, bounded};
+
+use super::call::write_condition;
+use super::changes::Resolutions;
+use super::content::parse_range;
+use super::events::Position;
+use super::input::parse_document;
+use super::json::{parse_cursor, parse_expiry, parse_moment};
+use super::records::Batch;
+use super::route::{self, Handled, Route};
+use super::{routes, token_of};
+use crate::testing::parse_request;
+
+const CONTENT_BYTES: u64 = 10;
+const WORDS: &[&str] =
+    &["\n", "/", "&", "=", "-", "\"", "%FF", "18446744073709551615", "1000ms", "null", "[", "{"];
+const EXAMPLES: [(&str, &str); 6] = [
+    ("get", "GET /v1/records/a/b/c%2Fd?at=-1h10m\nrange: bytes=2-4"),
+    ("put", "PUT /v1/records/a/b/c?ttl=30s\nif-match: W/\"41\"\nauthorization: Bearer ratoon_a_0"),
+    ("diff", "GET /v1/diff/a/b?from=a/c&from_at=2026-01-31T12:00:00Z&cursor=AQID&keys_only=true"),
+    ("watch", "GET /v1/watch/a?prefix=k&from=7&access_token=ratoon_a_0\nlast-event-id: AQID.3"),
+    (
+        "batch",
+        "POST /v1/batch\n\n\
+         {\"writes\": [{\"op\": \"put\", \"collection\": \"a/b\", \"key_base64\": \"AQ==\", \"json\": [1], \"ttl\": \"1d\"},\
+         {\"op\": \"increment\", \"collection\": \"a/b\", \"key\": \"k\", \"by\": -1}]}",
+    ),
+    ("merge", "POST /v1/merge/a/b\n\n{\"resolutions\": []}"),
+];
+
+#[test]
+fn requests() {
+    let routes = routes::all();
+    let examples = EXAMPLES.map(|(name, request)| (name, request.as_bytes().to_vec()));
+    let target = Target { words: WORDS, ..Target::new("http-request", examples.into()) };
+    target.run(|input| match parse_request(input) {
+        Some((head, body)) => Verdict::of(&bounded(input, || check_request(&routes, &head, body))),
+        None => Verdict::Refused,
+    });
+}
+
+fn check_request(routes: &[Route], head: &Parts, body: &[u8]) -> Handled<()> {
+    let route = route::find(routes, &head.method, head.uri.path())?.route;
+    let _token = token_of(head, route.is_event_stream);
+    (route.check_query)(head.uri.query())?;
+    let query = head.uri.query().unwrap_or_default();
+    for (_, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        check_value(&value);
+    }
+    for value in head.headers.values() {
+        check_value(&String::from_utf8_lossy(value.as_bytes()));
+    }
+    match route.name {
+        _ if body.is_empty() => Ok(()),
+        "batch" => parse_document::<Batch>(body)?.into_writes().map(drop),
+        _ => parse_document::<Resolutions>(body).map(drop),
+    }
+}
+
+/// Every parser gets every value, whatever its name.
+fn check_value(text: &str) {
+    let _moment = parse_moment(text);
+    let _expiry = parse_expiry(Some(text));
+    let _cursor = parse_cursor(Some(text));
+    let _scope = text.parse::<Scope>();
+    let _position = Position::parse(text);
+    let _condition = write_condition(Some(text), None);
+    if let Ok(Some(range)) = parse_range(text, CONTENT_BYTES) {
+        assert!(range.start < range.end && range.end <= CONTENT_BYTES, "{range:?}");
+    }
+}
