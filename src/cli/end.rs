@@ -9,7 +9,9 @@
 
 #![allow(unsafe_code)]
 
+use std::ffi::{CString, OsString};
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -37,6 +39,23 @@ pub fn end(code: u8) -> ! {
     }
     // SAFETY: `_exit` accepts any number, accesses no memory of this program and never returns.
     unsafe { libc::_exit(i32::from(code)) }
+}
+
+/// Replaces the program of this process, and returns only if that fails. `arguments` begin with its name.
+///
+/// `Command::exec` first restores the default action of SIGPIPE. The other threads still run then, and one that
+/// writes to a closed socket would end the process.
+pub fn exec(program: OsString, arguments: impl Iterator<Item = OsString>) -> io::Error {
+    let terminated = |text: OsString| {
+        CString::new(text.into_vec()).expect("paths and arguments have no zero byte")
+    };
+    let program = terminated(program);
+    let arguments: Vec<_> = arguments.map(terminated).collect();
+    let mut pointers: Vec<_> = arguments.iter().map(|argument| argument.as_ptr()).collect();
+    pointers.push(std::ptr::null());
+    // SAFETY: the strings and their list are terminated, and outlive the call.
+    unsafe { libc::execv(program.as_ptr(), pointers.as_ptr()) };
+    io::Error::last_os_error()
 }
 
 /// Handles SIGINT and SIGTERM until the process ends. The first process of a container ignores signals that
@@ -120,6 +139,23 @@ impl Listeners {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broken_pipe_does_not_end_a_process_that_replaces_its_program() {
+        const IN_CHILD: &str = "REPLACE_THE_PROGRAM";
+        if std::env::var_os(IN_CHILD).is_some() {
+            let arguments = ["sh", "-c", "kill -PIPE $$; exit 42"].map(OsString::from);
+            panic!("{}", exec("/bin/sh".into(), arguments.into_iter()));
+        }
+        let mut child =
+            std::process::Command::new(std::env::current_exe().expect("the test has a path"));
+        let output = child
+            .arg("end::tests::a_broken_pipe")
+            .env(IN_CHILD, "1")
+            .output()
+            .expect("the test starts");
+        assert_eq!(output.status.code(), Some(42), "{output:?}");
+    }
 
     #[test]
     fn a_signal_waits_only_for_listeners_that_still_exist() {

@@ -1,7 +1,5 @@
 //! `start`: runs a node until SIGTERM or SIGINT.
 
-use std::os::unix::process::CommandExt;
-
 use slog::{Logger, info, warn};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -12,7 +10,7 @@ use super::{logging, restore};
 use crate::config::{self, Config};
 use crate::service::{self, Ended, InitOptions, Place};
 use ratoon_cli::context::Context;
-use ratoon_cli::end::first_signal;
+use ratoon_cli::end::{exec, first_signal};
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::StartArguments;
 use ratoon_core::types::Retry;
@@ -96,9 +94,7 @@ async fn take_place(context: &Context, config: &Config, logger: &Logger) -> Resu
 fn restart() -> CliError {
     // The file is gone if an upgrade has replaced it.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut command = std::process::Command::new(program.unwrap_or("/proc/self/exe".into()));
-    let mut arguments = std::env::args_os();
-    let error = command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    let error = exec(program.unwrap_or("/proc/self/exe".into()).into(), std::env::args_os());
     CliError::file("the state is repaired, but the node must be started again")(error)
 }
 
