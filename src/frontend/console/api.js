@@ -71,9 +71,15 @@ export async function evenIfStale(read) {
     return { ...(await read(true)), isStale: true };
 }
 
-/** `NAMESPACE/NAME` as two segments of a path. The name may come from a link that an attacker has written. */
+/**
+ * `NAMESPACE/NAME` as two segments of a path. Throws for any other text: it may come from a link that an attacker
+ * has written, and pages show it in commands to copy.
+ */
 export function collectionPath(name) {
-    return name.split("/", 2).map(encodeURIComponent).join("/");
+    if (!/^[a-z0-9][a-z0-9._-]*\/[a-z0-9][a-z0-9._-]*$/.test(name)) {
+        throw new Failure({ code: "invalid_name", detail: "the link does not name a collection" });
+    }
+    return name;
 }
 
 /** Omits the parameters that are empty. */
