@@ -94,7 +94,9 @@ const EXAMPLES: [(&str, &str); 10] = [
     ("part", "GET /media/readme?partNumber=2&versionId=17&Expires=1&AWSAccessKeyId=c&Signature=0"),
     (
         "listing",
-        "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r&Expires=1&AWSAccessKeyId=c&Signature=0",
+        "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r&\
+         X-Amz-Expires=60&X-Amz-Credential=c/d/r/s3/aws4_request&X-Amz-SignedHeaders=host&X-Amz-Signature=0\n\
+         host: h",
     ),
     (
         "upload",

@@ -89,6 +89,7 @@ impl Credential {
                 access_key_in(parameter("X-Amz-Credential").unwrap_or_default())?
             }
             (None, None, true) => {
+                require_no_listing(head)?;
                 require_timely(
                     parameter("Expires"),
                     now_unix_seconds + URL_SECONDS_MAX + SKEW_SECONDS_MAX,
@@ -142,6 +143,15 @@ impl Credential {
         }
         Ok(())
     }
+}
+
+/// Version 2 does not sign the prefix, so the URL of one directory would list all.
+fn require_no_listing(head: &Parts) -> Outcome<()> {
+    let names_object = head.uri.path().trim_matches('/').contains('/');
+    if head.method == hyper::Method::GET && !names_object {
+        return Err(refusal!(AccessDenied, "the URL of a listing needs a signature of version 4"));
+    }
+    Ok(())
 }
 
 fn require_unambiguous(head: &Parts) -> Outcome<()> {

@@ -66,6 +66,16 @@ fn a_signature_in_a_header_must_be_of_version_4_with_a_date_and_a_hash() {
 }
 
 #[test]
+fn only_version_4_can_sign_a_listing() {
+    for path in ["/", "/media", "/media/", "/media%2F"] {
+        let listing =
+            |url: &str| checked(url.replace("PUT /media/a", &format!("GET {path}")) + "\nhost: h");
+        assert_eq!([URL_2, URL_4].map(listing), ["AccessDenied", "OK"], "{path}");
+    }
+    assert_eq!(checked(URL_2.replace("PUT", "GET")), "OK");
+}
+
+#[test]
 fn a_signed_url_is_valid_for_at_most_seven_days() {
     for (url, max) in [(URL_4, 604_800), (URL_2, NOW as i64 + 604_800 + 900)] {
         let expiring =
