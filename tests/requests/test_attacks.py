@@ -16,9 +16,15 @@ import botocore.config
 import pytest
 from nodes import COLLECTION, MIB, wait_for
 from target import Target
-from wire import S3, Call, Grpc, Http, ask, begin_http2, connect, sign, unsigned_chunks
+from wire import S3, Call, Grpc, GrpcCall, Http, ask, begin_http2, connect, sign, unsigned_chunks
 
 SIGNED_CHUNKS = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
+# Types of HTTP/2 frames.
+DATA, IGNORED = 0, 0x77
+
+
+def frame(kind: int, stream: int, size: int) -> bytes:
+    return size.to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + bytes(size)
 
 
 def hold(lab, request: Http, identity, count: int) -> list[Call]:
@@ -51,6 +57,40 @@ def test_an_anonymous_http2_connection_has_two_answers_at_a_time(lab):
             answers += frame[3] == 1
     # The first ones fit into the window of the connection.
     assert 2 <= answers <= 8
+
+
+@pytest.mark.parametrize("filler_bytes, connections", [(0, 40), (16_384, 4)], ids=["large", "scattered"])
+def test_bodies_of_waiting_calls_stay_within_the_share_of_their_client(lab, filler_bytes, connections):
+    """The first call holds the working memory. A frame between ignored ones would keep a whole read buffer."""
+    target = Target(lab)
+    nobody = target.client("nobody")
+    call = Grpc("", "/ratoon.v1.Collections/ListTags", [])
+    before = target.take_peak_bytes()
+    for _ in range(connections):
+        opened = lab.cleanup.enter_context(call.connect(nobody))
+        connection = begin_http2(call.head())
+        opened.sendall(connection.data_to_send())
+        while connection.outbound_flow_control_window < MIB:
+            connection.receive_data(opened.recv(1000))
+        for stream in [3, 5, 7]:
+            connection.send_headers(stream, call.head())
+            opened.sendall(connection.data_to_send())
+            if filler_bytes:
+                opened.sendall((frame(DATA, stream, 256) + frame(IGNORED, 0, filler_bytes)) * 2000)
+            else:
+                opened.sendall(frame(DATA, stream, 16_384) * 127)
+    target.ok(Http("", "PUT", f"/v1/records/{COLLECTION}/a", body=bytes(MIB)))
+    assert target.take_peak_bytes() - before < 100 * MIB
+
+
+def test_an_http2_connection_gets_its_window_only_with_a_credential(lab):
+    target = Target(lab)
+    head = [(":method", "GET"), (":scheme", "http"), (":authority", "localhost"), (":path", "/v1/namespaces")]
+    for identity, window_bytes in [(target.stranger, 65_535), (target.honest, MIB)]:
+        call = GrpcCall(connect(target.addresses["http"]), [*head, ("authorization", f"Bearer {identity.token}")], b"")
+        with contextlib.closing(call):
+            call.read()
+        assert call.http2.outbound_flow_control_window == window_bytes
 
 
 def test_metrics_on_loopback_need_a_token_for_a_foreign_host_name(lab):

@@ -159,7 +159,7 @@ class Grpc:
     def connect(self, identity: Identity) -> socket.socket:
         return identity.tls.wrap_socket(connect(identity.addresses["grpc"]))
 
-    def _head(self) -> list:
+    def head(self) -> list:
         pseudo = [(":method", "POST"), (":scheme", "https"), (":authority", "node"), (":path", self.path)]
         return [*pseudo, ("content-type", "application/grpc")]
 
@@ -169,12 +169,12 @@ class Grpc:
 
     def serialized(self, _: Identity) -> bytes:
         """The first bytes of a connection with this request."""
-        connection = begin_http2(self._head())
+        connection = begin_http2(self.head())
         connection.send_data(1, self._body()[: connection.max_outbound_frame_size], end_stream=True)
         return connection.data_to_send()
 
     def send(self, identity: Identity) -> Call:
-        return GrpcCall(self.connect(identity), self._head(), self._body())
+        return GrpcCall(self.connect(identity), self.head(), self._body())
 
     def send_unread(self, identity: Identity, streams: int, window_bytes: int) -> socket.socket:
         """Sends the request many times on one connection. Each stream has this window beyond 1 KiB."""
@@ -183,7 +183,7 @@ class Grpc:
         connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1024 + window_bytes})
         connection.increment_flow_control_window(1 << 30)
         for stream in range(1, 2 * streams, 2):
-            connection.send_headers(stream, self._head())
+            connection.send_headers(stream, self.head())
             connection.send_data(stream, self._body(), end_stream=True)
         opened = self.connect(identity)
         opened.sendall(connection.data_to_send())

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::task::AtomicWaker;
 use http_body_util::BodyExt;
-use hyper::Version;
+
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use ratoon_client::status::failure_to_status;
 use ratoon_core::limits::{API_IDLE_MS_MAX, API_SMALL_ANSWER_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
 use ratoon_node::meters::Protocol;
 
-use super::{Exchange, Units};
+use super::{Exchange, Units, unread};
 use crate::grpc::framing::trailers;
 
 const IDLE: Duration = Duration::from_millis(API_IDLE_MS_MAX);
@@ -44,15 +44,20 @@ pub(crate) fn holding(data: Bytes, owned: impl Send + 'static) -> Bytes {
 }
 
 pub(crate) struct RequestBody {
-    pub(super) incoming: Incoming,
-    pub(super) version: Version,
+    pub(super) source: Source,
+    pub(super) length: Option<u64>,
     pub(super) exchange: Arc<Exchange>,
+}
+
+pub(super) enum Source {
+    Http1(Incoming),
+    Http2(unread::Reader),
 }
 
 impl RequestBody {
     /// The announced number of bytes.
     pub fn length(&self) -> Option<u64> {
-        self.incoming.size_hint().exact()
+        self.length
     }
 
     /// Each piece counts against the client until it is dropped. Who keeps a copy calls `Budget::receive`.
@@ -65,38 +70,42 @@ impl RequestBody {
     }
 
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Failure> {
-        let frame = match self.exchange.connection.protocol {
+        let arrived = match self.exchange.connection.protocol {
             // Its streams may be idle, and its connections have pings.
-            Protocol::Grpc => self.incoming.frame().await,
-            _ => tokio::time::timeout(IDLE, self.incoming.frame()).await.map_err(|_| {
+            Protocol::Grpc => self.receive().await,
+            _ => tokio::time::timeout(IDLE, self.receive()).await.map_err(|_| {
                 Failure::new(Code::Unavailable, "the body of the request does not arrive")
             })?,
         };
-        let Some(frame) = frame else {
-            // hyper ends the body of a reset HTTP/2 stream like a complete one, if the reset has no error code.
-            let is_reset = self.version == Version::HTTP_2 && !self.incoming.is_end_stream();
-            return if is_reset { Err(self.incomplete()) } else { Ok(None) };
-        };
-        // Trailers mean nothing here.
-        let data = frame.map_err(|_| self.incomplete())?.into_data().unwrap_or_default();
+        let Some(data) = arrived? else { return Ok(None) };
         let Some(budget) = self.exchange.budget() else { return Ok(Some(data)) };
         let reserved = budget.hold(data.len() + PIECE_OVERHEAD_BYTES)?;
-        // A slice of one byte would keep the whole buffer of the HTTP library. Only S3 collects pieces uncopied.
-        let data = match self.exchange.connection.protocol {
-            Protocol::S3 => Bytes::copy_from_slice(&data),
-            Protocol::Grpc | Protocol::Http => data,
-        };
         Ok(Some(holding(data, reserved)))
     }
 
-    fn incomplete(&self) -> Failure {
-        let code = match self.exchange.connection.protocol {
-            // Its messages have lengths, so only a broken stream gets here.
-            Protocol::Grpc => Code::Unavailable,
-            Protocol::Http | Protocol::S3 => Code::InvalidArgument,
-        };
-        Failure::new(code, "the body of the request is incomplete").hint("send it again")
+    /// Returns a copy, because a slice of one byte would keep the whole buffer of the HTTP library.
+    async fn receive(&mut self) -> Result<Option<Bytes>, Failure> {
+        match &mut self.source {
+            Source::Http2(reader) => reader.next().await,
+            Source::Http1(incoming) => match incoming.frame().await {
+                // Trailers mean nothing here.
+                Some(Ok(frame)) => {
+                    Ok(Some(Bytes::copy_from_slice(&frame.into_data().unwrap_or_default())))
+                }
+                Some(Err(_)) => Err(incomplete(&self.exchange)),
+                None => Ok(None),
+            },
+        }
     }
+}
+
+pub(super) fn incomplete(exchange: &Exchange) -> Failure {
+    let code = match exchange.connection.protocol {
+        // Its messages have lengths, so only a broken stream gets here.
+        Protocol::Grpc => Code::Unavailable,
+        Protocol::Http | Protocol::S3 => Code::InvalidArgument,
+    };
+    Failure::new(code, "the body of the request is incomplete").hint("send it again")
 }
 
 /// After a failure, gRPC sends it as the status. The other protocols break off, which every client notices.

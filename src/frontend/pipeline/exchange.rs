@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use hyper::http::request::Parts;
 use parking_lot::Mutex;
 use ratoon_api::panics;
 use ratoon_core::files::User;
@@ -17,7 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::body::SmallParts;
-use super::{Budget, Connection};
+use super::{Budget, Connection, Resource, Units, exhausted};
 use crate::methods::{Access, Effect, Method};
 
 /// It lives until the client has taken the last byte of the response.
@@ -34,9 +35,9 @@ pub(crate) struct Exchange {
 
 /// The memory that a request takes before anybody knows its client.
 pub(super) struct Arrival {
-    pub received_bytes: usize,
+    received_bytes: usize,
     /// What the client may send before the node reads it.
-    pub window_bytes: usize,
+    window_bytes: usize,
 }
 
 /// Lets a protocol say what a request is, and who has sent it.
@@ -51,12 +52,21 @@ pub(crate) struct Caller {
     pub connection: Arc<Connection>,
 }
 
+impl Arrival {
+    /// `length` is the announced one of the body.
+    pub fn of(head: &Parts, length: Option<u64>, window_bytes: usize) -> Arrival {
+        let target_bytes = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+        let header_bytes: usize =
+            head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        Arrival {
+            received_bytes: target_bytes + header_bytes,
+            window_bytes: window_bytes.min(length.unwrap_or(u64::MAX) as usize),
+        }
+    }
+}
+
 impl Exchange {
-    pub(super) fn new(
-        connection: Arc<Connection>,
-        arrival: Arrival,
-        turn: Option<OwnedSemaphorePermit>,
-    ) -> Arc<Exchange> {
+    pub(super) fn new(connection: Arc<Connection>, arrival: Arrival) -> Arc<Exchange> {
         Arc::new(Exchange {
             connection,
             small_parts: SmallParts::default(),
@@ -64,22 +74,41 @@ impl Exchange {
             method: OnceLock::new(),
             client: OnceLock::new(),
             budget: OnceLock::new(),
-            turn: Mutex::new(turn),
+            turn: Mutex::default(),
         })
     }
 
     /// For a request that has arrived within another one, and takes `bytes` of memory.
     pub fn multiplexed(outer: &Caller, bytes: usize) -> Arc<Exchange> {
-        Exchange::new(
-            outer.connection.clone(),
-            Arrival { received_bytes: bytes, window_bytes: 0 },
-            None,
-        )
+        Exchange::new(outer.connection.clone(), Arrival { received_bytes: bytes, window_bytes: 0 })
     }
 
     /// None: the request counts against no client.
     pub fn budget(&self) -> Option<&Arc<Budget>> {
         self.budget.get()
+    }
+
+    /// Waits until its connection may have another request.
+    pub(super) async fn take_turn(&self) -> Result<(), Failure> {
+        let turn = self.connection.take_turn().await?;
+        *self.turn.lock() = turn;
+        Ok(())
+    }
+
+    /// Reserves memory for bytes of the body that the service has not read yet. None: they need no reservation.
+    pub(super) fn reserve_unread(&self, bytes: usize) -> Result<Option<Units>, Failure> {
+        match (self.budget(), self.connection.owner()) {
+            // It has paid for its whole window, so that it does not fail halfway.
+            (Some(_), _) if self.method().streams_requests => Ok(None),
+            (Some(budget), _) => budget.hold(bytes).map(Some),
+            (None, Some(owner)) => {
+                let reserved =
+                    self.connection.share_of(owner).try_take(Resource::RequestBytes, bytes);
+                reserved.ok_or_else(exhausted).map(Some)
+            }
+            // An anonymous connection has a small window.
+            (None, None) => Ok(None),
+        }
     }
 
     /// Does the work of the request within its deadline, contains its panics, and logs and counts its result.

@@ -16,17 +16,17 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use ratoon_core::limits::{self, KIB, MIB};
-use ratoon_core::types::{Code, Failure};
+use ratoon_core::limits::{self, KIB};
+use ratoon_core::types::Failure;
 use ratoon_net::{IdleStream, Slot, accept_tcp};
 use ratoon_node::meters;
 use ratoon_storage::open_files_max;
 use slog::info;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -35,25 +35,21 @@ use tokio_util::task::TaskTracker;
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
 
-use super::body::{RequestBody, ResponseBody};
-use super::coalescing::Coalescer;
+use super::body::{RequestBody, ResponseBody, Source};
 use super::connection::GRACE;
 use super::exchange::Arrival;
-use super::{Connection, Exchange, Pipeline, Protocol};
+use super::{Connection, Exchange, Pipeline, Protocol, http2};
 use crate::ListenError;
 
 /// A live gRPC client answers pings, or takes bytes, more often.
 const GRPC_IDLE: Duration = Duration::from_millis(limits::API_IDLE_MS_MAX);
-const GRPC_PING_EVERY: Duration = Duration::from_secs(15);
-/// A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
-const GRPC_PING_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
 /// Longer than the minute after which load balancers give up an idle connection: if the node closed it
 /// first, they could send a request into the closing connection.
-const HTTP_IDLE: Duration = Duration::from_secs(75);
+pub(super) const HTTP_IDLE: Duration = Duration::from_secs(75);
 /// A URL may have several keys, in percent-encoding.
-const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB;
-/// hyper's limit for HTTP/1. In HTTP/2, one byte can repeat a header.
-const HEADERS_MAX: usize = 100;
+pub(super) const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB;
+/// How HTTP/2 begins, and no request of HTTP/1.
+const HTTP2_START: &[u8] = b"PRI";
 
 /// Where and how a protocol is served.
 pub(crate) struct Transport {
@@ -64,26 +60,15 @@ pub(crate) struct Transport {
     pub cors: Option<CorsLayer>,
 }
 
-struct Listener {
+pub(super) struct Listener {
     transport: Transport,
     protocol: Arc<dyn Protocol>,
     pipeline: Arc<Pipeline>,
 }
 
-/// What a peer may send on an HTTP/2 connection before the node reads it.
-struct Windows {
-    streams: u32,
-    stream_bytes: u32,
-    connection_bytes: u32,
-}
-
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
-
-/// Runs the streams of an HTTP/2 connection.
-#[derive(Clone)]
-struct Executor(Arc<Connection>);
 
 /// Binds the address, and returns it with its actual port. The future serves connections until `shutdown`, then
 /// gives their requests a few seconds.
@@ -190,39 +175,61 @@ impl Listener {
         Ok(Box::new(socket))
     }
 
-    /// An error of the connection concerns only the peer, which sees it, too.
     async fn speak_http(self: &Arc<Self>, connection: &Arc<Connection>, socket: Box<dyn Socket>) {
-        let coalescer = Coalescer::default();
-        let service = service_fn(|request: Request<Incoming>| {
-            if request.headers().len() > HEADERS_MAX {
-                let failure =
-                    Failure::new(Code::InvalidArgument, "the request has too many headers");
-                return std::future::ready(Err(failure)).boxed();
+        let (is_http2, socket) = match connection.protocol {
+            meters::Protocol::Grpc => (true, socket),
+            meters::Protocol::S3 => (false, socket),
+            meters::Protocol::Http => {
+                // Later reads are larger than this buffer, and bypass it.
+                let mut socket = BufReader::with_capacity(HTTP2_START.len(), socket);
+                let Some(Ok(start)) = connection.drain.run_until_cancelled(socket.fill_buf()).await
+                else {
+                    return;
+                };
+                (start == HTTP2_START, Box::new(socket) as Box<dyn Socket>)
             }
-            let is_http2 = request.version() == Version::HTTP_2;
-            let responding = self.clone().respond(connection.clone(), request);
-            if is_http2 { coalescer.count(responding).boxed() } else { responding.boxed() }
+        };
+        if is_http2 {
+            http2::serve(self, connection, socket).await;
+        } else {
+            self.speak_http1(connection, socket).await;
+        }
+    }
+
+    /// An error of the connection concerns only the peer, which sees it, too.
+    async fn speak_http1(self: &Arc<Self>, connection: &Arc<Connection>, socket: Box<dyn Socket>) {
+        let service = service_fn(|request: Request<Incoming>| {
+            let (head, incoming) = request.into_parts();
+            let length = incoming.size_hint().exact();
+            let exchange =
+                Exchange::new(connection.clone(), Arrival::of(&head, length, HTTP_HEAD_BYTES_MAX));
+            let body = RequestBody { source: Source::Http1(incoming), length, exchange };
+            self.clone().respond(Request::from_parts(head, body)).boxed()
         });
-        let builder = http_builder(connection);
-        let mut serving = pin!(builder.serve_connection(TokioIo::new(socket), service));
-        if connection.drain.run_until_cancelled(coalescer.drive(serving.as_mut())).await.is_none() {
+        let serving = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HTTP_IDLE)
+            .max_buf_size(HTTP_HEAD_BYTES_MAX)
+            // Otherwise hyper may copy an answer to a buffer of its own, where no budget counts it.
+            .writev(true)
+            .serve_connection(TokioIo::new(socket), service);
+        let mut serving = pin!(serving);
+        if connection.drain.run_until_cancelled(serving.as_mut()).await.is_none() {
             serving.as_mut().graceful_shutdown();
             let _ended = serving.await;
         }
     }
 
-    /// After a failure, the HTTP library resets the stream.
-    async fn respond(
+    /// Fails if the request gets no turn. Then nothing of it was executed.
+    pub async fn respond(
         self: Arc<Self>,
-        connection: Arc<Connection>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, Failure> {
-        let turn = connection.take_turn().await?;
-        let exchange = Exchange::new(connection.clone(), arrival(&connection, &request), turn);
+        let exchange = request.body().exchange.clone();
+        let connection = &exchange.connection;
+        exchange.take_turn().await?;
         let version = request.version();
         let is_head = request.method() == Method::HEAD;
-        let request =
-            request.map(|incoming| RequestBody { incoming, version, exchange: exchange.clone() });
         let respond = |request| self.protocol.respond(&exchange, request).map(Ok::<_, Infallible>);
         let Ok(mut response) = match &self.transport.cors {
             Some(cors) => cors.layer(tower::service_fn(respond)).oneshot(request).boxed().await,
@@ -241,82 +248,5 @@ impl Listener {
             *response.body_mut() = Body::empty();
         }
         Ok(response.map(|body| ResponseBody { body, exchange }))
-    }
-}
-
-impl Windows {
-    fn of(connection: &Connection) -> Windows {
-        const MEBIBYTE: u32 = MIB as u32;
-        /// The smallest window that a new HTTP/2 connection can have.
-        const SMALLEST: u32 = 65_535;
-        match (connection.protocol, connection.owner()) {
-            (meters::Protocol::Grpc, Some(_)) => Windows {
-                streams: limits::API_STREAMS_PER_CONNECTION_MAX,
-                stream_bytes: 2 * MEBIBYTE,
-                connection_bytes: 8 * MEBIBYTE,
-            },
-            (meters::Protocol::Grpc, None) => Windows {
-                streams: limits::ANONYMOUS_STREAMS_MAX,
-                stream_bytes: SMALLEST,
-                connection_bytes: SMALLEST,
-            },
-            _ => Windows { streams: 256, stream_bytes: MEBIBYTE, connection_bytes: MEBIBYTE },
-        }
-    }
-}
-
-fn arrival(connection: &Connection, request: &Request<Incoming>) -> Arrival {
-    let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
-    let headers = request.headers().iter();
-    let header_bytes: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let window_bytes = match request.version() {
-        Version::HTTP_2 => Windows::of(connection).stream_bytes as usize,
-        _ => HTTP_HEAD_BYTES_MAX,
-    };
-    let body_bytes_max = request.body().size_hint().upper().unwrap_or(u64::MAX) as usize;
-    Arrival {
-        received_bytes: target_bytes + header_bytes,
-        window_bytes: window_bytes.min(body_bytes_max),
-    }
-}
-
-fn http_builder(connection: &Arc<Connection>) -> auto::Builder<Executor> {
-    let windows = Windows::of(connection);
-    let mut builder = auto::Builder::new(Executor(connection.clone()));
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HTTP_IDLE)
-        .max_buf_size(HTTP_HEAD_BYTES_MAX)
-        // Otherwise hyper may copy an answer to a buffer of its own, where no budget counts it.
-        .writev(true);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(windows.streams)
-        .initial_stream_window_size(windows.stream_bytes)
-        .initial_connection_window_size(windows.connection_bytes)
-        .max_header_list_size(HTTP_HEAD_BYTES_MAX as u32)
-        .keep_alive_interval(HTTP_IDLE);
-    match connection.protocol {
-        meters::Protocol::Grpc => {
-            builder
-                .http2()
-                .auto_date_header(false)
-                .max_header_list_size(limits::API_HEADER_BYTES_MAX)
-                .keep_alive_interval(GRPC_PING_EVERY)
-                .keep_alive_timeout(GRPC_PING_TIMEOUT);
-            builder.http2_only()
-        }
-        meters::Protocol::Http => builder,
-        meters::Protocol::S3 => builder.http1_only(),
-    }
-}
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
-    fn execute(&self, stream: F) {
-        // The block drops the stream while its panics are still contained.
-        #[allow(clippy::redundant_async_block)]
-        self.0.spawn(Box::pin(async { stream.await }));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! listener    accept, TLS, HTTP       descriptors, anonymous slots, CORS
+//! http2       one task for a stream   windows, unread bodies
 //! connection  one for each socket     the client's share, revocation, unread answers
 //! exchange    one for each request    deadline, panics, access log, metrics
 //!   Protocol    finds the method and the credential
@@ -19,8 +20,10 @@ mod budget;
 mod coalescing;
 mod connection;
 mod exchange;
+mod http2;
 mod listener;
 mod shares;
+mod unread;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,0 +1,224 @@
+//! Serves an HTTP/2 connection with the crate `h2`. One task serves each stream.
+//!
+//! hyper would do this, too, but it leaves the unread frames of a request inside `h2`; see `unread.rs`.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
+use http_body_util::BodyExt;
+use hyper::body::Body;
+use hyper::header::{CONTENT_LENGTH, DATE};
+use hyper::{Request, Response};
+use ratoon_core::limits::{self, MIB};
+use ratoon_core::types::Failure;
+use ratoon_node::meters::Protocol;
+use tokio::time::{sleep, timeout};
+
+use super::body::{RequestBody, ResponseBody, Source};
+use super::coalescing::Coalescer;
+use super::exchange::Arrival;
+use super::listener::{HTTP_HEAD_BYTES_MAX, HTTP_IDLE, Listener, Socket};
+use super::{Connection, Exchange, unread};
+
+/// The smallest window that a new connection can have. An anonymous one keeps it.
+const SMALLEST_WINDOW_BYTES: u32 = 65_535;
+/// hyper's limit for HTTP/1. In HTTP/2, one byte can repeat a header.
+const HEADERS_MAX: usize = 100;
+
+type Responding = BoxFuture<'static, Result<Response<ResponseBody>, Failure>>;
+
+/// The windows are what a peer may send before the node reads it.
+struct Settings {
+    streams: u32,
+    stream_window_bytes: u32,
+    connection_window_bytes: u32,
+    head_bytes: u32,
+    ping_every: Duration,
+    ping_timeout: Duration,
+}
+
+impl Settings {
+    const HTTP: Settings = Settings {
+        streams: 256,
+        stream_window_bytes: MIB as u32,
+        connection_window_bytes: MIB as u32,
+        head_bytes: HTTP_HEAD_BYTES_MAX as u32,
+        ping_every: HTTP_IDLE,
+        ping_timeout: HTTP_IDLE,
+    };
+    const GRPC: Settings = Settings {
+        streams: limits::API_STREAMS_PER_CONNECTION_MAX,
+        stream_window_bytes: 2 * MIB as u32,
+        connection_window_bytes: 8 * MIB as u32,
+        head_bytes: limits::API_HEADER_BYTES_MAX,
+        ping_every: Duration::from_secs(15),
+        // A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
+        ping_timeout: Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX),
+    };
+    const ANONYMOUS_GRPC: Settings = Settings {
+        streams: limits::ANONYMOUS_STREAMS_MAX,
+        stream_window_bytes: SMALLEST_WINDOW_BYTES,
+        ..Settings::GRPC
+    };
+
+    fn of(connection: &Connection) -> Settings {
+        match (connection.protocol, connection.owner()) {
+            (Protocol::Grpc, Some(_)) => Settings::GRPC,
+            (Protocol::Grpc, None) => Settings::ANONYMOUS_GRPC,
+            (Protocol::Http | Protocol::S3, _) => Settings::HTTP,
+        }
+    }
+}
+
+/// Returns when the connection has ended. An error concerns only the peer, which sees it, too.
+pub(super) async fn serve(
+    listener: &Arc<Listener>,
+    connection: &Arc<Connection>,
+    socket: Box<dyn Socket>,
+) {
+    let settings = Settings::of(connection);
+    let handshake = Builder::new()
+        .max_concurrent_streams(settings.streams)
+        .initial_window_size(settings.stream_window_bytes)
+        .max_header_list_size(settings.head_bytes)
+        .handshake::<_, Bytes>(socket);
+    let Some(Ok(mut streams)) = connection.drain.run_until_cancelled(handshake).await else {
+        return;
+    };
+    let pings = streams.ping_pong().expect("nothing else takes them");
+    let coalescer = Coalescer::default();
+    let accepting = async {
+        let mut authenticated = pin!(connection.authenticated.cancelled().fuse());
+        let mut drain = pin!(connection.drain.cancelled().fuse());
+        let mut peer_gone = pin!(keep_alive(pings, &settings));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut authenticated => streams.set_target_window_size(settings.connection_window_bytes),
+                () = &mut drain => streams.graceful_shutdown(),
+                accepted = streams.accept() => {
+                    let Some(Ok((request, reply))) = accepted else { return };
+                    start_stream(listener, connection, &coalescer, request, reply);
+                }
+                () = &mut peer_gone => return,
+            }
+        }
+    };
+    coalescer.drive(accepting).await;
+}
+
+/// Returns when a ping gets no answer.
+async fn keep_alive(mut pings: PingPong, settings: &Settings) {
+    loop {
+        sleep(settings.ping_every).await;
+        let Ok(Ok(_)) = timeout(settings.ping_timeout, pings.ping(Ping::opaque())).await else {
+            return;
+        };
+    }
+}
+
+fn start_stream(
+    listener: &Arc<Listener>,
+    connection: &Arc<Connection>,
+    coalescer: &Coalescer,
+    request: Request<RecvStream>,
+    mut reply: SendResponse<Bytes>,
+) {
+    let (mut head, frames) = request.into_parts();
+    // Like a frame, the original URI would keep a whole buffer.
+    match head.uri.to_string().parse() {
+        Ok(copy) if head.headers.len() <= HEADERS_MAX => head.uri = copy,
+        _ => return reply.send_reset(Reason::PROTOCOL_ERROR),
+    }
+    let length = match frames.is_end_stream() {
+        true => Some(0),
+        // `h2` fails a body of another length.
+        false => head.headers.get(CONTENT_LENGTH).and_then(|text| text.to_str().ok()?.parse().ok()),
+    };
+    let window_bytes = Settings::of(connection).stream_window_bytes as usize;
+    let exchange = Exchange::new(connection.clone(), Arrival::of(&head, length, window_bytes));
+    let (collector, reader) = unread::queue(frames, exchange.clone());
+    let body = RequestBody { source: Source::Http2(reader), length, exchange };
+    let responding =
+        coalescer.count(listener.clone().respond(Request::from_parts(head, body))).boxed();
+    connection.spawn(Box::pin(async {
+        // `h2` resets a stream that is dropped before its end.
+        tokio::select! {
+            biased;
+            never = collector.run() => match never {},
+            _sent = send_response(responding, reply) => {}
+        }
+    }));
+}
+
+/// A reset by the peer cancels the work.
+async fn send_response(
+    responding: Responding,
+    mut reply: SendResponse<Bytes>,
+) -> Result<(), h2::Error> {
+    let response = tokio::select! {
+        biased;
+        reason = poll_fn(|context| reply.poll_reset(context)) => return Err(reason?.into()),
+        response = responding => response,
+    };
+    let Ok(response) = response else {
+        reply.send_reset(Reason::REFUSED_STREAM);
+        return Ok(());
+    };
+    let (mut head, body) = response.into_parts();
+    if body.exchange.connection.protocol != Protocol::Grpc {
+        let now = httpdate::fmt_http_date(SystemTime::now());
+        head.headers.insert(DATE, now.try_into().expect("a date is ASCII"));
+    }
+    if body.is_end_stream() {
+        return reply.send_response(Response::from_parts(head, ()), true).map(drop);
+    }
+    if let Some(length) = body.size_hint().exact() {
+        head.headers.entry(CONTENT_LENGTH).or_insert(length.into());
+    }
+    send_body(body, reply.send_response(Response::from_parts(head, ()), false)?).await
+}
+
+async fn send_body(mut body: ResponseBody, mut stream: SendStream<Bytes>) -> Result<(), h2::Error> {
+    loop {
+        let next = tokio::select! {
+            biased;
+            reason = poll_fn(|context| stream.poll_reset(context)) => return Err(reason?.into()),
+            next = body.frame() => next,
+        };
+        let frame = match next {
+            Some(Ok(frame)) => frame,
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Ok(());
+            }
+            None => return stream.send_data(Bytes::new(), true),
+        };
+        match frame.into_data() {
+            Ok(data) if body.is_end_stream() => return stream.send_data(data, true),
+            Ok(data) => {
+                wait_for_window(&mut stream).await?;
+                stream.send_data(data, false)?;
+            }
+            Err(trailers) => {
+                return stream.send_trailers(trailers.into_trailers().unwrap_or_default());
+            }
+        }
+    }
+}
+
+/// `h2` queues any amount of data, so the next part waits until the peer has room for more than the earlier ones.
+async fn wait_for_window(stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        poll_fn(|context| stream.poll_capacity(context)).await.ok_or(Reason::CANCEL)??;
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! The bytes of an HTTP/2 request that have arrived, but that its service has not read yet.
+//!
+//! The window of a stream limits their number, but not their memory: inside `h2`, a frame of a few bytes keeps
+//! the whole buffer into which it was read, and counts against nobody. So a `Collector` copies each frame as soon
+//! as it arrives, whatever the request waits for. The window opens again only when the `Reader` takes the copy.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use h2::{FlowControl, RecvStream};
+use parking_lot::Mutex;
+use ratoon_core::limits::KIB;
+use ratoon_core::types::Failure;
+
+use super::body::incomplete;
+use super::{Exchange, Units};
+
+/// Smaller frames share an allocation.
+const PIECE_BYTES: usize = 4 * KIB;
+
+pub(super) struct Collector {
+    frames: RecvStream,
+    exchange: Arc<Exchange>,
+    queue: Arc<Mutex<Queue>>,
+}
+
+pub(super) struct Reader {
+    window: FlowControl,
+    queue: Arc<Mutex<Queue>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    pieces: VecDeque<Vec<u8>>,
+    bytes: usize,
+    /// See `Exchange::reserve_unread`.
+    reserved: Option<Units>,
+    /// None: more may arrive.
+    end: Option<Result<(), Failure>>,
+    reader: Option<Waker>,
+}
+
+pub(super) fn queue(mut frames: RecvStream, exchange: Arc<Exchange>) -> (Collector, Reader) {
+    let queue = Arc::<Mutex<Queue>>::default();
+    let reader = Reader { window: frames.flow_control().clone(), queue: queue.clone() };
+    (Collector { frames, exchange, queue }, reader)
+}
+
+impl Collector {
+    /// Drop it when the response has ended. If the body is not complete then, its reader fails.
+    pub async fn run(mut self) -> Infallible {
+        match self.collect().await {
+            Ok(()) => self.queue.lock().finish(Ok(())),
+            Err(failure) => {
+                self.queue.lock().finish(Err(failure));
+                // Now `h2` discards further frames.
+                drop(self);
+            }
+        }
+        pending().await
+    }
+
+    async fn collect(&mut self) -> Result<(), Failure> {
+        while let Some(frame) = self.frames.data().await {
+            let frame = frame.map_err(|_| incomplete(&self.exchange))?;
+            self.queue.lock().push(&frame, &self.exchange)?;
+        }
+        // Trailers mean nothing here.
+        self.frames.trailers().await.map(drop).map_err(|_| incomplete(&self.exchange))
+    }
+}
+
+impl Drop for Collector {
+    fn drop(&mut self) {
+        let mut queue = self.queue.lock();
+        if queue.end.is_none() {
+            queue.finish(Err(incomplete(&self.exchange)));
+        }
+    }
+}
+
+impl Reader {
+    /// None: the body is complete. Cancellation safe.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let piece = poll_fn(|context| self.queue.lock().poll_pop(context)).await?;
+        if let Some(piece) = &piece {
+            // A stream that has ended needs no window.
+            let _ended = self.window.release_capacity(piece.len());
+        }
+        Ok(piece)
+    }
+}
+
+impl Queue {
+    fn push(&mut self, frame: &[u8], exchange: &Exchange) -> Result<(), Failure> {
+        self.bytes += frame.len();
+        self.reserved = None;
+        self.reserved = exchange.reserve_unread(self.bytes)?;
+        match self.pieces.back_mut() {
+            Some(last) if last.len() + frame.len() <= PIECE_BYTES => {
+                last.reserve_exact(frame.len());
+                last.extend_from_slice(frame);
+            }
+            _ => self.pieces.push_back(frame.to_vec()),
+        }
+        self.wake_reader();
+        Ok(())
+    }
+
+    fn finish(&mut self, end: Result<(), Failure>) {
+        if end.is_err() {
+            self.pieces.clear();
+            self.reserved = None;
+        }
+        self.end = Some(end);
+        self.wake_reader();
+    }
+
+    fn wake_reader(&mut self) {
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+
+    fn poll_pop(&mut self, context: &Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
+        if let Some(piece) = self.pieces.pop_front() {
+            self.bytes -= piece.len();
+            if let Some(reserved) = &mut self.reserved {
+                reserved.resize(self.bytes);
+            }
+            return Poll::Ready(Ok(Some(piece.into())));
+        }
+        match self.end.clone() {
+            Some(end) => Poll::Ready(end.map(|()| None)),
+            None => {
+                self.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+}
