@@ -13,7 +13,6 @@ mod outcome;
 pub mod peer;
 pub mod pull_record;
 pub mod stored;
-mod stored_changes;
 
 #[cfg(test)]
 mod fuzz;

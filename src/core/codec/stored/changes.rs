@@ -1,8 +1,8 @@
-//! Rows for change feeds, merges and links. `stored` exports them.
+//! Rows for change feeds, merges and links.
 
 use bincode::{BorrowDecode, Encode};
 
-use super::stored::{Commit, CommitTime, Counts};
+use super::{Commit, CommitTime, Counts};
 
 /// What is known about the rows of a layer in the family `changes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
@@ -113,6 +113,24 @@ pub struct LagGuard {
     pub until_ms: u64,
 }
 
-/// A protobuf message, for rows that consist mostly of parts of other messages.
+/// Equal changes of one version; layer, index and the last user key are the key. See `state/change_log.rs`.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct Encoded(pub Vec<u8>);
+pub struct ChangeGroup<'a> {
+    pub change: Change,
+    /// Sorted.
+    pub earlier_keys: Vec<&'a [u8]>,
+}
+
+/// What a write did.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub enum Change {
+    /// Stored a value.
+    Put,
+    /// Wrote a tombstone.
+    Delete,
+    /// Deleted a range that begins at the key.
+    DeleteRange {
+        /// Key after the last one; None: to the end.
+        end: Option<Vec<u8>>,
+    },
+}

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use data_encoding::HEXLOWER;
 
 use super::*;
-use crate::types::{Code, Failure, Reply};
+use crate::types::{Code, Failure, NodeId, Reply};
 
 fn golden<'a, T>(row: &T, hex: &str, bytes: &'a mut Vec<u8>)
 where

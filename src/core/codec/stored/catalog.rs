@@ -1,0 +1,132 @@
+//! Rows of namespaces and collections, and of what keeps their history.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{Commit, CommitTime, LayerRef, RunningTime};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Namespace {
+    pub created_index: u64,
+    pub created_unix_ms: u64,
+    /// None: it is not a clone.
+    pub source: Option<SourceNamespace>,
+    /// The clients that got a right in it from its creator.
+    pub guests: Vec<String>,
+    /// When one of its collections was last dropped, restored or renamed; 0: never.
+    pub rearranged_index: u64,
+}
+
+/// The namespace that another one was cloned from.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct SourceNamespace {
+    pub name: String,
+    /// Distinguishes it from later namespaces with its name.
+    pub created_index: u64,
+    /// The clone has received the collections that the source had at this index.
+    pub cloned_to: u64,
+}
+
+/// When something ends. See `state/deadlines.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Deadline(pub RunningTime);
+
+/// The collection that a name refers to now, with everything that a read needs; the name is the
+/// key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct CollectionEntry {
+    pub collection_id: u64,
+    /// The layer of the newest descriptor.
+    pub layer: u64,
+    /// Whether that layer has range deletions.
+    pub ranges: bool,
+    /// The layers below it, as in the layer's own row.
+    pub below: Vec<LayerRef>,
+    /// What readers see, if the layer is frozen.
+    pub cut: Option<Commit>,
+    /// The version that a running merge stages in it.
+    pub staged: Option<u64>,
+}
+
+/// The properties of a collection from one index on; collection id and index are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Descriptor {
+    pub namespace: String,
+    pub name: String,
+    pub layer: u64,
+    pub created: Commit,
+    /// Whether the collection was dropped at this index.
+    pub dropped: bool,
+    pub origin: Option<Origin>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Settings {
+    /// How long superseded versions are kept, ms.
+    pub history_ms: u64,
+    /// How long the entries of its log keep the content before and after them, ms.
+    pub undo_ms: u64,
+    /// Largest value.
+    pub value_bytes_max: u64,
+    /// For readers; may be empty.
+    pub schema_label: String,
+    /// MIME type of records written without one; may be empty.
+    pub content_type: String,
+}
+
+/// The source of a clone.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Origin {
+    pub collection_id: u64,
+    /// The clone began with the source's content at this commit.
+    pub at: Commit,
+}
+
+/// A retention reference: keeps a layer readable at one index. Layer, index and owner are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Retention {
+    /// Commit time of the index.
+    pub time: CommitTime,
+}
+
+/// A named moment of a collection; collection id and tag name are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Tag {
+    pub at: Commit,
+    /// The layer that the collection wrote to at that index.
+    pub layer: u64,
+    /// For a tag of the whole namespace, its index. A frozen collection shows an earlier one.
+    pub namespace_index: Option<u64>,
+    /// The client that created it; empty: a node.
+    pub client: String,
+    pub author: String,
+    pub message: String,
+}
+
+/// What a clone and its source had in common after their last merge or update; the clone's id is the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct MergeBase {
+    /// The collection that the clone is merged into.
+    pub source_id: u64,
+    /// The side that was taken: a layer of the clone after a merge, and one of the source after an update.
+    pub layer: u64,
+    pub at: Commit,
+    /// The clone contains the base from this index on.
+    pub since: u64,
+}
+
+/// A moment of a collection kept readable for a client; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Lease {
+    pub collection_id: u64,
+    pub index: u64,
+    /// The layer that the collection wrote to at that index.
+    pub layer: u64,
+    /// When it ends unless renewed.
+    pub expires: RunningTime,
+    /// It also ends once the layer has grown by more bytes than this.
+    pub bytes_max: u64,
+    /// Size of the layer when the lease was opened, bytes.
+    pub bytes_then: u64,
+    /// The client that opened it; empty: a node.
+    pub client: String,
+}

@@ -1,0 +1,145 @@
+//! Rows of clients: their credentials, their sessions, and the audit.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::CommitTime;
+use crate::codec::DecodeError;
+use crate::types;
+
+/// A client that may use the cluster; its name is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Client {
+    /// Hash of its public key.
+    pub key: [u8; 32],
+    /// As text, sorted.
+    pub grants: Vec<String>,
+    pub disabled: bool,
+}
+
+impl From<&types::RegisteredClient> for Client {
+    fn from(client: &types::RegisteredClient) -> Self {
+        Client { key: client.key, grants: client.grants.to_texts(), disabled: client.disabled }
+    }
+}
+
+impl Client {
+    /// Converts the row whose key is `name`.
+    pub fn into_client(self, name: types::Name) -> Result<types::RegisteredClient, DecodeError> {
+        let Client { key, grants, disabled } = self;
+        let client = types::RegisteredClient::new(name, key, types::Grants::parse(&grants)?);
+        Ok(types::RegisteredClient { disabled, ..client })
+    }
+}
+
+/// An access token; its client and its id are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AccessToken {
+    pub hash: [u8; 32],
+    pub expires: CommitTime,
+}
+
+/// The permission of a guest in a clone; client and namespace are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Invitation {
+    /// As in a grant.
+    pub right: String,
+}
+
+/// An administrative change; its index is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AuditEntry {
+    /// Commit time, ms since 1970.
+    pub unix_ms: u64,
+    /// The client that made it; empty: a node.
+    pub client: String,
+    /// For people, like `drop collection`.
+    pub action: String,
+    /// What was changed.
+    pub object: String,
+}
+
+/// The entries of one client in one part of the audit; part and client are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AuditShare {
+    /// Never 0.
+    pub entries: u64,
+    /// None of them has a lower index.
+    pub from: u64,
+}
+
+/// A client session; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Session {
+    /// The client that opened it; empty: a node.
+    pub client: String,
+    /// Index of the last entry that named it.
+    pub last_use: u64,
+    /// Sequence of the last command executed; 0 before the first.
+    pub sequence: u64,
+    /// The answer to that command.
+    pub outcome: Option<Answer>,
+}
+
+/// An idempotency key; its client and its number are the key of the row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct UsedKey(pub u64);
+
+/// The answer to a command.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Answer {
+    /// Index at which the command was executed.
+    pub index: u64,
+    /// The beginning of the command's digest, which distinguishes it from others.
+    pub command: [u8; 16],
+    pub outcome: Outcome,
+}
+
+/// The result of a command.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub enum Outcome {
+    Done,
+    Written {
+        /// Number of writes.
+        count: u32,
+        /// One bit per write, lowest first.
+        existed: Vec<u8>,
+    },
+    Session(u64),
+    Node(u64),
+    CollectionCreated {
+        collection_id: u64,
+        /// Commit time.
+        created_unix_ms: u64,
+    },
+    Failed {
+        /// Name of its code.
+        code: String,
+        /// 0 never, 1 later, 2 unknown.
+        retry: u8,
+        message: String,
+        hint: String,
+    },
+    Collections {
+        count: u64,
+        index: u64,
+    },
+    Moment {
+        lease: u64,
+        index: u64,
+        time_unix_ms: u64,
+    },
+    Purged {
+        rows: u64,
+        bytes: u64,
+        /// The pass is over.
+        done: bool,
+    },
+    ClockConfirmed(u64),
+    Started,
+    /// `Written`, for a batch with increments.
+    Incremented {
+        count: u32,
+        existed: Vec<u8>,
+        sums: Vec<i64>,
+    },
+}

@@ -1,0 +1,222 @@
+//! Rows of the cluster as a whole: its progress, its clock and its nodes.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{CommitTime, LagGuard};
+use crate::types::{self, Digest, NodeId};
+
+/// How far the log has been applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Applied {
+    pub index: u64,
+    pub term: u64,
+    pub time: CommitTime,
+    pub clock: ClockSteps,
+    /// The hash of all writes so far: see `state::chained`.
+    pub chain: u64,
+}
+
+/// Earlier steps of the time of day, as far as they matter later.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct ClockSteps {
+    /// Monotonic time of the last change of the difference between the clocks; 0: none.
+    pub era_began_ms: u64,
+    /// How far the time of day was set back. Steps ahead are a return until they add up to this.
+    pub behind_ms: u64,
+    /// Steps ahead that are not confirmed yet, the oldest first.
+    pub unconfirmed: [UnconfirmedStep; 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct UnconfirmedStep {
+    /// 0: there is none.
+    pub by_ms: u64,
+    /// Monotonic time of the last step that it contains.
+    pub since_ms: u64,
+}
+
+/// The last entry committed in one millisecond, which is the key, by the monotonic clock. There is
+/// a row for nearly every entry, so the times of day are stored as differences, which are usually 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct TimeRow {
+    pub index: u64,
+    /// Time of day minus monotonic time. Constant since `era_began_ms`.
+    pub ahead_ms: i64,
+    /// Assumed time minus monotonic time.
+    pub assumed_ahead_ms: i64,
+    pub era_began_ms: u64,
+}
+
+/// Raft membership at the applied index; lists are sorted.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct ConfState {
+    pub voters: Vec<u64>,
+    pub learners: Vec<u64>,
+    /// Empty unless a joint change is in progress.
+    pub voters_outgoing: Vec<u64>,
+    /// Become learners when the joint change ends.
+    pub learners_next: Vec<u64>,
+    /// Whether raft-rs leaves the joint configuration automatically.
+    pub auto_leave: bool,
+}
+
+impl From<&types::ConfState> for ConfState {
+    fn from(conf_state: &types::ConfState) -> Self {
+        ConfState {
+            voters: conf_state.voters.clone(),
+            learners: conf_state.learners.clone(),
+            voters_outgoing: conf_state.voters_outgoing.clone(),
+            learners_next: conf_state.learners_next.clone(),
+            auto_leave: conf_state.auto_leave,
+        }
+    }
+}
+
+impl From<ConfState> for types::ConfState {
+    fn from(row: ConfState) -> Self {
+        types::ConfState {
+            voters: row.voters,
+            learners: row.learners,
+            voters_outgoing: row.voters_outgoing,
+            learners_next: row.learners_next,
+            auto_leave: row.auto_leave,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Cluster {
+    pub id: [u8; 16],
+    /// By the clock of the first node.
+    pub created_unix_ms: u64,
+    /// See `codec::keys`.
+    pub keyring: Vec<u8>,
+    /// One for each restore or recovery, the oldest first.
+    pub gaps: Vec<Gap>,
+}
+
+/// Indexes that the cluster has skipped. `state/epochs.rs` explains the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Gap {
+    pub committed: u64,
+    pub applied: u64,
+    pub epoch: u64,
+}
+
+/// The feature level, and numbers that would otherwise have to be counted.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Counters {
+    pub feature_level: u32,
+    pub namespaces: u64,
+    /// Without dropped ones.
+    pub collections: u64,
+    /// Id of the next collection or layer; never reused.
+    pub next_layer: u64,
+    pub leases: u64,
+    /// Entries in each part of the audit, and the index of the last one that was deleted.
+    pub audited: [u64; 3],
+    pub audit_trimmed_to: [u64; 3],
+    /// For clients with expensive writes: the monotonic time until which they have used up their rate.
+    pub busy_until_ms: Vec<(String, u64)>,
+    /// Stored events of collections, and the index of the last deleted one.
+    pub events: u64,
+    pub events_trimmed_to: u64,
+    pub lag_guards: Vec<LagGuard>,
+    pub quotas: u64,
+    pub horizons: Horizons,
+}
+
+/// A pass over all layers, in several entries, that finds their lowest GC horizon. Monotonic times, ms.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Horizons {
+    /// The result of the last pass. No layer needs the commit times before it.
+    pub floor_ms: u64,
+    /// The first layer that the running pass has not seen, and the lowest horizon before that.
+    pub pass: Option<(u64, u64)>,
+}
+
+/// An enrolled node; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Node {
+    /// Raft endpoint.
+    pub raft: String,
+    /// Bulk endpoint.
+    pub bulk: String,
+    /// Client API.
+    pub api: String,
+    /// Version of the three addresses.
+    pub version: u64,
+    /// Promoted by hand only.
+    pub learner: bool,
+    pub lacks_packs: bool,
+}
+
+impl From<&types::Node> for Node {
+    fn from(node: &types::Node) -> Self {
+        let types::Addresses { raft, bulk, api, version } = node.addresses.clone();
+        Node { raft, bulk, api, version, learner: node.learner, lacks_packs: node.lacks_packs }
+    }
+}
+
+impl Node {
+    /// Converts the row whose key is `id`.
+    pub fn into_node(self, id: NodeId) -> types::Node {
+        let Node { raft, bulk, api, version, learner, lacks_packs } = self;
+        types::Node {
+            id,
+            addresses: types::Addresses { raft, bulk, api, version },
+            learner,
+            lacks_packs,
+        }
+    }
+}
+
+/// A log and snapshot pin; its receiver is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Pin {
+    /// Entries above it are kept.
+    pub index: u64,
+    /// Snapshot id and its source.
+    pub snapshot: Option<([u8; 32], u64)>,
+    /// Monotonic time of the last renewal.
+    pub renewed_ms: u64,
+}
+
+impl From<&types::Pin> for Pin {
+    fn from(pin: &types::Pin) -> Self {
+        Pin {
+            index: pin.index,
+            snapshot: pin.snapshot.map(|(id, source)| (id.0, source.0)),
+            renewed_ms: pin.renewed_ms,
+        }
+    }
+}
+
+impl Pin {
+    /// Converts the row whose key is `receiver`.
+    pub fn into_pin(self, receiver: NodeId) -> types::Pin {
+        types::Pin {
+            receiver,
+            index: self.index,
+            snapshot: self.snapshot.map(|(id, source)| (Digest(id), NodeId(source))),
+            renewed_ms: self.renewed_ms,
+        }
+    }
+}
+
+/// A join token; the hash of its secret is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Token {
+    /// It is refused from this monotonic time on ...
+    pub expires_ms: u64,
+    /// ... and from this time of day on.
+    pub expires_unix_ms: u64,
+    /// Nodes that join with it are promoted by hand only.
+    pub learner: bool,
+    /// The node that joined with it.
+    pub used_by: Option<u64>,
+    /// Only a node that advertises this host may join with it; empty: any node.
+    pub host: String,
+    /// The client that created it; empty: a node.
+    pub client: String,
+}

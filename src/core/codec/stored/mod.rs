@@ -1,0 +1,112 @@
+//! Values of the rows of the state database, one struct per kind of row. `state/key.rs` has the
+//! keys.
+//!
+//! They are separate from the domain types, because a change of a stored type requires a new format
+//! number. `tests.rs` has the bytes of every format.
+
+mod catalog;
+mod changes;
+mod clients;
+mod cluster;
+mod layers;
+mod quotas;
+#[cfg(test)]
+mod tests;
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{DecodeError, local};
+
+pub use crate::types::{CommitTime, RunningTime};
+pub use catalog::*;
+pub use changes::*;
+pub use clients::*;
+pub use cluster::*;
+pub use layers::*;
+pub use quotas::*;
+
+pub trait Row: Encode {
+    /// Name of the row in errors.
+    const WHAT: &'static str;
+    /// The version byte that this release writes.
+    const FORMAT: u8;
+}
+
+/// A row that does not borrow from its bytes.
+pub trait OwnedRow: Row + for<'a> BorrowDecode<'a, ()> {}
+
+impl<T: Row + for<'a> BorrowDecode<'a, ()>> OwnedRow for T {}
+
+pub fn encode<T: Row>(row: &T) -> Vec<u8> {
+    local::encode(T::FORMAT, row)
+}
+
+pub fn decode<'a, T: Row + BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    local::decode(T::WHAT, T::FORMAT, bytes)
+}
+
+macro_rules! rows {
+    ($($row:ty = $what:literal, $format:literal;)*) => {
+        $(impl Row for $row {
+            const WHAT: &'static str = $what;
+            const FORMAT: u8 = $format;
+        })*
+    };
+}
+
+// These formats are released. A new one needs a new feature level, and the old one must stay readable.
+rows! {
+    Applied = "applied row", 3;
+    ConfState = "conf state row", 1;
+    Cluster = "cluster row", 3;
+    Counters = "counters row", 17;
+    Namespace = "namespace row", 2;
+    Quota = "quota row", 1;
+    Account = "account row", 1;
+    PrefixLengths = "prefix lengths row", 1;
+    Incoming = "incoming row", 1;
+    Upload = "upload row", 1;
+    CollectionEntry = "collection row", 5;
+    Descriptor = "descriptor row", 3;
+    Layer = "layer row", 8;
+    Retention = "retention row", 2;
+    Tag = "tag row", 3;
+    MergeBase = "merge base row", 1;
+    Lease = "lease row", 2;
+    Node = "node row", 3;
+    AtIndex = "index row", 1;
+    TimeRow = "time row", 1;
+    Pin = "pin row", 1;
+    Token = "token row", 4;
+    Client = "client row", 1;
+    AccessToken = "access token row", 1;
+    AuditEntry = "audit row", 1;
+    AuditShare = "audit share row", 1;
+    Invitation = "invitation row", 1;
+    Session = "session row", 2;
+    UsedKey = "idempotency key row", 1;
+    Record<'_> = "record row", 2;
+    ChangeGroup<'_> = "change row", 2;
+    RangeEnd = "range row", 1;
+    Cut = "cut row", 1;
+    CollectionEvent = "event row", 2;
+    Deadline = "deadline row", 1;
+    Slot = "slot row", 2;
+    Encoded = "message row", 1;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, BorrowDecode)]
+pub struct Commit {
+    pub index: u64,
+    pub time: CommitTime,
+}
+
+/// The index of the removal of a node, of the drop of a collection, of an upgrade, or of the start of a window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AtIndex {
+    pub index: u64,
+}
+
+/// A protobuf message, for rows that consist mostly of parts of other messages.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Encoded(pub Vec<u8>);

@@ -1,0 +1,49 @@
+//! Rows of quotas. `state/quotas` explains them.
+
+use bincode::{BorrowDecode, Encode};
+
+/// A quota with its exact use; its pattern is the key. See `state/quotas`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Account {
+    pub bytes_max: u64,
+    pub charge: Charge,
+}
+
+/// What namespaces are charged, or a change of that. Files can share content, so the sum of their sizes
+/// can exceed 64 bits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Charge {
+    pub stored_bytes: i128,
+    pub uploaded_bytes: i128,
+}
+
+/// The lengths of the prefixes that have an account, ascending.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct PrefixLengths(pub Vec<u8>);
+
+/// The name under which a link began to receive a collection that it has not published; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Incoming {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// A chunk that a namespace has sent, and has not used yet; namespace and digest are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Upload {
+    pub bytes: u64,
+    /// Monotonic time of the last renewal.
+    pub since_ms: u64,
+}
+
+/// The limit of a namespace below feature level 3; its name is the key. The times are monotonic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Quota {
+    pub bytes_max: u64,
+    /// An upper bound of what the namespace stores: the last count, plus all that was written since.
+    pub used_bytes: u64,
+    pub counted_ms: u64,
+    /// Uploaded content that no record names yet, and the time of the last upload.
+    pub uploaded_bytes: u64,
+    pub uploaded_ms: u64,
+}
