@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ratoon_client::{Code, Name, Profile};
 use ratoon_core::kv::View;
-use ratoon_core::state::{files, links, read};
+use ratoon_core::state::{State, files, links, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_net::CertificateAuthority;
 
@@ -26,7 +26,8 @@ fn state_on_disk(cluster: &Cluster, number: usize) -> Arc<dyn View> {
 /// The page gives `uploader` a new key, and forgets `other`.
 fn s3_secrets(state: &dyn View) -> Vec<String> {
     let clients = ["uploader", "other"].map(|name| Name::parse("client", name).unwrap());
-    let keys = clients.iter().filter_map(|name| files::s3_client(state, name).unwrap());
+    let register = State::load(state).unwrap().register().clone();
+    let keys = clients.iter().filter_map(|name| files::s3_client(state, &register, name).unwrap());
     keys.map(|(_, secret)| secret).collect()
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Handle;
 use ratoon_core::admin::{self, Credentials, Validity};
 use ratoon_core::proto::v1;
+use ratoon_core::state::files;
 use ratoon_core::types::{BearerToken, Failure, Keyring, Name, RegisteredClient};
 use ratoon_net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey};
 
@@ -28,6 +29,11 @@ impl Handle {
     /// The enabled client that has this access token.
     pub async fn bearer(&self, token: &BearerToken) -> Result<RegisteredClient, Failure> {
         admin::authenticate_bearer(&self.host(), token).await
+    }
+
+    /// The enabled client with this name, and the secret that must have signed its S3 request.
+    pub fn s3_client(&self, name: &Name) -> Result<Option<(RegisteredClient, String)>, Failure> {
+        Ok(files::s3_client(&*self.state()?, &self.shared.live.register(), name)?)
     }
 
     /// Fails if the credential of a request has ended, or if the request has lost a permission. It reads only

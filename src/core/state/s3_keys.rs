@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use crate::kv::View;
 use crate::proto::internal::v1::S3Key;
-use crate::types::{Credential, GuestRights, Name, RegisteredClient, S3KeyHash, STRICT_IDENTITY};
+use crate::types::{Name, Register, RegisteredClient, S3KeyHash};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{guests, read, rows};
+use super::{read, rows};
 
 pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
     let hashes = rows::s3_keys().rows(view).map(|row| {
@@ -27,20 +27,14 @@ pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
 /// An enabled client with the permissions of one S3 request, and the secret that must have signed it.
 pub fn s3_client(
     view: &dyn View,
+    register: &Register,
     name: &Name,
 ) -> Result<Option<(RegisteredClient, String)>, StateError> {
-    let client = read::client(view, name)?.filter(|client| !client.disabled);
-    let key = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))?;
-    let Some((mut client, key)) = client.zip(key) else { return Ok(None) };
-    let Some(&hash) = S3KeyHash::of(&key).valid_for(&client) else { return Ok(None) };
-    client.credential = Credential::S3Key(hash);
-    // Older releases would refuse an entry that names an S3 key.
-    if read::feature_level(view)? >= STRICT_IDENTITY {
-        client.key = hash;
-    }
-    let invitations = guests::invitations_of(view, name).collect::<Result<_, _>>()?;
-    client.guest = GuestRights::new(Arc::new(invitations));
-    Ok(Some((client, key.secret)))
+    let Some(key) = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))? else {
+        return Ok(None);
+    };
+    let signer = register.signer(name, &S3KeyHash::of(&key), read::feature_level(view)?);
+    Ok(signer.map(|client| (client, key.secret)))
 }
 
 impl Execution<'_> {

@@ -5,7 +5,7 @@
 //!
 //! | when | by | fails if |
 //! |---|---|---|
-//! | it arrives | `client`, `bearer`, `state::files::s3_client` | the credential is invalid |
+//! | it arrives | `client`, `bearer`, `signer` | the credential is invalid |
 //! | it continues after a wait | `confirm` | the credential has ended, or a permission was lost |
 //! | its command is applied | `sender` | the credential has ended |
 //!
@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    AccessToken, BearerToken, Code, CommitTime, Credential, Failure, GuestRights, Invitations,
-    Keyring, Name, RegisteredClient, S3KeyHash, TokenId,
+    AccessToken, BearerToken, Code, CommitTime, Credential, Failure, FeatureLevel, GuestRights,
+    Invitations, Keyring, Name, RegisteredClient, S3KeyHash, STRICT_IDENTITY, TokenId,
 };
 
 /// Its parts are shared, because every change copies the register.
@@ -51,6 +51,27 @@ impl Register {
         let client = self.registered(&token.client)?;
         client.require_enabled()?;
         Ok(self.with_token(client, known))
+    }
+
+    /// The enabled client that has this S3 key.
+    pub fn signer(
+        &self,
+        name: &Name,
+        s3_key: &S3KeyHash,
+        level: FeatureLevel,
+    ) -> Option<RegisteredClient> {
+        let client = self.clients.get(name)?;
+        if client.disabled || self.s3_keys.get(name) != Some(s3_key) {
+            return None;
+        }
+        let hash = *s3_key.valid_for(client)?;
+        Some(RegisteredClient {
+            // Older releases would refuse an entry that names an S3 key.
+            key: if level >= STRICT_IDENTITY { hash } else { client.key },
+            credential: Credential::S3Key(hash),
+            guest: self.guest_rights(client),
+            ..RegisteredClient::clone(client)
+        })
     }
 
     /// A registered client as the sender of a command. `hash`: see `Principal::key`. Only the node that

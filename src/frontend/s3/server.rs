@@ -8,7 +8,6 @@ use futures::{StreamExt, TryStreamExt};
 use hyper::header::{CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, EXPECT, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ratoon_core::limits::MIB;
-use ratoon_core::state::files;
 use ratoon_core::types::{Code, Consistency, Failure, Name, RegisteredClient};
 use ratoon_node::Handle;
 use ratoon_node::meters::trace;
@@ -120,7 +119,7 @@ impl Server {
         // Every request comes here first, so this one wait makes all its reads linearizable.
         handle.wait_for(Consistency::Linearizable).await?;
         match Name::parse("client", access_key) {
-            Ok(name) => Ok(files::s3_client(&*handle.state()?, &name)?),
+            Ok(name) => Ok(handle.s3_client(&name)?),
             Err(_) => Ok(None),
         }
     }

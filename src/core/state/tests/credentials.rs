@@ -7,7 +7,7 @@ use crate::proto::internal::v1::S3Key;
 use crate::proto::v1;
 use crate::replica::Live;
 use crate::state::testing::*;
-use crate::state::{State, files, read};
+use crate::state::{State, files, key, read};
 use crate::storage::memory::MemoryState;
 
 use Kind::{Key, S3, Token};
@@ -68,7 +68,8 @@ fn authenticate(replica: &Replica, kind: Kind) -> Option<RegisteredClient> {
         Key => register.client(&name("app"), &[0; 32]).ok().map(Arc::unwrap_or_clone),
         Token => register.bearer(&token(0), replica.state.time()).ok(),
         S3 => {
-            let (client, secret) = files::s3_client(&replica.view(), &name("app")).unwrap()?;
+            let (client, secret) =
+                files::s3_client(&replica.view(), register, &name("app")).unwrap()?;
             (secret == "first").then_some(client)
         }
     }
@@ -245,4 +246,15 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
     }
     replica.run(set_grants(&["default=read"])).unwrap();
     assert_eq!(confirm(&replica, &request), Ok(()));
+}
+
+#[test]
+fn an_s3_request_reads_no_invitations_from_the_disk() {
+    let mut replica = with_app(STRICT_IDENTITY);
+    replica.run(clone_for("pr", &["app=read"])).unwrap();
+    let row = key::Key::Invitation { guest: name("app"), namespace: name("pr") };
+    replica.put_row(row.family(), row.encode(), "unreadable");
+    let found = files::s3_client(&replica.view(), replica.state.register(), &name("app"));
+    let (request, _) = found.unwrap().unwrap();
+    assert!(request.has(&name("pr"), Right::Read));
 }
