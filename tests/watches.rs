@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use ratoon_client::v1::Event;
-use ratoon_client::{Client, CollectionName, DeleteRange, Moment, WatchOptions, Write};
+use ratoon_client::{Client, Code, CollectionName, DeleteRange, Moment, WatchOptions, Write};
 use tokio::runtime::Runtime;
 
 use crate::cluster::{Cluster, DEADLINE};
@@ -83,4 +83,20 @@ fn a_live_watch_of_a_prefix_gets_the_same_events_as_one_that_reads_the_history()
         .unwrap()
         .block_on(async { tokio::time::timeout(DEADLINE, compare).await })
         .unwrap();
+}
+
+#[test]
+fn a_cursor_does_not_reopen_the_watch_of_a_dropped_namespace() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["collection", "create", "default/secret"]);
+    let runtime = Runtime::new().unwrap();
+    let first_response = |options| {
+        runtime.block_on(async {
+            cluster.client(1).watch(&"default".parse().unwrap(), options).next().await
+        })
+    };
+    let cursor = first_response(WatchOptions::default()).unwrap().cursor;
+    cluster.ok(&["namespace", "drop", "default", "--recursive"]);
+    let refusal = first_response(WatchOptions { cursor, ..Default::default() }).unwrap_err();
+    assert_eq!(refusal.code, Code::NamespaceNotFound);
 }

@@ -57,7 +57,7 @@ pub use describe::{
     recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
-pub use feed::{start_watch, watch};
+pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
 pub use log::log;
 pub use merge_iterator::ScanBudget;

@@ -147,3 +147,17 @@ fn a_watch_that_is_up_to_date_sees_the_drop_of_its_namespace() {
     past.drop_namespace();
     assert_eq!(past.watch(cursor), Ok(vec![Kind::Drop]));
 }
+
+#[test]
+fn no_cursor_opens_a_watch_of_a_dropped_namespace() {
+    let mut past = Past::at_level(STRICT_IDENTITY);
+    past.drop_namespace();
+    let size = ScanBudget { rows: 100, bytes: 10_000 };
+    for index in 1..=past.replica.state.applied() {
+        for is_latest in [false, true] {
+            let mut forged = FeedCursor { index, ..past.cursor.clone() };
+            let page = read::open_watch(&past.replica.view(), &pr(), &mut forged, is_latest, size);
+            assert_refused(page, Code::NamespaceNotFound);
+        }
+    }
+}

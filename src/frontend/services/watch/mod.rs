@@ -42,6 +42,8 @@ pub(super) struct Watcher {
 }
 
 enum Progress {
+    /// No page has been read yet.
+    Opening,
     /// The next page is read at once.
     Behind,
     /// The next page is read after a new entry.
@@ -77,7 +79,7 @@ impl Watcher {
             Ok(cursor)
         };
         let (cursor, _) = reads.read(client.clone(), consistency, starting).await?;
-        let progress = Progress::Behind;
+        let progress = Progress::Opening;
         Ok(Watcher { reads, feeds, client, consistency, scope, is_latest, cursor, progress })
     }
 
@@ -92,7 +94,7 @@ impl Watcher {
         let mut poll = Poll::new(HEARTBEAT);
         loop {
             let (is_due, must_answer) = match &self.progress {
-                Progress::Behind => (false, true),
+                Progress::Opening | Progress::Behind => (false, true),
                 Progress::Joining(_) => (false, false),
                 Progress::CaughtUp => {
                     let is_due = !poll.wait(&self.reads, self.cursor.min_index).await;
@@ -126,8 +128,12 @@ impl Watcher {
         let scope = self.scope.clone();
         let mut cursor = self.cursor.clone();
         let is_latest = self.is_latest;
+        let watch = match self.progress {
+            Progress::Opening => read::open_watch,
+            _ => read::watch,
+        };
         let reading = move |state: &StateView, _: &RegisteredClient| {
-            Ok((read::watch(&*state.view, &scope, &mut cursor, is_latest, PAGE_SIZE)?, cursor))
+            Ok((watch(&*state.view, &scope, &mut cursor, is_latest, PAGE_SIZE)?, cursor))
         };
         let consistency = self.consistency_of(is_heartbeat);
         let ((response, cursor), _) =

@@ -172,7 +172,22 @@ fn refuse_earlier_namespace(
     Ok(())
 }
 
-/// One response of a watch.
+/// The first response of a watch, whose cursor may be forged. It needs the namespace, because the drops
+/// would name its collections to whoever has a grant for that name by now.
+pub fn open_watch(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &mut FeedCursor,
+    is_latest: bool,
+    size: ScanBudget,
+) -> Result<v1::WatchResponse, RequestError> {
+    // This comes first: a replica that is behind must say so, instead of missing the namespace.
+    let response = watch(view, scope, cursor, is_latest, size)?;
+    catalog::require_namespace(view, &scope.namespace)?;
+    Ok(response)
+}
+
+/// A later response of a watch.
 pub fn watch(
     view: &dyn View,
     scope: &Scope,
