@@ -20,7 +20,7 @@ Examples:
   ratoon console --url https://ratoon.example.com --ttl 1h";
 
 /// Tokens work only over HTTP, where `operate` changes nothing.
-const READ_ONLY: [&str; 2] = ["operate", "*=read"];
+pub const READ_ONLY: [&str; 2] = ["operate", "*=read"];
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

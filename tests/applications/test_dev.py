@@ -76,3 +76,13 @@ def test_a_data_directory_keeps_records_addresses_and_the_token(user):
     with user.dev(data) as (_, second):
         assert user.run(PROGRAM, "get", "demo", "k").stdout.strip() == "kept"
     assert (first["url"], first["token"], 3) == (second["url"], second["token"], len(second["nodes"]))
+    assert first["console"] == second["console"]
+
+
+def test_the_token_of_the_console_cannot_write(user):
+    with user.dev() as (_, printed):
+        user.run(PROGRAM, "put", "demo", "k", "kept")
+        _, token = printed["console"].split("#token=")
+        curl = ["curl", "-H", f"Authorization: Bearer {token}", f"{printed['url']}/v1/records/default/demo/k"]
+        assert "permission_denied" in user.run(*curl, "-X", "DELETE").stdout
+        assert user.run(*curl).stdout == "kept"

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `node-N/`, `node-N.log` | the data directory of a node, and its log |
 //! | `config/` | the profile `default` of its administrator |
-//! | `credentials.json` | the access token and the S3 secret, so that they outlast a restart |
+//! | `credentials.json` | the access tokens and the S3 secret, so that they outlast a restart |
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -46,6 +46,8 @@ pub struct Credentials {
     pub token: String,
     pub token_id: String,
     pub s3_secret: String,
+    /// Read-only. None: the feature level of the cluster has no such tokens.
+    pub console_token: Option<String>,
 }
 
 pub fn has_node(data: &Path) -> bool {

@@ -9,12 +9,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::select_all;
+use ratoon_cli::console;
 use ratoon_cli::context::Context;
 use ratoon_cli::end::signal_with_grace;
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::DevArguments;
 use ratoon_client::{Client, Profile};
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_core::proto::v1::CreateAccessTokenRequest;
 use ratoon_core::proto::v1::NodeRole;
 use ratoon_core::types::{Code, Failure, Name};
 use serde_json::json;
@@ -127,7 +129,10 @@ impl DevCluster {
             self.spawn(config)?;
         }
         let saved = self.directory.saved_credentials();
-        let credentials = self.while_running(prepare(&client, count, saved)).await?;
+        let mut credentials = self.while_running(prepare(&client, count, saved)).await?;
+        if credentials.console_token.is_none() {
+            credentials.console_token = self.while_running(create_console_token(&client)).await?;
+        }
         self.directory.save_credentials(&credentials)?;
         Ok(credentials)
     }
@@ -150,7 +155,10 @@ impl DevCluster {
         let token = &credentials.token;
         let secret = &credentials.s3_secret;
         let s3_url = format!("http://{}", self.nodes[0].config.s3.listen);
-        let console = ratoon_cli::console::link(&url, token);
+        let console = match &credentials.console_token {
+            Some(token) => console::link(&url, token),
+            None => format!("{url}/console/"),
+        };
         let document = json!({
             "url": url,
             "console": console,
@@ -244,5 +252,19 @@ async fn prepare(
     }
     let created = client.create_access_token(&admin, ACCESS_TOKEN_TTL_MS_MAX).await?;
     let s3_secret = client.create_s3_key(&admin).await?.secret_access_key;
-    Ok(Credentials { token: created.token, token_id: created.id, s3_secret })
+    Ok(Credentials { token: created.token, token_id: created.id, s3_secret, console_token: None })
+}
+
+async fn create_console_token(client: &Client) -> Result<Option<String>, CliError> {
+    let request = CreateAccessTokenRequest {
+        client: String::new(),
+        ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
+        grants: console::READ_ONLY.map(String::from).into(),
+    };
+    match client.create_access_token_with(request).await {
+        Ok(created) => Ok(Some(created.token)),
+        // An earlier release has created the directory.
+        Err(Failure { code: Code::Incompatible, .. }) => Ok(None),
+        Err(failure) => Err(failure.into()),
+    }
 }
