@@ -49,17 +49,22 @@ fn cell(inexact: bool, figure: String) -> String {
     if inexact { format!("~{figure}") } else { figure }
 }
 
+/// What quotas count. A node of an earlier release does not report it.
+pub fn charged(bytes: Option<u64>) -> String {
+    bytes.map(text::size).unwrap_or_default()
+}
+
 pub fn table(collections: &[v1::Collection]) -> String {
     let rows = collections.iter().map(|collection| {
         vec![
             full_name(collection.name.as_ref()),
             cell(collection.inexact, collection.records.to_string()),
-            cell(collection.inexact, text::size(collection.bytes)),
+            charged(collection.charged_bytes),
             text::time(collection.created_unix_ms),
             collection.origin.as_ref().map(source_name).unwrap_or_default(),
         ]
     });
-    let header = ["COLLECTION", "RECORDS", "SIZE", "CREATED", "CLONE OF"];
+    let header = ["COLLECTION", "RECORDS", "CHARGED", "CREATED", "CLONE OF"];
     let mut table = text::table(&header, &[1, 2], rows.collect());
     if collections.iter().any(|collection| collection.inexact) {
         table += "\n~ may include expired records and deleted ranges; `ratoon scan NAME --count` counts them";
@@ -73,11 +78,11 @@ pub fn dropped_table(dropped: &[v1::DroppedCollection]) -> String {
             full_name(dropped.name.as_ref()),
             dropped.collection_id.to_string(),
             cell(dropped.inexact, dropped.records.to_string()),
-            cell(dropped.inexact, text::size(dropped.bytes)),
+            charged(dropped.charged_bytes),
             dropped.dropped_unix_ms.map(text::time).unwrap_or_default(),
         ]
     });
-    let header = ["COLLECTION", "ID", "RECORDS", "SIZE", "DROPPED"];
+    let header = ["COLLECTION", "ID", "RECORDS", "CHARGED", "DROPPED"];
     text::table(&header, &[1, 2, 3], rows.collect())
 }
 
@@ -88,7 +93,6 @@ pub fn details_document(
     let mut whole = document(&found.collection.clone().unwrap_or_default());
     whole["index"] = found.index.into();
     whole["lineage"] = json!(found.lineage);
-    whole["charged_bytes"] = found.charged_bytes.into();
     whole["tags"] = found.tags.into();
     whole["leases"] = found.leases.into();
     whole["clones"] = json!(found.clones);
@@ -117,7 +121,7 @@ pub fn details_text(
         true => format!("not counted: run `ratoon scan {name} --count`"),
         false => {
             let records = text::counted(collection.records, "record");
-            format!("{records}, {}", text::size(collection.bytes))
+            format!("{records} with {} of keys and values", text::size(collection.bytes))
         }
     };
     let mut lines = vec![
@@ -126,7 +130,7 @@ pub fn details_text(
         ("created", moment(collection.created_index, collection.created_unix_ms)),
         ("expires", collection.expires_unix_ms.map(text::time).unwrap_or_default()),
         ("holds", holds),
-        ("charged", found.charged_bytes.map(text::size).unwrap_or_default()),
+        ("charged", charged(collection.charged_bytes)),
         ("history", text::duration(settings.history_ms.unwrap_or_default())),
         ("undo", text::duration(settings.undo_ms.unwrap_or_default())),
         ("values up to", text::size(settings.value_bytes_max.unwrap_or_default())),

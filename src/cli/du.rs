@@ -6,7 +6,7 @@ use ratoon_api::v1::{self, UsedBytes};
 use serde_json::json;
 
 use super::context::Context;
-use super::describe::full_name;
+use super::describe::{charged, full_name};
 use super::failure::CliError;
 use super::namespace::quota_text;
 use super::{parse, text};
@@ -72,8 +72,10 @@ fn row(name: String, used: Option<UsedBytes>, last: String) -> Vec<String> {
     let used = used.unwrap_or_default();
     let sizes =
         [used.own_bytes, used.record_bytes, used.file_bytes, used.history_bytes, used.shared_bytes];
-    let charged = used.charged_bytes.map(text::size).unwrap_or_default();
-    [name].into_iter().chain(sizes.map(text::size)).chain([charged, last]).collect()
+    let mut cells = vec![name];
+    cells.extend(sizes.map(text::size));
+    cells.extend([charged(used.charged_bytes), last]);
+    cells
 }
 
 fn collection_row(found: &v1::CollectionUsage) -> Vec<String> {

@@ -48,7 +48,8 @@ pub fn list_collections(
         if !may_read(&name.namespace) {
             continue;
         }
-        page.collections.push(collection(view, &name, entry.collection_id)?);
+        let listed = collection(view, &name, entry.collection_id)?;
+        page.collections.push(with_charge(view, listed)?);
         last = Key::Collection(name).encode().into();
     }
     Ok(page)
@@ -127,7 +128,7 @@ pub fn details(
     view: &dyn View,
     name: &CollectionName,
 ) -> Result<v1::DescribeCollectionResponse, RequestError> {
-    let collection = describe(view, name)?;
+    let collection = with_charge(view, describe(view, name)?)?;
     let id = collection.collection_id;
     let mut lineage = Vec::new();
     let mut next = collection.origin.clone();
@@ -144,7 +145,6 @@ pub fn details(
         collection: Some(collection),
         index: 0,
         now_unix_ms: 0,
-        charged_bytes: Some(collection_bytes(view, id)?),
         lineage,
         tags: rows::tags(id).all(view)?.len() as u64,
         leases: leases.iter().filter(|(_, lease)| lease.collection_id == id).count() as u64,
@@ -199,6 +199,7 @@ fn dropped(
         records,
         bytes,
         inexact,
+        charged_bytes: Some(collection_bytes(view, collection_id)?),
     }))
 }
 
@@ -275,7 +276,14 @@ fn collection(
         gc_horizon_index: gc_horizon.index,
         gc_horizon_unix_ms: gc_horizon.time.unix_ms,
         expires_unix_ms: expires_unix_ms(view, Expiring::Collection(collection_id))?,
+        charged_bytes: None,
     })
+}
+
+/// A download omits the charge, because it may be uploaded to a release that refuses this field.
+fn with_charge(view: &dyn View, collection: v1::Collection) -> Result<v1::Collection, StateError> {
+    let charged_bytes = Some(collection_bytes(view, collection.collection_id)?);
+    Ok(v1::Collection { charged_bytes, ..collection })
 }
 
 /// The source under its current name; its earlier name may belong to another collection now.

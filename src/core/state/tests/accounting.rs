@@ -230,7 +230,7 @@ fn an_object_of_s3_parts_can_fill_the_quota() {
     replica.edit("lab/s3.uploads", "f-");
     replica.run_steps_after(60_000);
     let described = read::details(&replica.view(), &collection("lab/c")).unwrap();
-    assert_eq!(described.charged_bytes, Some(charged(&replica)));
+    assert_eq!(described.collection.unwrap().charged_bytes, Some(charged(&replica)));
 }
 
 #[test]
@@ -300,4 +300,17 @@ fn a_truncated_layer_is_charged_while_a_clone_keeps_it_after_a_purge() {
     replica.run(drop_with("lab/c", Dependants::Detach)).unwrap();
     replica.run_steps_after(DAY_MS);
     assert_eq!(charged(&replica), SIZE + 1);
+}
+
+#[test]
+fn the_lists_of_collections_show_what_the_quota_counts() {
+    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", 3 * SIZE);
+    put_file(&mut replica, "lab/c", &content(0)).unwrap();
+    replica.run(truncate("lab/c")).unwrap();
+    let lab = name("lab");
+    let page = read::list_collections(&replica.view(), Some(&lab), &Bytes::new(), |_| true);
+    assert_eq!(page.unwrap().collections[0].charged_bytes, Some(charged(&replica)));
+    replica.run(drop_with("lab/c", Dependants::Refuse)).unwrap();
+    let page = read::list_dropped(&replica.view(), Some(&lab), &Bytes::new(), None);
+    assert_eq!(page.unwrap().dropped[0].charged_bytes, Some(charged(&replica)));
 }

@@ -39,7 +39,7 @@ fn a_collection_is_described_and_listed_with_exact_counts() {
     replica.put("key", "longer value");
     replica.put("other", "");
     replica.write(vec![delete("other"), delete("absent")]).unwrap();
-    let info = read::describe(&replica.view(), &collection("c")).unwrap();
+    let info = read::details(&replica.view(), &collection("c")).unwrap().collection.unwrap();
     assert_eq!((info.records, info.bytes), (1, 3 + 12));
     assert_eq!((info.collection_id, info.created_unix_ms), (1, created_unix_ms));
     let found = listed(&replica, None).unwrap();

@@ -16,6 +16,7 @@ const PARTS = [
 export async function spacePage({ reload }) {
     const usage = await evenIfStale((stale) => get("usage", { stale }));
     const subtitle = "Estimated bytes on one node, after compression and deduplication. " +
+        "Quotas count the charged bytes, before both. " +
         `Measured at ${format.clock(Date.now())}.`;
     return [
         heading("Space", subtitle, h("button", { id: "reload", onclick: reload }, "Refresh")),
@@ -37,6 +38,7 @@ function sizeColumns(rows) {
         ["Relative size", (row) => bar(PARTS.map(([, field, kind]) => [kind, row[field]]), largest), "picture"],
         ...PARTS.map(([title, field, kind]) =>
             [swatch(kind, title), (row) => format.size(row[field]), `number part ${kind}`]),
+        ["Charged", (row) => format.size(row.charged_bytes), "number"],
     ];
 }
 
@@ -57,7 +59,7 @@ function namespaceTable(namespaces) {
     return table("Namespaces", namespaces, [
         ["Namespace", (row) => h("b", row.namespace)],
         ...sizeColumns(namespaces),
-        ["Quota, before compression", quota, "number"],
+        ["Quota", quota, "number"],
     ]);
 }
 
