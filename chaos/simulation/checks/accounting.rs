@@ -3,14 +3,16 @@
 //! Only quotas have accounts, and most simulated namespaces have none. So this check applies the log to a
 //! replica of its own, in which it gives an unlimited quota to every namespace and to `*`.
 //!
-//! It counts the bytes from the raw rows of versions and lists. It trusts none of the sums that the state
-//! machine keeps, and has its own copy of the layout of the keys.
+//! It counts the bytes from the raw rows. It trusts none of the sums that the state machine keeps, and has
+//! its own copy of the prices and of the layout of the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use prost::Message;
-use ratoon_core::codec::stored::{self, Descriptor, Encoded, Incoming, Layer, Record, Upload};
+use ratoon_core::codec::stored::{
+    self, Account, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record, Upload,
+};
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{ChunkRef, chunks_of};
 use ratoon_core::kv::{Batch, Family, KeyWrites, View};
@@ -28,10 +30,16 @@ const COMPARE_EVERY: usize = 16;
 /// Some clusters never finalize their upgrade. This replica does so after this many entries.
 const FINALIZE_AFTER: usize = 8 * COMPARE_EVERY;
 
+const VERSION_OVERHEAD_BYTES: u64 = 64;
+const METADATA_OVERHEAD_BYTES: usize = 256;
+
 const DESCRIPTOR: u8 = 0x12;
 const LAYER: u8 = 0x13;
+const TAG: u8 = 0x16;
 const CHUNK: u8 = 0x45;
 const CHUNK_LIST: u8 = 0x46;
+const LOG: u8 = 0x52;
+const ACCOUNT: u8 = 0x60;
 const INCOMING: u8 = 0x62;
 const UPLOAD: u8 = 0x63;
 
@@ -167,13 +175,28 @@ impl Accounting {
             return Ok(());
         }
         let view = &self.db.latest();
-        let mut count = Count { view, inherited: &self.inherited, bytes: BTreeMap::new() };
-        count.add_layers()?;
-        count.add_uploads()?;
+        let new_count = || Count { view, inherited: &self.inherited, bytes: BTreeMap::new() };
+        let mut data = new_count();
+        data.add_versions()?;
+        data.add_uploads()?;
+        let mut metadata = new_count();
+        metadata.add_metadata()?;
+        let mut changes = new_count();
+        changes.add_changes()?;
         for (pattern, quota) in read::list_quotas(view, 0)? {
-            let stored = count.sum(&pattern);
-            let charged = quota.used_bytes;
-            ensure!(stored == charged, "{pattern} stores {stored} bytes, but is charged {charged}");
+            let row = data.row(ACCOUNT, pattern.to_string().as_bytes())?;
+            let account: Account = stored::decode(&row.context("a quota has no account")?)?;
+            for (what, count, charged) in [
+                ("data", &data, quota.used_bytes),
+                ("metadata", &metadata, quota.metadata_bytes),
+                ("changes", &changes, account.charge.change_bytes.try_into()?),
+            ] {
+                let stored = count.sum(&pattern);
+                ensure!(
+                    stored == charged,
+                    "{pattern} stores {stored} bytes of {what}, but is charged {charged}"
+                );
+            }
             self.compared += 1;
         }
         Ok(())
@@ -197,15 +220,50 @@ impl Count<'_> {
         Ok(())
     }
 
-    fn add_layers(&mut self) -> Result<()> {
+    fn add_versions(&mut self) -> Result<()> {
+        self.add_layers(Family::Records, Self::version_bytes)
+    }
+
+    fn add_changes(&mut self) -> Result<()> {
+        self.add_layers(Family::Changes, |_, index_and_key, row| {
+            let ChangeGroup { earlier_keys: mut keys, .. } = stored::decode(row)?;
+            keys.push(&index_and_key[8..]);
+            // Each key counts with a layer and an index.
+            Ok(keys.iter().map(|key| 16 + key.len() as u64).sum())
+        })
+    }
+
+    fn add_metadata(&mut self) -> Result<()> {
+        for tag in [DESCRIPTOR, TAG, LOG] {
+            for_each_row(self.view, Family::Meta, &[tag], |key, row| {
+                if tag == DESCRIPTOR && stored::decode::<Descriptor>(row)?.dropped {
+                    return Ok(());
+                }
+                let id = key.first_chunk().context("metadata has no collection")?;
+                let namespace = self.namespace_of(u64::from_be_bytes(*id))?;
+                let namespace = namespace.context("metadata has outlasted its collection")?;
+                self.add(&namespace, (1 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)
+            })?;
+        }
+        self.add_layers(Family::Ranges, |_, key, row| {
+            Ok((8 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)
+        })
+    }
+
+    /// Adds a family whose keys begin with a layer. `cost` gets the rest of the key, and the row.
+    fn add_layers(
+        &mut self,
+        family: Family,
+        cost: impl Fn(&Self, &[u8], &[u8]) -> Result<u64>,
+    ) -> Result<()> {
         let mut by_layer = BTreeMap::<[u8; 8], u64>::new();
-        for_each_row(self.view, Family::Records, &[], |key, row| {
-            let (layer, key) = key.split_first_chunk().context("a version has no layer")?;
-            *by_layer.entry(*layer).or_default() += self.version_bytes(key, row)?;
+        for_each_row(self.view, family, &[], |key, row| {
+            let (layer, key) = key.split_first_chunk().context("a row has no layer")?;
+            *by_layer.entry(*layer).or_default() += cost(self, key, row)?;
             Ok(())
         })?;
         for (id, bytes) in by_layer {
-            let row = self.row(LAYER, &id)?.context("versions have outlasted their layer")?;
+            let row = self.row(LAYER, &id)?.context("rows have outlasted their layer")?;
             let layer: Layer = stored::decode(&row)?;
             match self.namespace_of(layer.collection_id)? {
                 Some(namespace) => self.add(&namespace, bytes)?,
@@ -234,7 +292,8 @@ impl Count<'_> {
     fn version_bytes(&self, key: &[u8], row: &[u8]) -> Result<u64> {
         // A terminator of 2 bytes and the version follow the user's key, in which a zero takes 2 bytes.
         let escaped = &key[..key.len() - 10];
-        let mut bytes = escaped.iter().filter(|byte| **byte != 0).count() as u64;
+        let key_bytes = escaped.iter().filter(|byte| **byte != 0).count() as u64;
+        let mut bytes = VERSION_OVERHEAD_BYTES + key_bytes;
         if let Record::Value { content_type, value, .. } = stored::decode(row)? {
             bytes += value.len() as u64;
             for chunk in chunks_of(content_type, value)? {
@@ -340,7 +399,7 @@ mod tests {
         batch.put(Family::Records, key, stored::encode(&Record::Tombstone));
         accounting.db.write(&batch)?;
         let violation = accounting.compare().err().context("it was not found")?;
-        assert_eq!(violation.to_string(), "* stores 3 bytes, but is charged 0");
+        assert_eq!(violation.to_string(), "* stores 67 bytes of data, but is charged 0");
         Ok(())
     }
 }

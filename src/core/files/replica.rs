@@ -179,7 +179,8 @@ impl Packs {
             }
         }
         if !new.is_empty() {
-            self.require_quota(user, new.iter().map(|chunk| chunk.reference.size).sum()).await?;
+            let cost = |chunk: &Chunk| chunk.reference.size.max(read::UPLOAD_BYTES_MIN);
+            self.require_quota(user, new.iter().map(cost).sum()).await?;
             let stored = new.into_iter().map(|chunk| StoredChunk::new(chunk, level)).collect();
             add.pack = Some(self.write_pack(store, stored).await?);
         }

@@ -60,7 +60,7 @@ fn equal_content_is_stored_once() {
 #[test]
 fn a_quota_does_not_reveal_the_content_of_another_namespace() {
     let chunk = |seed| Chunk::new(vec![seed; 100].into(), false).unwrap();
-    for (bytes_max, expected) in [(50, (Err(Code::QuotaExceeded), 0)), (500, (Ok(()), 100))] {
+    for (bytes_max, expected) in [(50, (Err(Code::QuotaExceeded), 0)), (500, (Ok(()), 256))] {
         for guess in [1, 2] {
             let cluster = Cluster::of(1);
             let store = |namespace, seed| {

@@ -132,7 +132,7 @@ mod tests {
     /// Whether the collector would yield to busy readers, after a step that follows this refusal.
     fn yields_after(refused: Command) -> bool {
         let cluster = Cluster::of(1);
-        let quota = SetQuotaRequest { namespace: "default".into(), bytes_max: 10, session: None };
+        let quota = SetQuotaRequest { namespace: "default".into(), bytes_max: 200, session: None };
         cluster.run(quota).unwrap();
         cluster.edit("a=1 a=2 a=3");
         cluster.machine.pass(10_000);

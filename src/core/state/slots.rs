@@ -15,7 +15,7 @@ use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, R
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{catalog, cuts, links, rows, staging};
+use super::{catalog, cuts, links, quotas, rows, staging};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -53,7 +53,10 @@ impl Slots {
         let slots = self.of(view, layer)?.into_iter().map(|(_, slot)| slot);
         let slots =
             slots.filter(|slot| layer.changes.bytes <= slot.bytes_max && !is_idle(slot, now));
-        let index = slots.map(|slot| slot.index).fold(horizon, Index::min);
+        let mut index = slots.map(|slot| slot.index).fold(horizon, Index::min);
+        if index < horizon && !quotas::has_room_for_changes(view, layer.collection_id)? {
+            index = horizon;
+        }
         match staging::window_at(view, id, layer, index)? {
             Some(window) => Ok(window.start - 1),
             None => cuts::version_at(view, id, layer, index),

@@ -144,15 +144,14 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// The writes that would restore the rows of `Family::Meta` with these tags to what they were before
-    /// this transaction.
-    pub fn undo_of_meta(&self, tags: &[u8]) -> Result<Batch, KvError> {
+    /// The writes that would restore the chosen rows to what they were before this transaction.
+    pub fn undo_of(&self, is_chosen: fn(Family, &[u8]) -> bool) -> Result<Batch, KvError> {
         let mut batch = Batch::default();
         let mut key_end = self.undo_keys.len();
         for Undo { family, key_offset, previous } in self.undo.iter().rev() {
             let key = &self.undo_keys[*key_offset..key_end];
             key_end = *key_offset;
-            if *family != Family::Meta || !key.first().is_some_and(|tag| tags.contains(tag)) {
+            if !is_chosen(*family, key) {
                 continue;
             }
             let value = match previous {

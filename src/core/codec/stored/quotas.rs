@@ -15,6 +15,8 @@ pub struct Account {
 pub struct Charge {
     pub stored_bytes: i128,
     pub uploaded_bytes: i128,
+    pub metadata_bytes: i128,
+    pub change_bytes: i128,
 }
 
 /// The lengths of the prefixes that have an account, ascending.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::codec::stored::{
-    self, CollectionEntry, Copies, Layer, LayerRef, Record as Row, RunningTime,
+    self, CollectionEntry, Copies, Counts, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
 use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Reply};
@@ -49,7 +49,11 @@ impl Execution<'_> {
 
     /// The bytes that are left to copy.
     fn estimate_copies(&self, layer: &Layer) -> Result<u64, RequestError> {
-        let bytes = layer.counts.bytes.saturating_sub(layer.copies.bytes);
+        let bytes = self.estimate_record_bytes(Counts {
+            records: layer.counts.records.saturating_sub(layer.copies.records),
+            bytes: layer.counts.bytes.saturating_sub(layer.copies.bytes),
+            ..layer.counts
+        });
         let Some(next_key) = layer.copies.next_key.clone() else { return Ok(bytes) };
         let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
         let mut budget = ScanBudget::of_step(0);

@@ -241,13 +241,10 @@ impl Execution<'_> {
             self.retain_side(&theirs)?;
             // The additions of an update are clones, which store nothing.
             if direction == Direction::Merge {
-                added_bytes = added_bytes
-                    .saturating_add(self.layer(theirs.top().layer)?.published_counts().bytes)
-                    .saturating_add(self.estimate_file_bytes(
-                        &theirs,
-                        Bytes::new(),
-                        &mut budget,
-                    )?);
+                let counts = self.layer(theirs.top().layer)?.published_counts();
+                let record_bytes = self.estimate_record_bytes(counts);
+                let file_bytes = self.estimate_file_bytes(&theirs, Bytes::new(), &mut budget)?;
+                added_bytes = added_bytes.saturating_add(record_bytes).saturating_add(file_bytes);
             }
             merge.additions.push(MergeAddition {
                 from: Some((&member.name).into()),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::stored::{Account, Charge, Counters, PrefixLengths};
 use crate::kv::View;
-use crate::limits::NAMESPACES_MAX;
+use crate::limits::{MIB, NAMESPACES_MAX};
 use crate::proto::v1;
 use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
@@ -20,16 +20,13 @@ use super::{charges, clamped, legacy};
 
 /// From this share of a quota on, any garbage is worth collecting.
 const SCARCE_PERCENT: u64 = 50;
+/// Even the smallest quota has room for a few thousand collections and tags.
+const ALLOWANCE_BYTES_MIN: u64 = MIB as u64;
 
 impl Account {
-    fn open(pattern: &NamespacePattern, bytes_max: u64, all: &BTreeMap<Name, Charge>) -> Account {
-        let mut charge = Charge::default();
-        for (namespace, more) in all {
-            if pattern.matches(namespace) {
-                charge += *more;
-            }
-        }
-        Account { bytes_max, charge }
+    /// The limit of the metadata, and that of the change log.
+    pub(super) fn allowance(&self) -> u64 {
+        self.bytes_max.max(ALLOWANCE_BYTES_MIN)
     }
 
     fn reaches(&self, percent: u64) -> bool {
@@ -41,6 +38,7 @@ impl Account {
             bytes_max: self.bytes_max,
             used_bytes: clamped(self.charge.total()),
             uploaded_bytes: clamped(self.charge.uploaded_bytes),
+            metadata_bytes: clamped(self.charge.metadata_bytes),
             pattern: matches!(pattern, NamespacePattern::Prefix(_)).then(|| pattern.to_string()),
         }
     }
@@ -78,12 +76,21 @@ pub fn list_quotas(
 
 /// Whether the garbage of a collection may soon make a quota refuse writes.
 pub fn is_space_scarce(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
+    Ok(of_collection(view, id)?.iter().any(|account| account.reaches(SCARCE_PERCENT)))
+}
+
+/// Whether the quotas let slots keep the changes of a collection beyond its history.
+pub fn has_room_for_changes(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
+    let has_room = |account: &Account| clamped(account.charge.change_bytes) <= account.allowance();
+    Ok(of_collection(view, id)?.iter().all(has_room))
+}
+
+fn of_collection(view: &dyn View, id: CollectionId) -> Result<Vec<Account>, StateError> {
     if rows::required::<Counters>(view, &Key::Counters)?.quotas == 0 {
-        return Ok(false);
+        return Ok(Vec::new());
     }
-    let Some(owner) = charges::owner(view, id)? else { return Ok(false) };
-    let accounts = covering(view, &owner.namespace)?;
-    Ok(accounts.iter().any(|(_, account)| account.reaches(SCARCE_PERCENT)))
+    let Some(owner) = charges::owner(view, id)? else { return Ok(Vec::new()) };
+    Ok(covering(view, &owner.namespace)?.into_iter().map(|(_, account)| account).collect())
 }
 
 /// The accounts whose patterns match a namespace.
@@ -129,8 +136,12 @@ impl Execution<'_> {
                 if self.state.counters.quotas >= NAMESPACES_MAX as u64 {
                     return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
                 }
-                let charges = charges::count(&self.transaction)?;
-                self.transaction.put(&key, &Account::open(pattern, bytes_max, &charges));
+                let charges = charges::count(&self.transaction, |name| pattern.matches(name))?;
+                let mut account = Account { bytes_max, charge: Charge::default() };
+                for charge in charges.into_values() {
+                    account.charge += charge;
+                }
+                self.transaction.put(&key, &account);
                 self.state.counters.quotas += 1;
             }
         }
@@ -143,8 +154,9 @@ impl Execution<'_> {
     /// Converts the quotas of an earlier feature level.
     pub fn open_accounts(&mut self) -> Result<(), RequestError> {
         if self.state.counters.quotas > 0 {
-            let charges = charges::count(&self.transaction)?;
-            for (namespace, quota) in rows::quotas().all(&self.transaction)? {
+            let quotas = BTreeMap::from_iter(rows::quotas().all(&self.transaction)?);
+            let charges = charges::count(&self.transaction, |name| quotas.contains_key(name))?;
+            for (namespace, quota) in quotas {
                 let charge = charges.get(&namespace).copied().unwrap_or_default();
                 let account = Account { bytes_max: quota.bytes_max, charge };
                 self.transaction.put(&Key::Account((&namespace).into()), &account);

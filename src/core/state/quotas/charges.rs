@@ -1,27 +1,34 @@
-//! What rows cost, and which namespace pays. Quotas, `du` and `collection describe` all use these functions.
+//! What rows cost, and which namespace pays. Quotas, `du` and the lists of collections all use these functions.
 //!
 //! | row | costs | is charged to |
 //! |---|---|---|
-//! | a layer | the keys, values and file sizes of its versions: visible, staged or old | its `owner` |
+//! | a layer | its versions with their files (visible, staged or old), and its change log | its `owner` |
+//! | metadata (`metadata.rs`) | its size | the `owner` of its collection |
 //! | an upload (`files/uploads.rs`) | the size of its chunk | the namespace that has sent it |
 //!
 //! Sizes are those before compression and deduplication. So they are the same on every node, and reveal
 //! nothing about other namespaces.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{AddAssign, SubAssign};
 
 use crate::codec::stored::{Charge, Incoming, Layer, Upload};
-use crate::kv::{Family, View};
+use crate::kv::{Batch, Family, View};
 use crate::state::error::StateError;
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::key::{self, Key};
 use crate::state::transaction::Transaction;
 use crate::state::{catalog, rows};
-use crate::types::{CollectionId, CollectionName, Index, LayerId, Name};
+use crate::types::{CollectionId, CollectionName, Index, Name};
 
-/// The tags of all rows on which a charge depends.
-const CHARGED_ROWS: [u8; 4] = [key::LAYER, key::DESCRIPTOR, key::INCOMING, key::UPLOAD];
+use super::metadata;
+
+/// What a version costs beside its key and value. It pays for the rest of its row, with a content type of the
+/// usual length. Without it, empty values with short keys would be almost free.
+pub const VERSION_OVERHEAD_BYTES: u64 = 64;
+/// The least that an uploaded chunk costs. It pays for its rows.
+pub const UPLOAD_BYTES_MIN: u64 = 256;
 
 /// What an entry has changed in a charge.
 #[derive(Clone, Copy, Default)]
@@ -32,23 +39,33 @@ pub struct Change {
 }
 
 impl Charge {
+    /// What counts against the limit of a quota.
     pub fn total(&self) -> i128 {
         self.stored_bytes + self.uploaded_bytes
     }
 
     /// The parts of an S3 upload count as uploaded. Otherwise they would leave no room for their object.
     fn of_layer(layer: &Layer, owner: &CollectionName) -> Charge {
-        let bytes = i128::from(layer.stored.bytes);
+        let mut charge = Charge {
+            stored_bytes: version_bytes(layer).into(),
+            change_bytes: layer.changes.bytes.into(),
+            ..Charge::default()
+        };
         let file_bytes = i128::from(layer.stored.file_bytes);
         if owner.name.as_str() == UPLOADS_COLLECTION {
-            Charge { stored_bytes: bytes, uploaded_bytes: file_bytes }
+            charge.uploaded_bytes += file_bytes;
         } else {
-            Charge { stored_bytes: bytes + file_bytes, uploaded_bytes: 0 }
+            charge.stored_bytes += file_bytes;
         }
+        charge
     }
 
-    fn of_upload(upload: Upload) -> Charge {
-        Charge { stored_bytes: 0, uploaded_bytes: upload.bytes.into() }
+    pub(super) fn of_upload(bytes: u64) -> Charge {
+        Charge { uploaded_bytes: bytes.into(), ..Charge::default() }
+    }
+
+    fn of_metadata(metadata_bytes: i128) -> Charge {
+        Charge { metadata_bytes, ..Charge::default() }
     }
 }
 
@@ -56,6 +73,8 @@ impl AddAssign for Charge {
     fn add_assign(&mut self, other: Charge) {
         self.stored_bytes += other.stored_bytes;
         self.uploaded_bytes += other.uploaded_bytes;
+        self.metadata_bytes += other.metadata_bytes;
+        self.change_bytes += other.change_bytes;
     }
 }
 
@@ -63,22 +82,27 @@ impl SubAssign for Charge {
     fn sub_assign(&mut self, other: Charge) {
         self.stored_bytes -= other.stored_bytes;
         self.uploaded_bytes -= other.uploaded_bytes;
+        self.metadata_bytes -= other.metadata_bytes;
+        self.change_bytes -= other.change_bytes;
     }
 }
 
-/// Both parts of a layer's charge.
+/// The total of a layer's charge.
 pub fn layer_bytes(layer: &Layer) -> u64 {
-    layer.stored.bytes.saturating_add(layer.stored.file_bytes)
+    version_bytes(layer).saturating_add(layer.stored.file_bytes)
+}
+
+fn version_bytes(layer: &Layer) -> u64 {
+    with_overhead(layer.stored.bytes, layer.stored.versions)
+}
+
+/// The cost of so many versions, whose keys and values have these bytes.
+pub fn with_overhead(bytes: u64, versions: u64) -> u64 {
+    bytes.saturating_add(versions.saturating_mul(VERSION_OVERHEAD_BYTES))
 }
 
 pub fn collection_bytes(view: &dyn View, id: CollectionId) -> Result<u64, StateError> {
-    let mut bytes = 0_u64;
-    for layer in catalog::layers_of(view, id)? {
-        if let Some(layer) = rows::find(view, &Key::Layer(layer))? {
-            bytes = bytes.saturating_add(layer_bytes(&layer));
-        }
-    }
-    Ok(bytes)
+    Ok(layers(view, id)?.iter().map(layer_bytes).fold(0, u64::saturating_add))
 }
 
 /// The name under which a collection is charged: its last one, or the one under which a link receives it.
@@ -99,88 +123,179 @@ pub fn uploads_by_namespace(view: &dyn View) -> Result<BTreeMap<Name, Charge>, S
     let mut charges = BTreeMap::<Name, Charge>::new();
     for row in rows::uploads().rows(view) {
         let (namespace, upload) = row?;
-        *charges.entry(namespace).or_default() += Charge::of_upload(upload);
+        *charges.entry(namespace).or_default() += Charge::of_upload(upload.bytes);
     }
     Ok(charges)
 }
 
-/// The charges of all namespaces, including dropped ones. It reads the row of every layer.
-pub fn count(view: &dyn View) -> Result<BTreeMap<Name, Charge>, StateError> {
+/// The charges of the wanted namespaces, including dropped ones. It reads the row of every layer.
+pub fn count(
+    view: &dyn View,
+    is_wanted: impl Fn(&Name) -> bool,
+) -> Result<BTreeMap<Name, Charge>, StateError> {
     let mut charges = uploads_by_namespace(view)?;
+    charges.retain(|namespace, _| is_wanted(namespace));
+    let mut collections = BTreeSet::new();
     for row in rows::layers().rows(view) {
         let (_, layer) = row?;
-        if layer_bytes(&layer) > 0
-            && let Some(owner) = owner(view, layer.collection_id)?
+        collections.insert(layer.collection_id);
+    }
+    for id in collections {
+        if let Some(owner) = owner(view, id)?
+            && is_wanted(&owner.namespace)
         {
-            let charge = Charge::of_layer(&layer, &owner);
+            let charge = of_collection(view, id, &owner)?;
             *charges.entry(owner.namespace).or_default() += charge;
         }
     }
     Ok(charges)
 }
 
+fn of_collection(
+    view: &dyn View,
+    id: CollectionId,
+    owner: &CollectionName,
+) -> Result<Charge, StateError> {
+    let mut charge = Charge::of_metadata(metadata::of_collection(view, id)?);
+    for layer in layers(view, id)? {
+        charge += Charge::of_layer(&layer, owner);
+    }
+    Ok(charge)
+}
+
+fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateError> {
+    let mut ids = catalog::layers_of(view, id)?;
+    // The first layer has the id of its collection. No descriptor names that of an incoming one.
+    ids.insert(id);
+    let mut layers = Vec::new();
+    for layer in ids {
+        layers.extend(rows::find(view, &Key::Layer(layer))?);
+    }
+    Ok(layers)
+}
+
 /// By how much a transaction has changed the result of `count`. It reads only what the transaction has touched.
 pub fn changes(
     after: &Transaction<'_>,
-    exempt_bytes: &BTreeMap<LayerId, u64>,
+    exempt_bytes: &BTreeMap<CollectionId, u64>,
 ) -> Result<BTreeMap<Name, Change>, StateError> {
-    let mut undo = after.undo_of_meta(&CHARGED_ROWS)?;
-    let written = undo.family(Family::Meta);
-    let keys = written.puts.keys().chain(written.deletions.keys());
-    let keys = keys.map(|key| Key::decode(Family::Meta, key)).collect::<Result<Vec<_>, _>>()?;
+    let mut undo = after.undo_of(affects_charges)?;
+    let keys = written_keys(&undo)?;
     let before = &Transaction::new(after, &mut undo);
+    let mut touched = Touched::new(&keys, before, after)?;
 
     let mut changes = BTreeMap::<Name, Change>::new();
-    let mut layers = BTreeSet::new();
-    let mut moved = BTreeSet::new();
-    for key in keys {
-        match &key {
-            Key::Layer(id) => {
-                layers.insert(*id);
-            }
-            Key::Descriptor { collection_id: id, .. } | Key::Incoming(id)
-                if owner(before, *id)? != owner(after, *id)? =>
-            {
-                moved.insert(*id);
-            }
-            Key::Upload(namespace, _) => {
-                let growth = &mut changes.entry(namespace.clone()).or_default().growth;
-                *growth -= rows::find(before, &key)?.map(Charge::of_upload).unwrap_or_default();
-                *growth += rows::find(after, &key)?.map(Charge::of_upload).unwrap_or_default();
-            }
-            _ => {}
-        }
+    for (namespace, charge) in touched.charges(before)? {
+        changes.entry(namespace).or_default().growth -= charge;
     }
-    for id in &moved {
-        // The first layer has the id of its collection. No descriptor names that of an incoming one.
-        layers.insert(*id);
-        layers.extend(catalog::layers_of(after, *id)?);
+    for (namespace, charge) in touched.charges(after)? {
+        changes.entry(namespace).or_default().growth += charge;
     }
-
-    let sizes = |layer: &Layer| (layer.stored.bytes, layer.stored.file_bytes);
-    for layer_id in layers {
-        let key = Key::Layer(layer_id);
-        let old: Option<Layer> = rows::find(before, &key)?;
-        let new: Option<Layer> = rows::find(after, &key)?;
-        let Some(&Layer { collection_id: id, .. }) = new.as_ref().or(old.as_ref()) else {
-            continue;
-        };
-        let has_moved = moved.contains(&id);
-        if !has_moved && old.as_ref().map(sizes) == new.as_ref().map(sizes) {
-            continue;
-        }
-        let new_owner = owner(after, id)?;
-        let old_owner = if has_moved { owner(before, id)? } else { new_owner.clone() };
-        if let Some((layer, owner)) = old.zip(old_owner) {
-            let charge = Charge::of_layer(&layer, &owner);
-            changes.entry(owner.namespace).or_default().growth -= charge;
-        }
-        if let Some((layer, owner)) = new.zip(new_owner) {
-            let charge = Charge::of_layer(&layer, &owner);
-            let change = changes.entry(owner.namespace).or_default();
-            change.growth += charge;
-            change.exempt_bytes += i128::from(exempt_bytes.get(&layer_id).copied().unwrap_or(0));
+    for (id, bytes) in exempt_bytes {
+        if let Some(owner) = owner(after, *id)? {
+            changes.entry(owner.namespace).or_default().exempt_bytes += i128::from(*bytes);
         }
     }
     Ok(changes)
+}
+
+fn affects_charges(family: Family, row: &[u8]) -> bool {
+    use key::{DESCRIPTOR, INCOMING, LAYER, LOG, TAG, UPLOAD};
+    match family {
+        Family::Meta => matches!(row, [DESCRIPTOR | INCOMING | LAYER | LOG | TAG | UPLOAD, ..]),
+        Family::Ranges => true,
+        // The row of a layer has the sums of its versions and changes.
+        Family::Records | Family::Changes | Family::Times => false,
+    }
+}
+
+fn written_keys(batch: &Batch) -> Result<Vec<Key>, StateError> {
+    let mut keys = Vec::new();
+    for family in Family::ALL {
+        let written = batch.family(family);
+        for key in written.puts.keys().chain(written.deletions.keys()) {
+            keys.push(Key::decode(family, key)?);
+        }
+    }
+    Ok(keys)
+}
+
+/// All of an owner that its charge depends on: its namespace, and whether it holds the parts of S3 uploads.
+fn payer(owner: CollectionName) -> (Name, bool) {
+    (owner.namespace, owner.name.as_str() == UPLOADS_COLLECTION)
+}
+
+/// The part of the state whose charge a transaction may have changed.
+struct Touched<'a> {
+    written: &'a [Key],
+    /// The collections whose `payer` has changed. All their rows count, written or not.
+    moved: BTreeSet<CollectionId>,
+    /// A cache of the owners of the others.
+    owners: BTreeMap<CollectionId, Option<CollectionName>>,
+}
+
+impl<'a> Touched<'a> {
+    fn new(written: &'a [Key], before: &dyn View, after: &dyn View) -> Result<Self, StateError> {
+        let mut moved = BTreeSet::new();
+        for key in written {
+            if let Key::Descriptor { collection_id: id, .. } | Key::Incoming(id) = key
+                && owner(before, *id)?.map(payer) != owner(after, *id)?.map(payer)
+            {
+                moved.insert(*id);
+            }
+        }
+        Ok(Touched { written, moved, owners: BTreeMap::new() })
+    }
+
+    fn charges(&mut self, view: &dyn View) -> Result<Vec<(Name, Charge)>, StateError> {
+        let mut charges = Vec::new();
+        for id in &self.moved {
+            if let Some(owner) = owner(view, *id)? {
+                let charge = of_collection(view, *id, &owner)?;
+                charges.push((owner.namespace, charge));
+            }
+        }
+        for key in self.written {
+            charges.extend(self.charge_of_row(view, key)?);
+        }
+        Ok(charges)
+    }
+
+    fn charge_of_row(
+        &mut self,
+        view: &dyn View,
+        key: &Key,
+    ) -> Result<Option<(Name, Charge)>, StateError> {
+        match key {
+            Key::Upload(namespace, _) => {
+                let Some(Upload { bytes, .. }) = rows::find(view, key)? else { return Ok(None) };
+                Ok(Some((namespace.clone(), Charge::of_upload(bytes))))
+            }
+            Key::Layer(_) => {
+                let Some(layer) = rows::find::<Layer>(view, key)? else { return Ok(None) };
+                let owner = self.owner_unless_moved(view, layer.collection_id)?;
+                Ok(owner.map(|owner| (owner.namespace.clone(), Charge::of_layer(&layer, owner))))
+            }
+            _ => {
+                let Some((id, bytes)) = metadata::of_row(view, key)? else { return Ok(None) };
+                let owner = self.owner_unless_moved(view, id)?;
+                Ok(owner.map(|owner| (owner.namespace.clone(), Charge::of_metadata(bytes))))
+            }
+        }
+    }
+
+    fn owner_unless_moved(
+        &mut self,
+        view: &dyn View,
+        id: CollectionId,
+    ) -> Result<Option<&CollectionName>, StateError> {
+        if self.moved.contains(&id) {
+            return Ok(None);
+        }
+        let cached = match self.owners.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(owner(view, id)?),
+        };
+        Ok(cached.as_ref())
+    }
 }

@@ -6,14 +6,17 @@
 //! before and after, and adds the difference to the *account* of every quota that covers the namespace
 //! (`accounts.rs`). If an account has grown beyond its limit, the command is rolled back.
 //!
-//! A charge has two parts:
+//! A charge has four parts:
 //!
 //! | part | is | may grow while |
 //! |---|---|---|
-//! | *stored* | keys, values and file sizes of all versions | stored ≤ limit |
+//! | *stored* | all versions, with the sizes of their files | stored ≤ limit |
 //! | *uploaded* | content that is not a complete file yet | stored + uploaded ≤ limit |
+//! | *metadata* | names, tags, logs and range deletions | metadata ≤ allowance |
+//! | *changes* | the change logs | always, but slots keep nothing while changes > allowance |
 //!
-//! So an upload that was too large does not block the writes of records until it expires.
+//! So an upload that was too large does not block the writes of records, and a full namespace can still clone,
+//! truncate and delete ranges. The *allowance* is as large as the limit, but has a minimum.
 //!
 //! A command must ask for every exception, so an omission refuses too much and never too little:
 //!
@@ -26,12 +29,13 @@ mod accounts;
 mod charges;
 mod estimate;
 pub mod legacy;
+mod metadata;
 
 use std::collections::BTreeMap;
 
 use crate::codec::stored::{Account, Charge};
 use crate::kv::View;
-use crate::types::{Code, EXACT_QUOTAS, Failure, LayerId, Name, NamespacePattern, ShownSize};
+use crate::types::{Code, CollectionId, EXACT_QUOTAS, Failure, Name, NamespacePattern, ShownSize};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -39,8 +43,11 @@ use super::key::Key;
 use super::links::is_updated_by_link;
 use charges::Change;
 
-pub use accounts::{is_space_scarce, list_quotas, quota_of};
-pub use charges::{collection_bytes, layer_bytes, owner, uploads_by_namespace};
+pub use accounts::{has_room_for_changes, is_space_scarce, list_quotas, quota_of};
+pub use charges::{
+    UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, collection_bytes, layer_bytes, owner,
+    uploads_by_namespace,
+};
 
 /// The largest overdraft: as much again as the quota.
 pub const FULL_OVERDRAFT: u64 = u64::MAX;
@@ -48,7 +55,7 @@ pub const FULL_OVERDRAFT: u64 = u64::MAX;
 /// The exceptions that the running command has asked for.
 #[derive(Default)]
 pub struct Ledger {
-    tombstone_bytes: BTreeMap<LayerId, u64>,
+    tombstone_bytes: BTreeMap<CollectionId, u64>,
     overdraft_bytes: u64,
     legacy: legacy::Ledger,
 }
@@ -71,7 +78,25 @@ impl Posting {
         if growth.uploaded_bytes > 0 {
             self.require_room(self.account.charge.total(), growth.total(), overdraft_bytes)?;
         }
+        if growth.metadata_bytes > 0 {
+            self.check_metadata()?;
+        }
         Ok(())
+    }
+
+    fn check_metadata(&self) -> Result<(), Failure> {
+        let allowance = self.account.allowance();
+        let bytes = self.account.charge.metadata_bytes + self.change.growth.metadata_bytes;
+        if clamped(bytes) <= allowance {
+            return Ok(());
+        }
+        let message = format!(
+            "{} has used up the {} that its quota allows for metadata",
+            self.pattern.described(),
+            ShownSize(allowance)
+        );
+        let hint = "drop tags, purge collections, or raise the quota";
+        Err(Failure::new(Code::QuotaExceeded, message).hint(hint))
     }
 
     fn check_stored(&self, overdraft_bytes: u64) -> Result<(), Failure> {
@@ -108,7 +133,7 @@ pub fn require_quota_for_pack(
     namespace: &Name,
     bytes: u64,
 ) -> Result<(), RequestError> {
-    let growth = Charge { stored_bytes: 0, uploaded_bytes: bytes.into() };
+    let growth = Charge::of_upload(bytes);
     let change = Change { growth, exempt_bytes: 0 };
     for (pattern, account) in accounts::covering(view, namespace)? {
         Posting { pattern, account, change }.check(overdraft_for_packs(view, namespace)?)?;
@@ -177,9 +202,10 @@ impl Execution<'_> {
     }
 
     /// The tombstone is charged, but is no reason for a refusal.
-    pub fn exempt_tombstone(&mut self, id: LayerId, bytes: u64) {
+    pub fn exempt_tombstone(&mut self, id: CollectionId, key_bytes: u64) {
         if self.has_accounts() {
-            *self.ledger.tombstone_bytes.entry(id).or_default() += bytes;
+            *self.ledger.tombstone_bytes.entry(id).or_default() +=
+                key_bytes + VERSION_OVERHEAD_BYTES;
         }
     }
 

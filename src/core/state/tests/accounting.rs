@@ -11,6 +11,7 @@ use crate::proto::internal::v1::{
 };
 use crate::proto::{loaded_to, v1};
 use crate::state::links::UploadPages;
+use crate::state::quotas::{UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES};
 use crate::state::testing::*;
 use crate::state::{Planner, read};
 
@@ -73,7 +74,7 @@ fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, 
     replica.run(FileCommand::Add(AddChunks { namespace: namespace.into(), ..add }))
 }
 
-fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<Reply, Failure> {
+pub fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<Reply, Failure> {
     let deadline_ms = replica.clock_ms + replica.state.applied();
     let index = Pack::new(deadline_ms, vec![chunk.clone()]).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
@@ -172,7 +173,7 @@ fn every_path_stops_at_the_quota_of_a_namespace_or_a_pattern() {
             let mut replica = two_namespaces(EXACT_QUOTAS, pattern, SIZE / 4);
             assert_eq!(path(&mut replica).expect_err(what).code, Code::QuotaExceeded, "{what}");
             replica.run_steps();
-            assert!(charged(&replica) <= 1, "{what}");
+            assert!(charged(&replica) <= UPLOAD_BYTES_MIN, "{what}");
         }
     }
 }
@@ -205,7 +206,7 @@ fn the_upgrade_charges_an_unfinished_push_even_beyond_the_quota() {
     let mut replica = two_namespaces(EXACT_QUOTAS - 1, "lab", 100);
     push_one_page(&mut replica).unwrap();
     replica.run(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed: vec![1] }).unwrap();
-    assert_eq!(charged(&replica), SIZE + 1);
+    assert_eq!(charged(&replica), SIZE + 1 + VERSION_OVERHEAD_BYTES);
 }
 
 #[test]
@@ -284,11 +285,11 @@ fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
 
 #[test]
 fn a_deleted_file_among_many_records_is_collected_near_the_quota() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "default", SIZE + 500);
+    let mut replica = two_namespaces(EXACT_QUOTAS, "default", 2 * SIZE);
     replica.write((0..50).map(|number| put(&number.to_string(), "")).collect()).unwrap();
     replica.edit("c", "f-");
     replica.run_steps_after(60_000);
-    assert_eq!(used(&replica, "default"), 90);
+    assert_eq!(used(&replica, "default"), 90 + 50 * VERSION_OVERHEAD_BYTES);
 }
 
 #[test]
@@ -299,7 +300,7 @@ fn a_truncated_layer_is_charged_while_a_clone_keeps_it_after_a_purge() {
     replica.run(truncate("lab/c")).unwrap();
     replica.run(drop_with("lab/c", Dependants::Detach)).unwrap();
     replica.run_steps_after(DAY_MS);
-    assert_eq!(charged(&replica), SIZE + 1);
+    assert_eq!(charged(&replica), SIZE + 1 + VERSION_OVERHEAD_BYTES);
 }
 
 #[test]

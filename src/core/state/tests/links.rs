@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_fuzz::{Target, Verdict};
 
-use super::quotas::{set_quota, used};
+use super::quotas::{filling, set_quota, used};
 use crate::kv::Family;
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::{LinkProgress, ReceivePage};
@@ -102,22 +102,20 @@ impl Replica {
 fn a_mirror_replaces_content_that_fills_its_quota_but_does_not_outgrow_it() {
     let mut replica = Replica::mirrored(&[]);
     replica.run(Command::create_namespace(name("site"))).unwrap();
-    replica.run(set_quota("site", 25)).unwrap();
+    replica.run(set_quota("site", 270)).unwrap();
     replica.run(start("site/m", "c", 0)).unwrap();
-    for writes in
-        ["a=111111111 b=111111111", "a=222222222 b=222222222", "a- b- x=333333333 y=333333333"]
-    {
-        replica.edit("c", writes);
+    for (writes, letter) in [("a=? b=?", "1"), ("a=? b=?", "2"), ("a- b- x=? y=?", "3")] {
+        replica.edit("c", &writes.replace('?', &filling(letter)));
         replica.follow("site/m").unwrap();
         assert_eq!(replica.shown("site/m"), replica.shown("c"));
         replica.run_steps_after(60_000);
-        assert_eq!(used(&replica, "site"), 20);
+        assert_eq!(used(&replica, "site"), 200);
     }
-    replica.edit("c", "z=444444444");
+    replica.put("z", &filling("4"));
     assert_refused(replica.follow("site/m"), Code::QuotaExceeded);
     replica.edit("c", "x-");
     replica.follow("site/m").unwrap();
-    replica.assert_shows("site/m", "y=333333333 z=444444444");
+    replica.assert_shows("site/m", &format!("y={} z={}", filling("3"), filling("4")));
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod digest;
 mod disposal;
 mod entries;
 mod feeds;
+mod floods;
 mod gc;
 mod gc_model;
 mod history;

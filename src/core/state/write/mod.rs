@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ratoon_api::files::{chunks_of, content_bytes};
 
+use super::quotas::VERSION_OVERHEAD_BYTES;
 use crate::codec::stored::{
     self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings,
 };
@@ -61,7 +62,7 @@ pub struct WrittenRecords {
     pub rows: usize,
     /// Of their keys and values.
     pub bytes: u64,
-    /// Of the versions that they supersede, with their files, and of the tombstones for those.
+    /// The charge of the versions that they supersede, with their files, and of the tombstones for those.
     pub obsolete_bytes: u64,
 }
 
@@ -338,8 +339,11 @@ impl Execution<'_> {
                 (_, Record::Value { value, .. }) => written.add(key, value),
             }
             if let Some(Found { depth: 0, taken: value_bytes, .. }) = old {
-                let tombstone_bytes = if record == Record::Tombstone { key.len() } else { 0 };
-                let row_bytes = (key.len() + value_bytes + tombstone_bytes) as u64;
+                let empty_row_bytes = key.len() as u64 + VERSION_OVERHEAD_BYTES;
+                let mut row_bytes = empty_row_bytes + value_bytes as u64;
+                if record == Record::Tombstone {
+                    row_bytes += empty_row_bytes;
+                }
                 obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes.get());
             }
             checked.push(NewVersion { key, record, old });
@@ -442,10 +446,16 @@ impl Execution<'_> {
             stored.first_write = index;
         }
         let supersedes = old.is_some_and(|old| old.depth == 0);
-        stored.superseded += u64::from(supersedes) + u64::from(added.is_none());
-        // The tombstone of an inherited record frees nothing, and any number of clones could store one.
-        if supersedes && added.is_none() {
-            self.exempt_tombstone(layer, key_bytes);
+        if supersedes {
+            stored.superseded += 1;
+        }
+        if record == Record::Tombstone {
+            // Garbage collection also removes the tombstone itself.
+            stored.superseded += 1;
+            // That of an inherited record frees nothing, and any number of clones could store one.
+            if supersedes {
+                self.exempt_tombstone(row.collection_id, key_bytes);
+            }
         }
         if let Record::Value { expires, .. } = record {
             stored.next_expiry = earliest(stored.next_expiry, expires);

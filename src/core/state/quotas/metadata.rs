@@ -1,0 +1,53 @@
+//! The *metadata* of a collection: the rows beside its versions that its owner can add at will.
+//!
+//! These are its descriptors (one for each creation, rename, truncation and undrop), its tags, the entries of
+//! its log, and its range deletions. The descriptor of a drop is free, so that a drop is never refused.
+
+use crate::codec::stored::{Descriptor, Layer};
+use crate::kv::View;
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::{catalog, rows};
+use crate::types::CollectionId;
+
+/// Pays for the rows that come with such a row, like a layer or a retention reference.
+const ROW_OVERHEAD_BYTES: usize = 256;
+
+/// The collection that a row is metadata of, and the cost of the row. None: there is no such row.
+pub fn of_row(view: &dyn View, key: &Key) -> Result<Option<(CollectionId, i128)>, StateError> {
+    let id = match key {
+        Key::Descriptor { collection_id, .. }
+        | Key::Tag { collection_id, .. }
+        | Key::Log { collection_id, .. } => *collection_id,
+        Key::Range { layer, .. } => match rows::find::<Layer>(view, &Key::Layer(*layer))? {
+            Some(layer) => layer.collection_id,
+            None => return Ok(None),
+        },
+        _ => return Ok(None),
+    };
+    let Some(value) = view.get(key.family(), &key.encode())? else { return Ok(None) };
+    Ok(Some((id, cost(key, &value)?)))
+}
+
+/// The cost of all metadata of a collection.
+pub fn of_collection(view: &dyn View, id: CollectionId) -> Result<i128, StateError> {
+    let mut tables = vec![rows::descriptors(id).range, rows::tags(id).range, rows::log(id).range];
+    for layer in catalog::layers_of(view, id)? {
+        tables.push(rows::ranges(layer).range);
+    }
+    let mut bytes = 0;
+    for table in tables {
+        for row in table.rows(view) {
+            let (key, value) = row?;
+            bytes += cost(&Key::decode(table.family, &key)?, &value)?;
+        }
+    }
+    Ok(bytes)
+}
+
+fn cost(key: &Key, value: &[u8]) -> Result<i128, StateError> {
+    if matches!(key, Key::Descriptor { .. }) && rows::decode::<Descriptor>(key, value)?.dropped {
+        return Ok(0);
+    }
+    Ok((key.encode().len() + value.len() + ROW_OVERHEAD_BYTES) as i128)
+}

@@ -1,0 +1,137 @@
+//! A client that repeats a cheap command cannot store much more than its quota.
+
+use ratoon_api::files::Chunk;
+
+use super::accounting::upload;
+use super::quotas::set_quota;
+use crate::kv::Family;
+use crate::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB};
+use crate::proto::v1;
+use crate::state::read;
+use crate::state::testing::*;
+
+const QUOTA_BYTES: usize = 20_000;
+const ROUNDS_MAX: usize = 5_000;
+
+/// Takes a text that differs in each round.
+type Flood = fn(&mut Replica, &str) -> Result<Reply, Failure>;
+
+const OF_DATA: [(&str, Flood); 3] = [
+    ("empty values", |replica, round| replica.run(put_to("c", round, ""))),
+    ("content types", |replica, round| {
+        let content_type = "t".repeat(CONTENT_TYPE_BYTES_MAX);
+        let action = Action::Put { value: "".into(), content_type, expiry: Expiry::Never };
+        replica.write(vec![write(round, Condition::Always, action)])
+    }),
+    ("tiny chunks", |replica, round| {
+        upload(replica, "default", &Chunk::new(round.to_owned().into(), false)?)
+    }),
+];
+
+const OF_METADATA: [(&str, Flood); 5] = [
+    ("range deletions", |replica, round| {
+        let end = long_key(round).into();
+        replica.run(v1::DeleteRangeRequest { collection: c(), end, ..Default::default() })
+    }),
+    ("tags", |replica, round| {
+        let tag = format!("t{round}");
+        replica.run(v1::CreateTagRequest {
+            collection: c(),
+            tag,
+            note: note(),
+            ..Default::default()
+        })
+    }),
+    ("entries of the log", |replica, _| {
+        replica.run(v1::LogImportRequest { collection: c(), note: note(), ..Default::default() })
+    }),
+    ("truncations", |replica, _| replica.run(truncate("c"))),
+    ("collections", |replica, round| replica.run(create_with_history(&format!("c{round}"), 0))),
+];
+
+fn c() -> Option<v1::CollectionName> {
+    Some((&collection("c")).into())
+}
+
+fn note() -> Option<v1::Note> {
+    Some(v1::Note { message: "m".repeat(MESSAGE_BYTES_MAX), ..Default::default() })
+}
+
+fn long_key(round: &str) -> String {
+    format!("{round:KEY_BYTES_MAX$}")
+}
+
+fn limited() -> Replica {
+    let mut replica = Replica::with_history(0);
+    replica.run(set_quota("default", QUOTA_BYTES as u64)).unwrap();
+    replica
+}
+
+/// Repeats a command until the quota refuses it.
+fn flooded(what: &str, flood: Flood) -> Replica {
+    let mut replica = limited();
+    let refusal = (0..ROUNDS_MAX).find_map(|round| flood(&mut replica, &round.to_string()).err());
+    assert_eq!(refusal.map(|failure| failure.code), Some(Code::QuotaExceeded), "{what}");
+    replica
+}
+
+fn bytes_of(replica: &Replica, families: &[Family]) -> usize {
+    let rows = families.iter().flat_map(|family| replica.rows(*family));
+    rows.map(|(key, value)| key.len() + value.len()).sum()
+}
+
+fn metadata_bytes(replica: &Replica, namespace: &str) -> u64 {
+    read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap().metadata_bytes
+}
+
+#[test]
+fn small_rows_take_at_most_five_times_the_quota() {
+    for (what, flood) in OF_DATA {
+        let bytes = bytes_of(&flooded(what, flood), &Family::ALL);
+        assert!(bytes <= 5 * QUOTA_BYTES, "{what}: {bytes}");
+    }
+}
+
+#[test]
+fn metadata_stops_at_its_allowance_but_blocks_neither_puts_nor_drops() {
+    for (what, flood) in OF_METADATA {
+        let mut replica = flooded(what, flood);
+        let bytes = bytes_of(&replica, &Family::ALL);
+        assert!(bytes <= 2 * MIB, "{what}: {bytes}");
+        replica.run(put_to("c", "k", "v")).expect(what);
+        replica.run(drop_with("c", Dependants::Refuse)).expect(what);
+    }
+}
+
+#[test]
+fn metadata_moves_with_its_collection_and_is_refunded() {
+    let mut replica = limited();
+    replica.run(Command::create_namespace(name("lab"))).unwrap();
+    replica.run(set_quota("lab", 1)).unwrap();
+    for (what, flood) in OF_METADATA {
+        flood(&mut replica, "0").expect(what);
+    }
+    replica.run(rename("c", "lab/c")).unwrap();
+    assert!(metadata_bytes(&replica, "lab") > 3 * MESSAGE_BYTES_MAX as u64);
+    for namespace in ["default", "lab"] {
+        replica.run(Command::purge_namespace(name(namespace))).unwrap();
+        replica.run_steps_after(60_000);
+        assert_eq!(metadata_bytes(&replica, namespace), 0);
+    }
+}
+
+#[test]
+fn a_slot_keeps_changes_only_up_to_the_allowance() {
+    let mut replica = limited();
+    let slot = SetSlot::new((&collection("c")).into(), name("slot"), replica.state.applied());
+    replica.run(Command::set_slot(slot)).unwrap();
+    let key = long_key("k");
+    let mut most_bytes = 0;
+    for _ in 0..MIB / KEY_BYTES_MAX {
+        replica.put(&key, "");
+        replica.run(delete_from("c", &key)).unwrap();
+        replica.run_steps_after(60_000);
+        most_bytes = most_bytes.max(bytes_of(&replica, &[Family::Changes]));
+    }
+    assert!(most_bytes.abs_diff(MIB) < QUOTA_BYTES, "{most_bytes}");
+}
