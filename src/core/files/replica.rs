@@ -126,7 +126,7 @@ impl Packs {
             let row = reusable(&*view, user, chunk, &store)?;
             missing.push(row.is_none() || (lists_count_as_missing && chunk.is_list()));
             // The upload will rely on this chunk, so it must not be swept meanwhile.
-            if row.is_some_and(|row| self.is_expiring(&row)) {
+            if row.is_some_and(|row| self.is_expiring(user, &row)) {
                 known.push(chunk.digest.clone());
             }
         }
@@ -134,10 +134,13 @@ impl Packs {
         Ok(missing)
     }
 
-    /// Whether a sweep may soon delete the chunk: nothing refers to it, and no upload has renewed it lately.
-    fn is_expiring(&self, row: &ChunkRow) -> bool {
-        let is_recent = row.since_ms + self.options().upload_ms / 4 > self.host.now().monotonic_ms;
-        row.references == 0 && !(row.is_uploaded && is_recent)
+    /// Whether a sweep may soon take the chunk from a user: nothing refers to it, and no upload has renewed it lately.
+    fn is_expiring(&self, user: &User, row: &ChunkRow) -> bool {
+        let renewal_ms = self.options().upload_ms / 4;
+        row.claims_for(user.namespace.as_str()).any(|claim| {
+            let is_recent = claim.since_ms + renewal_ms > self.host.now().monotonic_ms;
+            claim.references == 0 && !(claim.is_uploaded && is_recent)
+        })
     }
 
     /// Lets a client use chunks that it has found in a record or list of its namespace. They are not
@@ -170,7 +173,7 @@ impl Packs {
         let level = read::feature_level(&*view)?;
         for chunk in chunks {
             match reusable(&*view, user, &chunk.reference, &store)? {
-                Some(row) if !self.is_expiring(&row) => {}
+                Some(row) if !self.is_expiring(user, &row) => {}
                 // A list is never just marked as known. Its entry checks that the client may see
                 // the chunks in it.
                 _ if chunk.reference.is_list() => add.lists.push(chunk.bytes),

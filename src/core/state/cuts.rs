@@ -231,7 +231,7 @@ impl Execution<'_> {
         let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
         let record = rows::decode_record(&stored)?;
         let chunks = super::files::references(&record)?;
-        let file_bytes = self.count_references(&chunks, -1)?;
+        let file_bytes = self.count_references(Some(layer.collection_id), &chunks, -1)?;
         layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(file_bytes);
         let bytes = (key.len() + record.value_bytes()) as u64;
         layer.stored.versions = layer.stored.versions.saturating_sub(1);

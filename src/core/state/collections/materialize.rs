@@ -137,7 +137,8 @@ impl Execution<'_> {
         progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
         let mut file_bytes = 0_u64;
         for (row, copy, chunks) in copies {
-            file_bytes = file_bytes.saturating_add(self.count_references(&chunks, 1)?);
+            let named_bytes = self.count_references(Some(layer.collection_id), &chunks, 1)?;
+            file_bytes = file_bytes.saturating_add(named_bytes);
             self.transaction.put_bytes(Family::Records, row, copy);
         }
         layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);

@@ -16,14 +16,14 @@ use bytes::Bytes;
 use crate::codec::stored::Encoded;
 use crate::limits::{CHUNK_NAMESPACES_MAX, REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, SweepChunks};
-use crate::types::{Name, Reply};
+use crate::types::{CollectionId, Name, Reply};
 use ratoon_api::files::{Chunk, ChunkRef, chunks_of, content_bytes};
 
 use super::{chunk, expired_chunks, expired_uploads, list, miscounted, require_chunks, too_late};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs};
+use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs, owner};
 use crate::state::rows;
 
 /// The lists of chunks of the usual size are smaller than this share of their content, and cost nothing. Lists
@@ -39,14 +39,26 @@ impl Execution<'_> {
     }
 
     /// Adds `by`, which may be negative, to the reference count of each chunk. Returns the bytes
-    /// that one reference to all of them is charged.
-    pub fn count_references(&mut self, chunks: &[ChunkRef], by: i64) -> Result<u64, StateError> {
+    /// that one reference to all of them is charged. `collection`: that of the version that names
+    /// them; None: a list does.
+    pub fn count_references(
+        &mut self,
+        collection: Option<CollectionId>,
+        chunks: &[ChunkRef],
+        by: i64,
+    ) -> Result<u64, StateError> {
         let mut charged_bytes = 0_u64;
         for ChunkRef { digest, .. } in chunks {
             let mut row = self.take_chunk(digest)?.ok_or_else(miscounted)?;
             row.references = row.references.checked_add_signed(by).ok_or_else(miscounted)?;
             row.since_ms = self.time().monotonic_ms;
             row.is_uploaded = false;
+            if !row.claims.is_empty()
+                && let Some(id) = collection
+                && let Some(owner) = owner(&self.transaction, id)?
+            {
+                row.count_in_claim(owner.namespace.as_str(), by, self.time());
+            }
             self.put_chunk(digest, &row);
             charged_bytes = charged_bytes.saturating_add(row.charged_bytes());
         }
@@ -56,7 +68,7 @@ impl Execution<'_> {
     /// Reads the row of a chunk, and removes it from the queue until `put_chunk`.
     pub(super) fn take_chunk(&mut self, digest: &Bytes) -> Result<Option<ChunkRow>, StateError> {
         let row: Option<ChunkRow> = rows::message(&self.transaction, &Key::Chunk(digest.clone()))?;
-        if let Some(key) = row.as_ref().and_then(|row| row.queued(digest)) {
+        for key in row.iter().flat_map(|row| row.queued(digest)) {
             self.transaction.delete(&key);
         }
         Ok(row)
@@ -64,7 +76,7 @@ impl Execution<'_> {
 
     /// Stores the row of a chunk, and queues it if it has no references.
     pub(super) fn put_chunk(&mut self, digest: &Bytes, row: &ChunkRow) {
-        if let Some(key) = row.queued(digest) {
+        for key in row.queued(digest) {
             self.transaction.put_message(&key, &());
         }
         self.transaction.put_message(&Key::Chunk(digest.clone()), row);
@@ -75,19 +87,18 @@ impl Execution<'_> {
     pub(super) fn put_uploaded(&mut self, digest: &Bytes, mut row: ChunkRow, namespace: &str) {
         row.since_ms = self.time().monotonic_ms;
         row.is_uploaded = true;
-        if self.has_strict_identity() {
-            let indexes = &mut row.namespace_indexes;
-            if let Some(earlier) = row.namespaces.iter().position(|known| known == namespace)
-                && earlier < indexes.len()
-            {
-                indexes.remove(earlier);
-            }
-            indexes.insert(0, self.index());
-            indexes.truncate(CHUNK_NAMESPACES_MAX);
+        if let Some(claim) = row.claims.get_mut(namespace) {
+            claim.since_ms = row.since_ms;
+            claim.is_uploaded = true;
         }
-        row.namespaces.retain(|known| known != namespace);
+        row.remove_namespace(namespace);
         row.namespaces.insert(0, namespace.to_owned());
         row.namespaces.truncate(CHUNK_NAMESPACES_MAX);
+        if self.has_strict_identity() {
+            row.namespace_indexes.insert(0, self.index());
+            row.namespace_indexes.truncate(CHUNK_NAMESPACES_MAX);
+            row.claims.retain(|claimant, _| row.namespaces.contains(claimant));
+        }
         self.put_chunk(digest, &row);
     }
 
@@ -112,8 +123,8 @@ impl Execution<'_> {
             let row = self
                 .take_chunk(digest)?
                 .ok_or_else(|| too_late("a chunk has just been deleted"))?;
-            // Only this upload keeps the chunk.
-            if is_upload && row.references == 0 {
+            // Only this upload keeps the chunk for the namespace.
+            if is_upload && row.claims_for(&add.namespace).any(|claim| claim.references == 0) {
                 self.charge_upload(&Name::parse("namespace", &add.namespace)?, digest, &row)?;
             }
             self.put_uploaded(digest, row, &add.namespace);
@@ -134,16 +145,22 @@ impl Execution<'_> {
         require_chunks(&self.transaction, self.client.as_deref(), &children)?;
         let known = self.take_chunk(&digest)?;
         if known.is_none() {
-            self.count_references(&children, 1)?;
+            self.count_references(None, &children, 1)?;
             self.transaction.put(&Key::ChunkList(digest.clone()), &Encoded(bytes.to_vec()));
         }
         let row = match known {
-            Some(row) => row,
+            Some(mut row) => {
+                self.add_claim(&mut row, namespace);
+                row
+            }
             None => {
                 let excess_bytes = self.excess_of_list(bytes, &children)?;
                 ChunkRow { size, level, excess_bytes, ..ChunkRow::default() }
             }
         };
+        if !row.has_namespace(namespace) {
+            self.count_in_claims(&children, &[namespace.to_owned()], 1)?;
+        }
         if self.has_exact_quotas() {
             let namespace = Name::parse("namespace", namespace)?;
             children.iter().try_for_each(|child| self.refund_upload(&namespace, &child.digest))?;
@@ -170,23 +187,22 @@ impl Execution<'_> {
     /// Deletes a limited number of expired chunks. Deleting a list releases its children.
     pub(super) fn sweep_chunks(&mut self, sweep: SweepChunks) -> Result<Reply, RequestError> {
         let mut rows = 0;
-        // Counts the deleted chunks, and the children of the deleted lists.
+        // Counts the swept chunks, and the children of the lists among them.
         let mut work = 0;
         for digest in expired_chunks(&self.transaction, sweep, self.time(), SWEEP_ROWS_MAX)? {
             let row = self.take_chunk(&digest)?.ok_or_else(miscounted)?;
-            if row.level == 0 {
-                self.leave_pack(&row)?;
+            let reference = ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
+            let children = match reference.is_list() {
+                true => list(&self.transaction, &reference)?.children(),
+                false => Vec::new(),
+            };
+            if row.common_claim().has_expired(sweep, self.time()) {
+                self.delete_chunk(digest, &row, &children)?;
+                rows += 1;
             } else {
-                let reference =
-                    ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
-                let children = list(&self.transaction, &reference)?.children();
-                self.count_references(&children, -1)?;
-                self.transaction.delete(&Key::ChunkList(digest.clone()));
-                work += children.len();
+                self.end_claims(&digest, row, &children, sweep)?;
             }
-            self.transaction.delete(&Key::Chunk(digest));
-            rows += 1;
-            work += 1;
+            work += 1 + children.len();
             if work >= SWEEP_ROWS_MAX {
                 break;
             }
@@ -200,5 +216,22 @@ impl Execution<'_> {
             work += 1;
         }
         Ok(Reply::Purged { rows, bytes: 0, done: work < SWEEP_ROWS_MAX })
+    }
+
+    fn delete_chunk(
+        &mut self,
+        digest: Bytes,
+        row: &ChunkRow,
+        children: &[ChunkRef],
+    ) -> Result<(), StateError> {
+        if row.level == 0 {
+            self.leave_pack(row)?;
+        } else {
+            self.count_references(None, children, -1)?;
+            self.count_in_claims(children, &row.namespaces, -1)?;
+            self.transaction.delete(&Key::ChunkList(digest.clone()));
+        }
+        self.transaction.delete(&Key::Chunk(digest));
+        Ok(())
     }
 }

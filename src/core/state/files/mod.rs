@@ -7,16 +7,16 @@
 //! The entry that stores or deletes a version of a record also counts its references to chunks
 //! (`chunks.rs`). A chunk without references waits in a queue until a *sweep* deletes it. The row
 //! of a pack is deleted with its last chunk (`packs.rs`). `journal.rs` tells jobs which packs have
-//! changed. `uploads.rs` charges chunks that no record names yet.
+//! changed. `uploads.rs` charges chunks that no record names yet, and `claims.rs` hides from a
+//! namespace that others have the same chunk.
 
 mod chunks;
+mod claims;
 mod journal;
 mod losses;
 mod packs;
 mod read;
 mod uploads;
-
-use bytes::Bytes;
 
 use crate::codec::stored::Record;
 use crate::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
@@ -60,17 +60,6 @@ impl ChunkRow {
     /// What a version or an upload pays for this chunk. It never changes while the row exists.
     fn charged_bytes(&self) -> u64 {
         self.size.saturating_add(self.excess_bytes)
-    }
-
-    /// The key of this chunk in the queue for the sweep. None: it has references, and is not
-    /// queued.
-    fn queued(&self, digest: &Bytes) -> Option<Key> {
-        let ChunkRow { is_uploaded, since_ms, references, .. } = *self;
-        (references == 0).then(|| Key::Unreferenced {
-            is_uploaded,
-            since_ms,
-            digest: digest.clone(),
-        })
     }
 }
 

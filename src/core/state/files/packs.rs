@@ -68,7 +68,10 @@ impl Execution<'_> {
             self.charge_legacy_upload(&Name::parse("namespace", &add.namespace)?, content_bytes)?;
         }
         for Extent { chunk: ChunkRef { digest, size, .. }, offset, length } in index {
-            let known = self.take_chunk(&digest)?;
+            let mut known = self.take_chunk(&digest)?;
+            if is_upload && let Some(old) = &mut known {
+                self.add_claim(old, &add.namespace);
+            }
             let joins_pack = match &known {
                 None if is_upload => true,
                 // The chunk was deleted while the leader rewrote its pack, and must not return.

@@ -226,7 +226,8 @@ pub fn locate(view: &dyn View, wanted: &[ChunkRef]) -> Result<Location, RequestE
 }
 
 /// The chunks that have had no references for long enough to be deleted: up to `count_max` that have
-/// lost their last reference, and up to `count_max` that were uploaded but not referenced since.
+/// lost their last reference, and up to `count_max` that were uploaded but not referenced since. A chunk
+/// is also listed if that holds for one of its claims.
 pub fn expired_chunks(
     view: &dyn View,
     sweep: SweepChunks,
@@ -241,7 +242,10 @@ pub fn expired_chunks(
             if !is_expired {
                 break;
             }
-            expired.push(digest);
+            // Its claims can put a chunk into both queues.
+            if !expired.contains(&digest) {
+                expired.push(digest);
+            }
         }
     }
     Ok(expired)
@@ -298,7 +302,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
     for row in rows::chunks().rows(view) {
         let (digest, row) = row?;
         let row: ChunkRow = rows::decode_message(row)?;
-        if let Some(key) = row.queued(&digest) {
+        for key in row.queued(&digest) {
             is_queue_complete &= rows::find::<Encoded>(view, &key)?.is_some();
         }
         let chunk = ChunkRef { digest, size: row.size, level: row.level };

@@ -205,7 +205,8 @@ impl Execution<'_> {
                     if !version.chunks.is_empty() || !key.is_complete() {
                         self.delete_pending(removed);
                     }
-                    let file_bytes = self.count_references(&version.chunks, -1)?;
+                    let file_bytes =
+                        self.count_references(Some(layer.collection_id), &version.chunks, -1)?;
                     removed.add(version.bytes);
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;

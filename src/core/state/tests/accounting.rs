@@ -16,7 +16,7 @@ use crate::state::testing::*;
 use crate::state::{Planner, read};
 
 const SIZE: u64 = 10_000;
-const DAY_MS: u64 = 86_400_000;
+pub const DAY_MS: u64 = 86_400_000;
 
 /// Tries to bring at least `SIZE` bytes into the namespace `lab`.
 type Path = fn(&mut Replica) -> Result<Reply, Failure>;
@@ -66,11 +66,11 @@ fn large() -> String {
     "v".repeat(SIZE as usize)
 }
 
-fn content(byte: u8) -> Chunk {
+pub fn content(byte: u8) -> Chunk {
     Chunk::new(vec![byte; SIZE as usize].into(), false).unwrap()
 }
 
-fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, Failure> {
+pub fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, Failure> {
     replica.run(FileCommand::Add(AddChunks { namespace: namespace.into(), ..add }))
 }
 
@@ -81,13 +81,17 @@ pub fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<R
     add(replica, namespace, AddChunks { pack, ..AddChunks::default() })
 }
 
-fn upload_list(replica: &mut Replica, namespace: &str, list: Vec<u8>) -> Result<Chunk, Failure> {
+pub fn upload_list(
+    replica: &mut Replica,
+    namespace: &str,
+    list: Vec<u8>,
+) -> Result<Chunk, Failure> {
     let lists = vec![list.clone().into()];
     add(replica, namespace, AddChunks { lists, ..AddChunks::default() })?;
     Chunk::new(list.into(), true)
 }
 
-fn list_of(chunk: &Chunk) -> Vec<u8> {
+pub fn list_of(chunk: &Chunk) -> Vec<u8> {
     v1::ChunkList { chunks: vec![chunk.reference.clone()] }.encode_to_vec()
 }
 
@@ -101,7 +105,7 @@ fn upload_padded_list(replica: &mut Replica, namespace: &str) -> Result<Chunk, F
     upload_list(replica, namespace, list_of(&padded))
 }
 
-fn put_file(replica: &mut Replica, collection: &str, root: &Chunk) -> Result<Reply, Failure> {
+pub fn put_file(replica: &mut Replica, collection: &str, root: &Chunk) -> Result<Reply, Failure> {
     let chunks = vec![root.reference.clone()];
     let file = File { size: root.reference.size, chunks, ..File::default() };
     replica.run(write_to(collection, write("f", Condition::Always, file.put())))
@@ -125,7 +129,7 @@ fn push_one_page(replica: &mut Replica) -> Result<Reply, Failure> {
 }
 
 /// `default/c` has a file with `content(0)`, and `lab/c` is empty. Neither has a history.
-fn two_namespaces(level: FeatureLevel, pattern: &str, bytes_max: u64) -> Replica {
+pub fn two_namespaces(level: FeatureLevel, pattern: &str, bytes_max: u64) -> Replica {
     let mut replica = Replica::at_level(level);
     replica.run(Command::create_namespace(name("lab"))).unwrap();
     for collection in ["c", "lab/c"] {
@@ -151,7 +155,7 @@ fn charged(replica: &Replica) -> u64 {
     charged
 }
 
-fn sweep_after(replica: &mut Replica, ms: u64) {
+pub fn sweep_after(replica: &mut Replica, ms: u64) {
     replica.clock_ms += ms;
     replica.run(FileCommand::Sweep(SweepChunks { upload_ms: DAY_MS, grace_ms: 0 })).unwrap();
 }

@@ -6,6 +6,7 @@ mod accounting;
 mod branches;
 mod changes;
 mod chunks;
+mod claims;
 mod clients;
 mod clock;
 mod clone_life;

@@ -462,7 +462,7 @@ impl Execution<'_> {
             stored.has_expiry |= expires.is_some();
         }
         let chunks = super::files::references(&record)?;
-        let file_bytes = self.count_references(&chunks, 1)?;
+        let file_bytes = self.count_references(Some(row.collection_id), &chunks, 1)?;
         stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
         self.complete_uploads(row.collection_id, &chunks)?;
         let growth =

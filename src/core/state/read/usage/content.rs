@@ -39,6 +39,8 @@ pub(super) struct Content<'a> {
 struct Named {
     newest: Vec<ChunkRef>,
     older: Vec<ChunkRef>,
+    /// As in `Part`.
+    hides_duplicates: bool,
 }
 
 /// Bytes of content.
@@ -79,10 +81,14 @@ impl<'a> Content<'a> {
             parts.iter_mut().filter(|part| part.layer.stored.file_bytes > 0).collect();
         let named =
             parts.iter().map(|part| self.read_layer(part)).collect::<Result<Vec<_>, _>>()?;
-        let newest =
-            named.iter().map(|named| self.count(&named.newest)).collect::<Result<Vec<_>, _>>()?;
-        let older =
-            named.iter().map(|named| self.count(&named.older)).collect::<Result<Vec<_>, _>>()?;
+        let newest = named
+            .iter()
+            .map(|named| self.count(&named.newest, named.hides_duplicates))
+            .collect::<Result<Vec<_>, _>>()?;
+        let older = named
+            .iter()
+            .map(|named| self.count(&named.older, named.hides_duplicates))
+            .collect::<Result<Vec<_>, _>>()?;
         let mut unused_bytes = self.storage.bytes;
         // The sizes of the files for which the budget has not sufficed.
         let mut unread = Vec::new();
@@ -126,7 +132,7 @@ impl<'a> Content<'a> {
             ranges,
         };
         let deletions = RangeDeletionMap::of(self.view, &whole)?;
-        let mut named = Named::default();
+        let mut named = Named { hides_duplicates: part.hides_duplicates, ..Named::default() };
         let mut last_key = Bytes::new();
         let mut found_bytes = 0_u64;
         // A large layer with few files must leave some of the budget to the others.
@@ -148,7 +154,7 @@ impl<'a> Content<'a> {
         Ok(named)
     }
 
-    fn count(&mut self, roots: &[ChunkRef]) -> Result<Found, StateError> {
+    fn count(&mut self, roots: &[ChunkRef], hides_duplicates: bool) -> Result<Found, StateError> {
         let mut found = Found::default();
         let mut waiting = roots.to_vec();
         while let Some(chunk) = waiting.pop() {
@@ -163,7 +169,8 @@ impl<'a> Content<'a> {
             } else {
                 let stored_bytes = self.stored_bytes(&chunk)?;
                 found.saved += chunk.size - stored_bytes;
-                match self.is_in_store(&chunk)? {
+                let is_hidden = hides_duplicates && self.is_duplicate(&chunk)?;
+                match is_hidden || self.is_in_store(&chunk)? {
                     true => found.in_store += stored_bytes,
                     false => found.on_node += stored_bytes,
                 }
@@ -178,6 +185,10 @@ impl<'a> Content<'a> {
         }
         self.spend(CHUNK_ROW_BYTES);
         Ok(files::chunk(self.view, chunk)?.map_or(chunk.size, |row| row.stored_bytes()))
+    }
+
+    fn is_duplicate(&self, chunk: &ChunkRef) -> Result<bool, StateError> {
+        Ok(files::chunk(self.view, chunk)?.is_some_and(|row| !row.claims.is_empty()))
     }
 
     fn is_in_store(&mut self, chunk: &ChunkRef) -> Result<bool, StateError> {

@@ -45,6 +45,9 @@ struct Part {
     name: CollectionName,
     is_dropped: bool,
     is_incoming: bool,
+    /// Its namespace uses an object store, and the client must not learn which of its chunks are on the nodes
+    /// because another namespace has sent them, too.
+    hides_duplicates: bool,
     used: UsedBytes,
     is_estimate: bool,
 }
@@ -119,6 +122,8 @@ fn is_listed(view: &dyn View, client: &RegisteredClient, part: &Part) -> Result<
 
 /// The oldest first, with the sizes of their rows.
 fn parts(view: &dyn View, client: &RegisteredClient) -> Result<Vec<Part>, StateError> {
+    let stores = files::stores(view)?.current;
+    let is_operator = client.require_operate().is_ok();
     let mut parts = Vec::new();
     for row in rows::layers().rows(view) {
         let (id, layer) = row?;
@@ -133,6 +138,7 @@ fn parts(view: &dyn View, client: &RegisteredClient) -> Result<Vec<Part>, StateE
             parts.push(Part {
                 id,
                 layer,
+                hides_duplicates: !is_operator && stores.contains_key(name.namespace.as_str()),
                 name,
                 is_incoming: descriptor.is_none(),
                 is_dropped: descriptor.is_some_and(|descriptor| descriptor.dropped),
