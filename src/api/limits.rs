@@ -255,6 +255,8 @@ pub const PACK_ADD_MS_MIN: u64 = 10_000;
 pub const PACK_ADD_MS_MAX: u64 = 6 * 3_600_000;
 /// Interval at which an upload renews the chunks that it relies on.
 pub const UPLOAD_RENEWAL_MS: u64 = 5_000;
+/// An upload that was not renewed for this long gives way to one that a quota would refuse.
+pub const UPLOAD_IDLE_MS: u64 = 60_000;
 /// Memory for one upload that a node cuts into chunks itself.
 pub const CUT_UPLOAD_BYTES: u64 = 20 * MIB as u64;
 pub const URL_BYTES_MAX: usize = 255;

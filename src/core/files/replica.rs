@@ -21,13 +21,13 @@ use parking_lot::MutexGuard;
 use crate::fault::{self, Point};
 use crate::host::{FileOptions, Host, Place};
 use crate::kv::View;
-use crate::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN};
+use crate::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
 use crate::objects::PutMode;
 use crate::pack::{Pack, PackId, StoredChunk};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack};
 use crate::proto::v1::FileStorage;
 use crate::types::{
-    Command, Consistency, Failure, FileCommand, Name, NodeId, RegisteredClient, Request,
+    Code, Command, Consistency, Failure, FileCommand, Name, NodeId, RegisteredClient, Request,
 };
 
 use super::{Chunk, ChunkRef};
@@ -136,7 +136,7 @@ impl Packs {
 
     /// Whether a sweep may soon take the chunk from a user: nothing refers to it, and no upload has renewed it lately.
     fn is_expiring(&self, user: &User, row: &ChunkRow) -> bool {
-        let renewal_ms = self.options().upload_ms / 4;
+        let renewal_ms = self.options().upload_ms.min(UPLOAD_IDLE_MS) / 4;
         row.claims_for(user.namespace.as_str()).any(|claim| {
             let is_recent = claim.since_ms + renewal_ms > self.host.now().monotonic_ms;
             claim.references == 0 && !(claim.is_uploaded && is_recent)
@@ -181,23 +181,38 @@ impl Packs {
                 None => new.push(chunk),
             }
         }
-        if !new.is_empty() {
-            let cost = |chunk: &Chunk| chunk.reference.size.max(read::UPLOAD_BYTES_MIN);
-            self.require_quota(user, new.iter().map(cost).sum()).await?;
-            let stored = new.into_iter().map(|chunk| StoredChunk::new(chunk, level)).collect();
-            add.pack = Some(self.write_pack(store, stored).await?);
+        if new.is_empty() {
+            return self.add(user, add).await;
         }
-        self.add(user, add).await
+        let cost = new.iter().map(|chunk| chunk.reference.size.max(read::UPLOAD_BYTES_MIN)).sum();
+        // A pack whose entry is refused stays on the disks until its deadline, so it must not be written.
+        if !read::refusals_of_pack(&*view, &user.namespace, cost)?.is_empty() {
+            self.make_room(user, cost).await?;
+        }
+        let stored = new.into_iter().map(|chunk| StoredChunk::new(chunk, level)).collect();
+        add.pack = Some(self.write_pack(store, stored).await?);
+        match self.add(user, add.clone()).await {
+            // Another pack has taken the room meanwhile.
+            Err(Failure { code: Code::QuotaExceeded, .. }) => {
+                self.make_room(user, cost).await?;
+                self.add(user, add).await
+            }
+            other => other,
+        }
     }
 
-    /// A pack whose entry is refused stays on the disks until its deadline, so it must not be written.
-    async fn require_quota(&self, user: &User, bytes: u64) -> Result<(), Failure> {
-        if read::require_quota_for_pack(&*self.host.state()?, &user.namespace, bytes).is_ok() {
-            return Ok(());
+    /// Discards idle uploads until the quotas have room for a pack. Fails if that does not suffice.
+    async fn make_room(&self, user: &User, cost: u64) -> Result<(), Failure> {
+        loop {
+            let view = self.host.view(Consistency::Linearizable).await?.view;
+            let mut refusals = read::refusals_of_pack(&*view, &user.namespace, cost)?;
+            let Some((quota, refusal)) = refusals.pop() else { return Ok(()) };
+            let discards = files::blocking_uploads(&*view, &quota, self.host.now())?;
+            if discards.is_empty() {
+                return Err(refusal);
+            }
+            self.add(user, AddChunks { discards, ..AddChunks::default() }).await?;
         }
-        // This node may not know yet that there is room again.
-        let current = self.host.view(Consistency::Linearizable).await?;
-        Ok(read::require_quota_for_pack(&*current.view, &user.namespace, bytes)?)
     }
 
     /// Commits the entry, unless it is empty.

@@ -3,6 +3,7 @@ use std::sync::atomic::Ordering;
 use super::*;
 use crate::host::Host;
 use crate::integrity::Cause;
+use crate::limits::UPLOAD_IDLE_MS;
 use crate::memory::MemoryObjects;
 use crate::memory::testing::{Cluster, noise};
 use crate::proto::v1::{SetFileStoreRequest, SetQuotaRequest};
@@ -78,6 +79,31 @@ fn a_quota_does_not_reveal_the_content_of_another_namespace() {
             let quota = read::quota_of(&*cluster.view(), &name("lab")).unwrap().unwrap();
             assert_eq!((stored, quota.used_bytes), expected, "guess {guess}");
         }
+    }
+}
+
+#[test]
+fn an_idle_upload_gives_way_to_one_that_the_quota_would_refuse() {
+    let cluster = Cluster::of(1);
+    cluster
+        .run(SetQuotaRequest { namespace: "lab*".into(), bytes_max: 2_500, session: None })
+        .unwrap();
+    let chunk = |seed| Chunk::new(vec![seed; 1_000].into(), false).unwrap();
+    let store = |namespace, seed| {
+        let user = User { namespace: name(namespace), client: None };
+        cluster.machine.run(Packs::new(cluster.host()).store(&user, vec![chunk(seed)]))
+    };
+    store("default", 0).unwrap();
+    store("lab-idle", 1).unwrap();
+    store("lab-running", 2).unwrap();
+    assert_refused(store("lab", 3), Code::QuotaExceeded);
+    cluster.machine.pass(UPLOAD_IDLE_MS);
+    store("lab-running", 2).unwrap();
+    store("lab", 3).unwrap();
+    assert_refused(store("lab", 4), Code::QuotaExceeded);
+    for (seed, is_kept) in [(0, true), (1, false), (2, true)] {
+        let row = files::chunk(&*cluster.view(), &chunk(seed).reference).unwrap().unwrap();
+        assert_eq!(row.is_uploaded, is_kept, "chunk {seed}");
     }
 }
 

@@ -294,6 +294,11 @@ pub fn uploads() -> Table<Name, stored::Upload> {
     Table::new(Family::Meta, vec![key::UPLOAD], fields!(Key::Upload(namespace, _) => namespace))
 }
 
+/// The namespaces that pay for the upload of one chunk.
+pub fn uploads_of(digest: &[u8]) -> Table<Name, stored::Upload> {
+    Table { range: KeyRange::of_prefix(Family::Meta, tagged(key::UPLOAD, &[digest])), ..uploads() }
+}
+
 /// The oldest first.
 pub fn upload_order() -> Table<(u64, Name, Bytes), stored::Encoded> {
     let take = fields!(Key::UploadOrder(ms, namespace, digest) => (ms, namespace, digest));

@@ -116,6 +116,7 @@ impl Execution<'_> {
                 self.allow_overdraft(overdraft_for_packs(&self.transaction, &namespace)?);
             }
         }
+        self.discard_uploads(&add.discards)?;
         if let Some(pack) = &add.pack {
             self.add_pack(pack, add)?;
         }

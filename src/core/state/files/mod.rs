@@ -37,7 +37,7 @@ pub use super::s3_keys::s3_client;
 pub use journal::{PackWalk, changed_packs};
 pub use losses::{hide_incomplete_files, incomplete_files};
 pub use read::*;
-pub use uploads::expired_uploads;
+pub use uploads::{blocking_uploads, expired_uploads};
 
 /// In each namespace, the collection with the parts of unfinished S3 uploads.
 pub const UPLOADS_COLLECTION: &str = "s3.uploads";

@@ -3,18 +3,22 @@
 //! Each chunk that a namespace sends gets an *upload* row, whether or not the cluster has the chunk already.
 //! The row ends when a list or a record of that namespace names the chunk, because their sizes include it.
 //! Otherwise it expires in the sweep that deletes the unused chunk.
+//!
+//! That takes long, so that an interrupted upload can be continued. But it must not block others meanwhile: a
+//! running upload renews its rows, and a node *discards* the idle ones of a quota before it refuses a pack.
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
 
 use crate::codec::stored::Upload;
 use crate::kv::View;
-use crate::proto::internal::v1::{ChunkRow, SweepChunks};
+use crate::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE_MS};
+use crate::proto::internal::v1::{ChunkRow, SweepChunks, UploadedChunk};
 use crate::state::apply::Execution;
-use crate::state::error::StateError;
+use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::{quotas, rows};
-use crate::types::{CollectionId, CommitTime, Name};
+use crate::types::{CollectionId, CommitTime, Name, NamespacePattern};
 
 /// The namespaces and digests of the oldest uploads that were not renewed in time.
 pub fn expired_uploads(
@@ -32,6 +36,29 @@ pub fn expired_uploads(
         expired.push((namespace, digest));
     }
     Ok(expired)
+}
+
+/// The oldest idle uploads that count for a quota, as many as one entry may discard.
+pub fn blocking_uploads(
+    view: &dyn View,
+    quota: &NamespacePattern,
+    now: CommitTime,
+) -> Result<Vec<UploadedChunk>, StateError> {
+    let mut blocking = Vec::new();
+    for row in rows::upload_order().rows(view) {
+        let ((since_ms, namespace, digest), _) = row?;
+        if !is_idle(since_ms, now) || blocking.len() == SWEEP_ROWS_MAX {
+            break;
+        }
+        if quota.matches(&namespace) {
+            blocking.push(UploadedChunk { namespace: namespace.to_string(), digest });
+        }
+    }
+    Ok(blocking)
+}
+
+fn is_idle(since_ms: u64, now: CommitTime) -> bool {
+    since_ms.saturating_add(UPLOAD_IDLE_MS) <= now.monotonic_ms
 }
 
 impl Execution<'_> {
@@ -66,6 +93,34 @@ impl Execution<'_> {
             self.transaction.delete(&key);
             self.transaction.delete(&Key::UploadOrder(since_ms, namespace.clone(), digest.clone()));
         }
+        Ok(())
+    }
+
+    pub(super) fn discard_uploads(
+        &mut self,
+        uploads: &[UploadedChunk],
+    ) -> Result<(), RequestError> {
+        for UploadedChunk { namespace, digest } in uploads {
+            let namespace = Name::parse("namespace", namespace)?;
+            let upload = self.find::<Upload>(&Key::Upload(namespace.clone(), digest.clone()))?;
+            if upload.is_some_and(|upload| is_idle(upload.since_ms, self.time())) {
+                self.refund_upload(&namespace, digest)?;
+                self.abandon_chunk(&namespace, digest)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What nobody pays for is kept only for the grace time, like the content of a deleted file.
+    fn abandon_chunk(&mut self, namespace: &Name, digest: &Bytes) -> Result<(), StateError> {
+        let Some(mut row) = self.take_chunk(digest)? else { return Ok(()) };
+        if let Some(claim) = row.claims.get_mut(namespace.as_str()) {
+            claim.is_uploaded = false;
+        }
+        if rows::uploads_of(digest).first(&self.transaction)?.is_none() {
+            row.is_uploaded = false;
+        }
+        self.put_chunk(digest, &row);
         Ok(())
     }
 

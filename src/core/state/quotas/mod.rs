@@ -35,7 +35,10 @@ use std::collections::BTreeMap;
 
 use crate::codec::stored::{Account, Charge};
 use crate::kv::View;
-use crate::types::{Code, CollectionId, EXACT_QUOTAS, Failure, Name, NamespacePattern, ShownSize};
+use crate::limits::UPLOAD_IDLE_MS;
+use crate::types::{
+    Code, CollectionId, EXACT_QUOTAS, Failure, Name, NamespacePattern, ShownDuration, ShownSize,
+};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -76,12 +79,25 @@ impl Posting {
             self.check_stored(overdraft_bytes)?;
         }
         if growth.uploaded_bytes > 0 {
-            self.require_room(self.account.charge.total(), growth.total(), overdraft_bytes)?;
+            self.check_uploaded(overdraft_bytes)?;
         }
         if growth.metadata_bytes > 0 {
             self.check_metadata()?;
         }
         Ok(())
+    }
+
+    fn check_uploaded(&self, overdraft_bytes: u64) -> Result<(), Failure> {
+        let used = self.account.charge;
+        match self.require_room(used.total(), self.change.growth.total(), overdraft_bytes) {
+            Err(refusal) if used.uploaded_bytes > 0 => Err(refusal.hint(format!(
+                "unfinished uploads take {}; an interrupted one gives way after {}, and S3 parts \
+                 when their upload is aborted",
+                ShownSize(clamped(used.uploaded_bytes)),
+                ShownDuration(UPLOAD_IDLE_MS)
+            ))),
+            other => other,
+        }
     }
 
     fn check_metadata(&self) -> Result<(), Failure> {
@@ -127,18 +143,21 @@ pub fn overdraft_for_packs(view: &dyn View, namespace: &Name) -> Result<u64, Sta
     Ok(if is_updated_by_link(view, namespace)? { FULL_OVERDRAFT } else { 0 })
 }
 
-/// Fails if the entry that adds a pack with this much content would be refused.
-pub fn require_quota_for_pack(
+/// The quotas that would refuse the entry that adds a pack of this cost, each with its refusal.
+pub fn refusals_of_pack(
     view: &dyn View,
     namespace: &Name,
     bytes: u64,
-) -> Result<(), RequestError> {
-    let growth = Charge::of_upload(bytes);
-    let change = Change { growth, exempt_bytes: 0 };
+) -> Result<Vec<(NamespacePattern, Failure)>, StateError> {
+    let change = Change { growth: Charge::of_upload(bytes), exempt_bytes: 0 };
+    let mut refusals = Vec::new();
     for (pattern, account) in accounts::covering(view, namespace)? {
-        Posting { pattern, account, change }.check(overdraft_for_packs(view, namespace)?)?;
+        let posting = Posting { pattern, account, change };
+        if let Err(refusal) = posting.check(overdraft_for_packs(view, namespace)?) {
+            refusals.push((posting.pattern, refusal));
+        }
     }
-    Ok(())
+    Ok(refusals)
 }
 
 /// A part of a charge, for the API.

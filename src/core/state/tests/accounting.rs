@@ -214,7 +214,7 @@ fn the_upgrade_charges_an_unfinished_push_even_beyond_the_quota() {
 }
 
 #[test]
-fn an_unused_upload_blocks_only_other_uploads_until_it_expires() {
+fn an_unused_upload_counts_only_against_other_uploads_until_it_expires() {
     let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE + 500);
     upload(&mut replica, "lab", &content(1)).unwrap();
     replica.fork().run(put_to("lab/c", "k", &large())).unwrap();
