@@ -34,8 +34,8 @@ pub fn load(view: &dyn View) -> Result<AccessTokens, StateError> {
 /// Those of one client, expired or not.
 pub fn access_tokens(view: &dyn View, client: &Name) -> Result<Vec<AccessToken>, RequestError> {
     super::read::client(view, client)?.ok_or_else(|| client_not_found(client))?;
-    let [first, last] =
-        [0, u8::MAX].map(|byte| Key::AccessToken(client.clone(), TokenId([byte; 8])));
+    let first = Key::AccessToken(client.clone(), TokenId([0; 8]));
+    let last = Key::AccessToken(client.clone(), TokenId([u8::MAX; 8]));
     let rows = rows::access_tokens().starting_at(&first).up_to(&last).all(view)?;
     rows.into_iter().map(|(_, row)| Ok(with_restriction(view, client, row)?)).collect()
 }
@@ -56,9 +56,12 @@ fn with_restriction(
     stored::AccessToken { hash, expires }: stored::AccessToken,
 ) -> Result<AccessToken, StateError> {
     let key = Key::TokenRestriction(client.clone(), TokenId::of(&hash));
-    let parsed = rows::message(view, &key)?.map(|row: v1::Grants| Grants::parse(&row.grants));
-    let restriction = parsed.transpose().map_err(|failure| StateError::corrupt(failure.message))?;
-    Ok(AccessToken { hash, expires, restriction: restriction.map(Arc::new) })
+    let Some(row) = rows::message::<v1::Grants>(view, &key)? else {
+        return Ok(AccessToken { hash, expires, restriction: None });
+    };
+    let grants =
+        Grants::parse(&row.grants).map_err(|failure| StateError::corrupt(failure.message))?;
+    Ok(AccessToken { hash, expires, restriction: Some(Arc::new(grants)) })
 }
 
 impl Execution<'_> {

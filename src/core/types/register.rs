@@ -144,7 +144,8 @@ impl Register {
 
     /// The access tokens of a client, expired or not.
     pub fn access_tokens_of(&self, client: &Name) -> impl Iterator<Item = &AccessToken> + use<'_> {
-        let [first, last] = [0, u8::MAX].map(|byte| (client.clone(), TokenId([byte; 8])));
+        let first = (client.clone(), TokenId([0; 8]));
+        let last = (client.clone(), TokenId([u8::MAX; 8]));
         self.access_tokens.range(first..=last).map(|(_, token)| token)
     }
 

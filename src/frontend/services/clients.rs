@@ -54,7 +54,10 @@ impl Clients for ClientsService {
     ) -> Result<UpdateClientResponse, Failure> {
         let UpdateClientRequest { name, grants, disabled, certificate_request } = request;
         let name = client_from(&name)?;
-        let grants = grants.map(|it| Grants::parse(&it.grants)).transpose()?;
+        let grants = match grants {
+            Some(list) => Some(Grants::parse(&list.grants)?),
+            None => None,
+        };
         let (certificates, key) = match certificate_request.is_empty() {
             true => (None, None),
             false => {

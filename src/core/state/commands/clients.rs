@@ -22,7 +22,10 @@ pub fn create_client(message: CreateClient) -> Result<Plan, DecodeError> {
 pub fn update_client(message: UpdateClient) -> Result<Plan, DecodeError> {
     let name = client_from(&message.name)?;
     let key = message.key.map(|key| hash_from("key's hash", &key)).transpose()?;
-    let grants = message.grants.map(|list| Grants::parse(&list.grants)).transpose()?;
+    let grants = match message.grants {
+        Some(list) => Some(Grants::parse(&list.grants)?),
+        None => None,
+    };
     let disabled = message.disabled;
 
     let new_grants = grants.as_ref().map(|grants| format!(" with {grants}")).unwrap_or_default();

@@ -174,9 +174,9 @@ impl Execution<'_> {
             }
         }
         for (namespace, growth) in by_namespace {
-            let Some(mut quota) = self.quota(&namespace)? else { continue };
+            let Some(mut quota) = self.legacy_quota(&namespace)? else { continue };
             if growth.is_refusable && !may_overdraw {
-                self.fit(&namespace, &mut quota, growth.total(), growth.total())?;
+                self.fit_legacy_quota(&namespace, &mut quota, growth.total(), growth.total())?;
             }
             quota.used_bytes = quota.used_bytes.saturating_add(growth.total());
             quota.uploaded_bytes = quota.uploaded_bytes.saturating_sub(growth.file_bytes);
@@ -193,28 +193,18 @@ impl Execution<'_> {
         }
     }
 
-    /// Fails unless this much fits. For commands that start background work, whose steps are never refused.
-    pub fn require_legacy_quota(
-        &mut self,
-        namespace: &Name,
-        bytes: u64,
-    ) -> Result<(), RequestError> {
-        let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
-        self.fit(namespace, &mut quota, bytes, 0)
-    }
-
     /// The content of a file arrives before its record, and must not fill the disk until then.
     pub fn charge_legacy_upload(
         &mut self,
         namespace: &Name,
         bytes: u64,
     ) -> Result<(), RequestError> {
-        let Some(mut quota) = self.quota(namespace)? else { return Ok(()) };
+        let Some(mut quota) = self.legacy_quota(namespace)? else { return Ok(()) };
         let now_ms = self.time().monotonic_ms;
         let earlier_bytes =
             if now_ms < quota.uploaded_ms + UPLOADS_COUNT_MS { quota.uploaded_bytes } else { 0 };
         let uploaded_bytes = earlier_bytes.saturating_add(bytes);
-        self.fit(namespace, &mut quota, uploaded_bytes, 0)?;
+        self.fit_legacy_quota(namespace, &mut quota, uploaded_bytes, 0)?;
         self.transaction.put(
             &Key::Quota(namespace.clone()),
             &Quota { uploaded_bytes, uploaded_ms: now_ms, ..quota },
@@ -226,7 +216,7 @@ impl Execution<'_> {
         !self.has_exact_quotas() && self.state.counters.quotas > 0
     }
 
-    fn quota(&self, namespace: &Name) -> Result<Option<Quota>, StateError> {
+    pub(super) fn legacy_quota(&self, namespace: &Name) -> Result<Option<Quota>, StateError> {
         if !self.has_legacy_quotas() {
             return Ok(None);
         }
@@ -234,7 +224,7 @@ impl Execution<'_> {
     }
 
     /// Fails unless `wanted_bytes` fit. `written_bytes` of them are already in the layers, but not in the quota.
-    fn fit(
+    pub(super) fn fit_legacy_quota(
         &mut self,
         namespace: &Name,
         quota: &mut Quota,
@@ -252,8 +242,9 @@ impl Execution<'_> {
         if fits(quota) {
             return Ok(());
         }
-        let [used, limit, wanted] =
-            [quota.used_bytes, quota.bytes_max, wanted_bytes].map(ShownSize);
+        let used = ShownSize(quota.used_bytes);
+        let limit = ShownSize(quota.bytes_max);
+        let wanted = ShownSize(wanted_bytes);
         let message = format!(
             "the namespace {namespace} uses {used} of its quota of {limit}, and cannot take {wanted} more"
         );

@@ -204,8 +204,8 @@ impl Execution<'_> {
 
     /// Fails unless a namespace can store this much more than the entry has written. It reserves nothing.
     pub fn require_quota(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
-        if !self.has_exact_quotas() {
-            return self.require_legacy_quota(namespace, bytes);
+        if let Some(mut quota) = self.legacy_quota(namespace)? {
+            return self.fit_legacy_quota(namespace, &mut quota, bytes, 0);
         }
         let mut change = self.changes()?.remove(namespace).unwrap_or_default();
         change.growth.stored_bytes += i128::from(bytes);

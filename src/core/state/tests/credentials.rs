@@ -238,8 +238,9 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
 
     let restarted = State::load(&replica.view()).unwrap();
     let request = restarted.register().bearer(&token(1), restarted.time()).unwrap();
-    let readable = ["default", "pr", "other"].map(|it| request.has(&name(it), Right::Read));
-    assert_eq!(readable, [true, true, false]);
+    assert!(request.has(&name("default"), Right::Read));
+    assert!(request.has(&name("pr"), Right::Read));
+    assert!(!request.has(&name("other"), Right::Read));
     let escalate = Command::create_access_token(&token(2), TTL_MS, Vec::new());
     for command in [put_to("c", "k", "1"), put_to("pr/c", "k", "1"), escalate] {
         assert_refused(replica.run_as(&request, command), Code::PermissionDenied);

@@ -159,7 +159,8 @@ fn refuse_earlier_namespace(
     let namespace = &scope.namespace;
     let created = namesakes::created_index(view, namespace)?;
     let Some(created) = created.filter(|created| cursor.index < *created) else { return Ok(()) };
-    let [from, to] = [cursor.index, created].map(|index| Key::Event { index, collection_id: 0 });
+    let from = Key::Event { index: cursor.index, collection_id: 0 };
+    let to = Key::Event { index: created, collection_id: 0 };
     // Each collection of a dropped namespace has left it with an event.
     for row in rows::events().starting_at(&from).before(&to).rows(view) {
         let (_, event) = row?;
