@@ -11,11 +11,12 @@ use crate::proto::internal::v1::{
 };
 use crate::proto::{loaded_to, v1};
 use crate::state::links::UploadPages;
+use crate::state::quotas::{UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES};
 use crate::state::testing::*;
 use crate::state::{Planner, read};
 
 const SIZE: u64 = 10_000;
-const DAY_MS: u64 = 86_400_000;
+pub const DAY_MS: u64 = 86_400_000;
 
 /// Tries to bring at least `SIZE` bytes into the namespace `lab`.
 type Path = fn(&mut Replica) -> Result<Reply, Failure>;
@@ -65,28 +66,32 @@ fn large() -> String {
     "v".repeat(SIZE as usize)
 }
 
-fn content(byte: u8) -> Chunk {
+pub fn content(byte: u8) -> Chunk {
     Chunk::new(vec![byte; SIZE as usize].into(), false).unwrap()
 }
 
-fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, Failure> {
+pub fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, Failure> {
     replica.run(FileCommand::Add(AddChunks { namespace: namespace.into(), ..add }))
 }
 
-fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<Reply, Failure> {
+pub fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<Reply, Failure> {
     let deadline_ms = replica.clock_ms + replica.state.applied();
     let index = Pack::new(deadline_ms, vec![chunk.clone()]).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
     add(replica, namespace, AddChunks { pack, ..AddChunks::default() })
 }
 
-fn upload_list(replica: &mut Replica, namespace: &str, list: Vec<u8>) -> Result<Chunk, Failure> {
+pub fn upload_list(
+    replica: &mut Replica,
+    namespace: &str,
+    list: Vec<u8>,
+) -> Result<Chunk, Failure> {
     let lists = vec![list.clone().into()];
     add(replica, namespace, AddChunks { lists, ..AddChunks::default() })?;
     Chunk::new(list.into(), true)
 }
 
-fn list_of(chunk: &Chunk) -> Vec<u8> {
+pub fn list_of(chunk: &Chunk) -> Vec<u8> {
     v1::ChunkList { chunks: vec![chunk.reference.clone()] }.encode_to_vec()
 }
 
@@ -100,7 +105,7 @@ fn upload_padded_list(replica: &mut Replica, namespace: &str) -> Result<Chunk, F
     upload_list(replica, namespace, list_of(&padded))
 }
 
-fn put_file(replica: &mut Replica, collection: &str, root: &Chunk) -> Result<Reply, Failure> {
+pub fn put_file(replica: &mut Replica, collection: &str, root: &Chunk) -> Result<Reply, Failure> {
     let chunks = vec![root.reference.clone()];
     let file = File { size: root.reference.size, chunks, ..File::default() };
     replica.run(write_to(collection, write("f", Condition::Always, file.put())))
@@ -124,7 +129,7 @@ fn push_one_page(replica: &mut Replica) -> Result<Reply, Failure> {
 }
 
 /// `default/c` has a file with `content(0)`, and `lab/c` is empty. Neither has a history.
-fn two_namespaces(level: FeatureLevel, pattern: &str, bytes_max: u64) -> Replica {
+pub fn two_namespaces(level: FeatureLevel, pattern: &str, bytes_max: u64) -> Replica {
     let mut replica = Replica::at_level(level);
     replica.run(Command::create_namespace(name("lab"))).unwrap();
     for collection in ["c", "lab/c"] {
@@ -150,7 +155,7 @@ fn charged(replica: &Replica) -> u64 {
     charged
 }
 
-fn sweep_after(replica: &mut Replica, ms: u64) {
+pub fn sweep_after(replica: &mut Replica, ms: u64) {
     replica.clock_ms += ms;
     replica.run(FileCommand::Sweep(SweepChunks { upload_ms: DAY_MS, grace_ms: 0 })).unwrap();
 }
@@ -172,7 +177,7 @@ fn every_path_stops_at_the_quota_of_a_namespace_or_a_pattern() {
             let mut replica = two_namespaces(EXACT_QUOTAS, pattern, SIZE / 4);
             assert_eq!(path(&mut replica).expect_err(what).code, Code::QuotaExceeded, "{what}");
             replica.run_steps();
-            assert!(charged(&replica) <= 1, "{what}");
+            assert!(charged(&replica) <= UPLOAD_BYTES_MIN, "{what}");
         }
     }
 }
@@ -205,11 +210,11 @@ fn the_upgrade_charges_an_unfinished_push_even_beyond_the_quota() {
     let mut replica = two_namespaces(EXACT_QUOTAS - 1, "lab", 100);
     push_one_page(&mut replica).unwrap();
     replica.run(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed: vec![1] }).unwrap();
-    assert_eq!(charged(&replica), SIZE + 1);
+    assert_eq!(charged(&replica), SIZE + 1 + VERSION_OVERHEAD_BYTES);
 }
 
 #[test]
-fn an_unused_upload_blocks_only_other_uploads_until_it_expires() {
+fn an_unused_upload_counts_only_against_other_uploads_until_it_expires() {
     let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE + 500);
     upload(&mut replica, "lab", &content(1)).unwrap();
     replica.fork().run(put_to("lab/c", "k", &large())).unwrap();
@@ -230,7 +235,7 @@ fn an_object_of_s3_parts_can_fill_the_quota() {
     replica.edit("lab/s3.uploads", "f-");
     replica.run_steps_after(60_000);
     let described = read::details(&replica.view(), &collection("lab/c")).unwrap();
-    assert_eq!(described.charged_bytes, Some(charged(&replica)));
+    assert_eq!(described.collection.unwrap().charged_bytes, Some(charged(&replica)));
 }
 
 #[test]
@@ -284,11 +289,11 @@ fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
 
 #[test]
 fn a_deleted_file_among_many_records_is_collected_near_the_quota() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "default", SIZE + 500);
+    let mut replica = two_namespaces(EXACT_QUOTAS, "default", 2 * SIZE);
     replica.write((0..50).map(|number| put(&number.to_string(), "")).collect()).unwrap();
     replica.edit("c", "f-");
     replica.run_steps_after(60_000);
-    assert_eq!(used(&replica, "default"), 90);
+    assert_eq!(used(&replica, "default"), 90 + 50 * VERSION_OVERHEAD_BYTES);
 }
 
 #[test]
@@ -299,5 +304,18 @@ fn a_truncated_layer_is_charged_while_a_clone_keeps_it_after_a_purge() {
     replica.run(truncate("lab/c")).unwrap();
     replica.run(drop_with("lab/c", Dependants::Detach)).unwrap();
     replica.run_steps_after(DAY_MS);
-    assert_eq!(charged(&replica), SIZE + 1);
+    assert_eq!(charged(&replica), SIZE + 1 + VERSION_OVERHEAD_BYTES);
+}
+
+#[test]
+fn the_lists_of_collections_show_what_the_quota_counts() {
+    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", 3 * SIZE);
+    put_file(&mut replica, "lab/c", &content(0)).unwrap();
+    replica.run(truncate("lab/c")).unwrap();
+    let lab = name("lab");
+    let page = read::list_collections(&replica.view(), Some(&lab), &Bytes::new(), |_| true);
+    assert_eq!(page.unwrap().collections[0].charged_bytes, Some(charged(&replica)));
+    replica.run(drop_with("lab/c", Dependants::Refuse)).unwrap();
+    let page = read::list_dropped(&replica.view(), Some(&lab), &Bytes::new(), None);
+    assert_eq!(page.unwrap().dropped[0].charged_bytes, Some(charged(&replica)));
 }

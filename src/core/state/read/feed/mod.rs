@@ -159,7 +159,8 @@ fn refuse_earlier_namespace(
     let namespace = &scope.namespace;
     let created = namesakes::created_index(view, namespace)?;
     let Some(created) = created.filter(|created| cursor.index < *created) else { return Ok(()) };
-    let [from, to] = [cursor.index, created].map(|index| Key::Event { index, collection_id: 0 });
+    let from = Key::Event { index: cursor.index, collection_id: 0 };
+    let to = Key::Event { index: created, collection_id: 0 };
     // Each collection of a dropped namespace has left it with an event.
     for row in rows::events().starting_at(&from).before(&to).rows(view) {
         let (_, event) = row?;
@@ -172,7 +173,22 @@ fn refuse_earlier_namespace(
     Ok(())
 }
 
-/// One response of a watch.
+/// The first response of a watch, whose cursor may be forged. It needs the namespace, because the drops
+/// would name its collections to whoever has a grant for that name by now.
+pub fn open_watch(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &mut FeedCursor,
+    is_latest: bool,
+    size: ScanBudget,
+) -> Result<v1::WatchResponse, RequestError> {
+    // This comes first: a replica that is behind must say so, instead of missing the namespace.
+    let response = watch(view, scope, cursor, is_latest, size)?;
+    catalog::require_namespace(view, &scope.namespace)?;
+    Ok(response)
+}
+
+/// A later response of a watch.
 pub fn watch(
     view: &dyn View,
     scope: &Scope,
