@@ -51,5 +51,23 @@ pub(super) fn write_json(
         buffer.write_all(after.as_bytes())
     };
     // The keys of all maps are strings, so only the buffer can fail.
-    write().map_err(|_| exhausted())
+    write().map_err(|error| error.downcast().unwrap_or_else(|_| exhausted()))
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_core::limits::MIB;
+    use ratoon_core::types::Code;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_that_can_never_fit_does_not_invite_a_retry() {
+        let write = |bytes| {
+            write_json(&mut Budget::for_tests().answer_buffer(), "", &"\u{1}".repeat(bytes), "")
+                .map_err(|failure| failure.code)
+        };
+        assert_eq!(write(4 * MIB), Ok(()));
+        assert_eq!(write(8 * MIB), Err(Code::ValueTooLarge));
+    }
 }

@@ -150,6 +150,11 @@ impl Budget {
         if bytes <= API_SMALL_ANSWER_BYTES_MAX {
             return Ok(());
         }
+        if bytes > self.request.share().limit(Resource::AnswerBytes) {
+            let message = "the answer needs more memory than this node gives to one client";
+            return Err(Failure::new(Code::ValueTooLarge, message)
+                .hint("ask for keys only, use gRPC, or raise memory.bytes_max"));
+        }
         let answer = &mut self.held.lock().answer;
         let units = answer.get_or_insert_with(|| self.none_of(Resource::AnswerBytes));
         if !units.resize(bytes.max(units.count())) {

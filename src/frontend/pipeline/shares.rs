@@ -71,6 +71,11 @@ impl Shares {
 }
 
 impl Share {
+    /// The most that the client can hold.
+    pub fn limit(&self, resource: Resource) -> usize {
+        self.totals[resource as usize] / 2
+    }
+
     /// A reservation that can grow.
     pub fn none_of(self: &Arc<Self>, resource: Resource) -> Units {
         Units { share: self.clone(), resource, count: 0 }
@@ -80,7 +85,7 @@ impl Share {
     pub fn take_connection(self: &Arc<Self>, descriptors: usize) -> Option<Units> {
         let position = Resource::Connections as usize;
         let of_all = self.totals[position] - self.all[position].available_permits();
-        let own = self.totals[position] / 2 - self.own[position].available_permits();
+        let own = self.limit(Resource::Connections) - self.own[position].available_permits();
         if of_all >= descriptors / 2 || own >= descriptors / 4 {
             return None;
         }
@@ -96,10 +101,7 @@ impl Share {
     /// Waits for units. A client that waits for its share does not delay the others.
     pub async fn take(self: &Arc<Self>, resource: Resource, count: usize) -> Units {
         const OPEN: &str = "the semaphores are never closed";
-        assert!(
-            count <= self.totals[resource as usize] / 2,
-            "the share has room for the largest wait"
-        );
+        assert!(count <= self.limit(resource), "the share has room for the largest wait");
         let count = count as u32;
         let own = self.own[resource as usize].acquire_many(count).await.expect(OPEN);
         self.all[resource as usize].acquire_many(count).await.expect(OPEN).forget();
