@@ -20,7 +20,9 @@ from wire import S3, Call, Grpc, GrpcCall, Http, ask, begin_http2, connect, sign
 
 SIGNED_CHUNKS = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
 # Types of HTTP/2 frames.
-DATA, IGNORED = 0, 0x77
+DATA = 0
+RESET = 3
+IGNORED = 0x77
 
 
 def frame(kind: int, stream: int, size: int) -> bytes:
@@ -91,6 +93,22 @@ def test_an_http2_connection_gets_its_window_only_with_a_credential(lab):
         with contextlib.closing(call):
             call.read()
         assert call.http2.outbound_flow_control_window == window_bytes
+
+
+def test_the_refusal_of_an_http2_upload_is_not_followed_by_a_reset_at_once(lab):
+    """curl would discard it."""
+    target = Target(lab)
+    head = [(":method", "PUT"), (":scheme", "http"), (":authority", "localhost"), (":path", "/v1/files/prod/absent/a")]
+    connection = begin_http2([*head, ("authorization", f"Bearer {target.honest.token}")])
+    events = []
+    began = time.monotonic()
+    with connect(target.addresses["http"]) as opened, opened.makefile("rb") as frames:
+        opened.sendall(connection.data_to_send())
+        while RESET not in events:
+            header = frames.read(9)
+            frames.read(int.from_bytes(header[:3]))
+            events.append(header[3])
+    assert DATA in events and time.monotonic() - began >= 1
 
 
 def test_metrics_on_loopback_need_a_token_for_a_foreign_host_name(lab):

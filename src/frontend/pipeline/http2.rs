@@ -31,6 +31,9 @@ use super::{Connection, Exchange, unread};
 const SMALLEST_WINDOW_BYTES: u32 = 65_535;
 /// hyper's limit for HTTP/1. In HTTP/2, one byte can repeat a header.
 const HEADERS_MAX: usize = 100;
+/// `h2` resets a stream that is dropped while its body still arrives, and curl then discards the refusal that it has
+/// just received. So the client gets this time to stop sending.
+const LINGER: Duration = Duration::from_secs(1);
 
 type Responding = BoxFuture<'static, Result<Response<ResponseBody>, Failure>>;
 
@@ -144,16 +147,20 @@ fn start_stream(
     };
     let window_bytes = Settings::of(connection).stream_window_bytes as usize;
     let exchange = Exchange::new(connection.clone(), Arrival::of(&head, length, window_bytes));
-    let (collector, reader) = unread::queue(frames, exchange.clone());
+    let (mut collector, reader) = unread::queue(frames, exchange.clone());
     let body = RequestBody { source: Source::Http2(reader), length, exchange };
     let responding =
         coalescer.count(listener.clone().respond(Request::from_parts(head, body))).boxed();
-    connection.spawn(Box::pin(async {
-        // `h2` resets a stream that is dropped before its end.
+    let lingers = connection.protocol == Protocol::Http;
+    connection.spawn(Box::pin(async move {
+        let mut collecting = pin!(collector.run());
+        let mut sending = pin!(send_response(responding, reply));
         tokio::select! {
             biased;
-            never = collector.run() => match never {},
-            _sent = send_response(responding, reply) => {}
+            () = &mut collecting => drop(sending.await),
+            _sent = &mut sending => if lingers {
+                let _in_time = timeout(LINGER, collecting).await;
+            },
         }
     }));
 }

@@ -5,8 +5,7 @@
 //! as it arrives, whatever the request waits for. The window opens again only when the `Reader` takes the copy.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -22,6 +21,7 @@ use super::{Exchange, Units};
 /// Smaller frames share an allocation.
 const PIECE_BYTES: usize = 4 * KIB;
 
+/// If it is dropped before the end of the body, the reader fails.
 pub(super) struct Collector {
     frames: RecvStream,
     exchange: Arc<Exchange>,
@@ -51,17 +51,12 @@ pub(super) fn queue(mut frames: RecvStream, exchange: Arc<Exchange>) -> (Collect
 }
 
 impl Collector {
-    /// Drop it when the response has ended. If the body is not complete then, its reader fails.
-    pub async fn run(mut self) -> Infallible {
-        match self.collect().await {
-            Ok(()) => self.queue.lock().finish(Ok(())),
-            Err(failure) => {
-                self.queue.lock().finish(Err(failure));
-                // Now `h2` discards further frames.
-                drop(self);
-            }
-        }
-        pending().await
+    /// Returns when the peer has ended the body, or reset the stream.
+    pub async fn run(&mut self) {
+        let end = self.collect().await;
+        self.queue.lock().finish(end);
+        // After a failure, frames must not pile up in `h2` either.
+        while let Some(Ok(_)) = self.frames.data().await {}
     }
 
     async fn collect(&mut self) -> Result<(), Failure> {
