@@ -14,7 +14,7 @@ pub fn full_name(name: Option<&v1::CollectionName>) -> String {
 fn source_name(origin: &v1::Origin) -> String {
     match &origin.name {
         Some(name) => full_name(Some(name)),
-        None => format!("dropped (id {})", origin.collection_id),
+        None => format!("dropped or hidden (id {})", origin.collection_id),
     }
 }
 
@@ -237,6 +237,6 @@ mod tests {
             "{listed}"
         );
         let gone = v1::Origin { collection_id: 5, ..Default::default() };
-        assert_eq!(source_name(&gone), "dropped (id 5)");
+        assert_eq!(source_name(&gone), "dropped or hidden (id 5)");
     }
 }

@@ -225,7 +225,9 @@ impl Code {
             Code::Unauthenticated => {
                 "use a profile with a client certificate of this cluster: `ratoon profile list`"
             }
-            Code::PermissionDenied => "an administrator can add it: `ratoon client set`",
+            Code::PermissionDenied => {
+                "an administrator can replace the grants of the client: `ratoon client set`"
+            }
             Code::ClientNotFound => "`ratoon client list` shows the clients",
             Code::NodeNotFound => "`ratoon node list` shows the nodes",
             Code::MembershipRefused => "`ratoon node list` shows each node's role",
@@ -256,7 +258,7 @@ impl Code {
             Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
             Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
             Code::QuotaExceeded => {
-                "`ratoon du` shows what is stored; deleted and replaced data counts until `ratoon collection set --history 0s --undo 0s` or time frees it; `ratoon namespace quota` changes the quota"
+                "`ratoon du` shows what is stored; deleted and replaced data counts until time, `ratoon collection set --history 0s --undo 0s` or a drop with `--purge` frees it; `ratoon namespace quota` changes the quota"
             }
             Code::DiskFull => "free some disk on the node, then try again",
             Code::LocalFault => {

@@ -205,9 +205,12 @@ impl RegisteredClient {
     }
 
     fn lacks(&self, grant: &str) -> Failure {
-        let token = if self.credential.restriction().is_some() { "this token of " } else { "" };
-        let message = format!("{token}the client {} lacks the grant {grant}", self.name);
-        Failure::new(Code::PermissionDenied, message)
+        let message = format!("the client {} lacks the grant {grant}", self.name);
+        match self.credential.restriction() {
+            Some(_) => Failure::new(Code::PermissionDenied, format!("this token of {message}"))
+                .hint("use a token that has this grant; its client needs it, too"),
+            None => Failure::new(Code::PermissionDenied, message),
+        }
     }
 }
 

@@ -161,7 +161,7 @@ fn of_body(failure: Failure) -> Refusal {
 fn wrong_signature() -> Refusal {
     refusal!(
         SignatureDoesNotMatch,
-        "the access key or the signature is wrong; see `ratoon client s3-key`"
+        "the access key or the signature is wrong; send exactly the headers that were signed"
     )
 }
 
