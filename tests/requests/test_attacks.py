@@ -3,10 +3,13 @@
 import base64
 import contextlib
 import dataclasses
+import fcntl
 import hashlib
 import json
 import os
 import resource
+import sys
+import termios
 import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +30,10 @@ IGNORED = 0x77
 
 def frame(kind: int, stream: int, size: int) -> bytes:
     return size.to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + bytes(size)
+
+
+def unread_bytes(opened) -> int:
+    return int.from_bytes(fcntl.ioctl(opened, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
 def hold(lab, request: Http, identity, count: int) -> list[Call]:
@@ -111,6 +118,26 @@ def test_the_refusal_of_an_http2_upload_is_not_followed_by_a_reset_at_once(lab):
     assert DATA in events and time.monotonic() - began >= 1
 
 
+def test_a_client_that_reads_no_refusals_loses_its_connection(lab):
+    target = Target(lab)
+    target.ok(Http("", "PUT", f"/v1/records/{COLLECTION}/a", body=bytes(4 * MIB)))
+    reader = target.client("reader", "prod=read")
+    get = Grpc("", "/ratoon.v1.Records/Get", [[(1, list(enumerate(COLLECTION.encode().split(b"/"), 1))), (2, b"a")]])
+    for _ in range(3):
+        connection = get.repeated(2, window_bytes=1 << 30)
+        opened = lab.cleanup.enter_context(get.connect(reader))
+        opened.sendall(connection.data_to_send())
+        # The two values fill the socket.
+        wait_for("a full socket", lambda: unread_bytes(opened) > 30_000)
+        time.sleep(2)
+        for stream in range(5, 4005, 2):
+            connection.send_headers(stream, Grpc("", "/absent", []).head(), end_stream=True)
+        with contextlib.suppress(OSError):
+            opened.sendall(connection.data_to_send())
+    wait_for("the end of a connection", lambda: "too many refusals are unread" in target.node.log.read_text())
+    assert ask(get, target.honest).status == 0
+
+
 def test_metrics_on_loopback_need_a_token_for_a_foreign_host_name(lab):
     target = Target(lab)
     for host, status in [("evil.test", 401), ("localhost:1", 200), ("[::1]:1", 200)]:
@@ -155,7 +182,8 @@ def test_unread_watches_stay_within_the_share_of_their_client(lab, window_bytes,
     """Without a window, small events wait for the watch. With one, they wait for the socket."""
     target = Target(lab)
     watch = Grpc("", "/ratoon.v1.Changes/Watch", [[(1, COLLECTION.encode()), (8, b"k")]])
-    lab.cleanup.enter_context(watch.send_unread(target.client("watcher", "prod=read"), 1000, window_bytes))
+    opened = lab.cleanup.enter_context(watch.connect(target.client("watcher", "prod=read")))
+    opened.sendall(watch.repeated(1000, window_bytes).data_to_send())
     writes = [{"op": "put", "collection": COLLECTION, "key": f"k{key}", "value": "v" * value_bytes} for key in range(keys)]
     before = target.take_peak_bytes()
     for _ in range(40):

@@ -176,8 +176,8 @@ class Grpc:
     def send(self, identity: Identity) -> Call:
         return GrpcCall(self.connect(identity), self.head(), self._body())
 
-    def send_unread(self, identity: Identity, streams: int, window_bytes: int) -> socket.socket:
-        """Sends the request many times on one connection. Each stream has this window beyond 1 KiB."""
+    def repeated(self, streams: int, window_bytes: int) -> h2.connection.H2Connection:
+        """A connection that is about to send the request many times. Each stream has this window beyond 1 KiB."""
         connection = h2.connection.H2Connection()
         connection.initiate_connection()
         connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1024 + window_bytes})
@@ -185,9 +185,7 @@ class Grpc:
         for stream in range(1, 2 * streams, 2):
             connection.send_headers(stream, self.head())
             connection.send_data(stream, self._body(), end_stream=True)
-        opened = self.connect(identity)
-        opened.sendall(connection.data_to_send())
-        return opened
+        return connection
 
 
 @dataclass

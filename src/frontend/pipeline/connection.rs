@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Pipeline;
-use super::shares::{Share, Units};
+use super::shares::{Resource, Share, Units};
 
 /// Time for requests in flight when the node shuts down, or when a client has lost its access.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -30,6 +30,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Time to find the client of a certificate. This waits for the leader if the client is unknown here.
 const LOOKUP: Duration = Duration::from_secs(1);
+const FLOODED: &str = "too many refusals are unread";
 
 pub(crate) struct Connection {
     /// That of the peer.
@@ -45,6 +46,14 @@ pub(crate) struct Connection {
     /// The first client that has used it, and its place in the share of that client.
     owner: OnceLock<(Arc<RegisteredClient>, Units)>,
     anonymous_turns: Arc<Semaphore>,
+    /// Cancelled when there is no room even for the refusal of a request.
+    flooded: CancellationToken,
+}
+
+/// The place of a request that has no budget.
+pub(super) enum Turn {
+    Anonymous { _permit: OwnedSemaphorePermit },
+    OfClient { _place: Units },
 }
 
 impl Connection {
@@ -63,6 +72,7 @@ impl Connection {
             authenticated: CancellationToken::new(),
             certificate: OnceLock::new(),
             owner: OnceLock::new(),
+            flooded: CancellationToken::new(),
             anonymous_turns: Arc::new(Semaphore::new(limits::ANONYMOUS_STREAMS_MAX as usize)),
         })
     }
@@ -132,8 +142,22 @@ impl Connection {
         }
     }
 
-    /// Waits until the connection may have another request. None: it is not anonymous.
-    pub(super) async fn take_turn(&self) -> Result<Option<OwnedSemaphorePermit>, Failure> {
+    /// Waits until the connection may have another request.
+    pub(super) async fn take_turn(&self) -> Result<Turn, Failure> {
+        if let Some(permit) = self.take_anonymous_turn().await? {
+            return Ok(Turn::Anonymous { _permit: permit });
+        }
+        let place =
+            self.owner.get().and_then(|(_, place)| place.share().try_take(Resource::Unadmitted, 1));
+        let Some(place) = place else {
+            self.flooded.cancel();
+            return Err(Failure::new(Code::Overloaded, FLOODED));
+        };
+        Ok(Turn::OfClient { _place: place })
+    }
+
+    /// None: the connection is not anonymous.
+    async fn take_anonymous_turn(&self) -> Result<Option<OwnedSemaphorePermit>, Failure> {
         if self.owner.get().is_some() {
             return Ok(None);
         }
@@ -151,7 +175,9 @@ impl Connection {
     /// Returns, with the reason, when the connection must be closed.
     pub(super) async fn supervise(&self) -> &'static str {
         loop {
-            sleep(CHECK_EVERY).await;
+            if timeout(CHECK_EVERY, self.flooded.cancelled()).await.is_ok() {
+                return FLOODED;
+            }
             if self.deadlines.is_one_missed(Instant::now()) {
                 return "an answer was not taken in time";
             }

@@ -14,10 +14,10 @@ use ratoon_core::limits::ANONYMOUS_REQUEST_MS_MAX;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
 use ratoon_net::Validity;
 use ratoon_node::meters::trace;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::body::SmallParts;
+use super::connection::Turn;
 use super::{Budget, Connection, Resource, Units, exhausted};
 use crate::methods::{Access, Effect, Method};
 
@@ -29,8 +29,8 @@ pub(crate) struct Exchange {
     method: OnceLock<Method>,
     client: OnceLock<Arc<RegisteredClient>>,
     budget: OnceLock<Arc<Budget>>,
-    /// Its place on an anonymous connection, until it has a budget.
-    turn: Mutex<Option<OwnedSemaphorePermit>>,
+    /// Its place until it has a budget.
+    turn: Mutex<Option<Turn>>,
 }
 
 /// The memory that a request takes before anybody knows its client.
@@ -91,7 +91,7 @@ impl Exchange {
     /// Waits until its connection may have another request.
     pub(super) async fn take_turn(&self) -> Result<(), Failure> {
         let turn = self.connection.take_turn().await?;
-        *self.turn.lock() = turn;
+        *self.turn.lock() = Some(turn);
         Ok(())
     }
 

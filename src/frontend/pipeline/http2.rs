@@ -14,14 +14,14 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use hyper::header::{CONTENT_LENGTH, DATE};
+use hyper::header::{CONTENT_LENGTH, DATE, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
 use ratoon_core::limits::{self, MIB};
 use ratoon_core::types::Failure;
 use ratoon_node::meters::Protocol;
 use tokio::time::{sleep, timeout};
 
-use super::body::{RequestBody, ResponseBody, Source};
+use super::body::{RequestBody, ResponseBody, Source, holding};
 use super::coalescing::Coalescer;
 use super::exchange::Arrival;
 use super::listener::{HTTP_HEAD_BYTES_MAX, HTTP_IDLE, Listener, Socket};
@@ -185,12 +185,23 @@ async fn send_response(
         head.headers.insert(DATE, now.try_into().expect("a date is ASCII"));
     }
     if body.is_end_stream() {
+        keep_until_sent(&mut head.headers, body.exchange);
         return reply.send_response(Response::from_parts(head, ()), true).map(drop);
     }
     if let Some(length) = body.size_hint().exact() {
         head.headers.entry(CONTENT_LENGTH).or_insert(length.into());
     }
     send_body(body, reply.send_response(Response::from_parts(head, ()), false)?).await
+}
+
+/// A request counts until its response is sent, which only the drop of its bytes tells. Without a body, they are
+/// those of a header.
+fn keep_until_sent(headers: &mut HeaderMap, exchange: Arc<Exchange>) {
+    let Some(value) = headers.values_mut().next() else { return };
+    let bytes = holding(Bytes::copy_from_slice(value.as_bytes()), exchange);
+    *value = HeaderValue::from_maybe_shared(bytes).expect("it was a header value");
+    // Otherwise the table of the header compression would keep it.
+    value.set_sensitive(true);
 }
 
 async fn send_body(mut body: ResponseBody, mut stream: SendStream<Bytes>) -> Result<(), h2::Error> {

@@ -15,6 +15,8 @@ use ratoon_node::MemoryPlan;
 pub(crate) enum Resource {
     Connections,
     Requests,
+    /// Requests without a budget: those that are not admitted yet, and refusals that the client has not taken.
+    Unadmitted,
     RequestBytes,
     /// Separate from requests, so that unread answers never stop writes.
     AnswerBytes,
@@ -22,7 +24,7 @@ pub(crate) enum Resource {
     WorkingBytes,
 }
 
-const RESOURCES: usize = 6;
+const RESOURCES: usize = 7;
 
 pub(super) struct Shares {
     /// In the order of `Resource`.
@@ -50,6 +52,7 @@ impl Shares {
         let totals = [
             memory.connections,
             memory.requests,
+            2 * memory.requests,
             memory.request_bytes,
             memory.answer_bytes,
             memory.file_bytes,
