@@ -60,6 +60,10 @@ pub const COLLECTIONS_PAGE_MAX: usize = 1_000;
 pub const SPACE_PAGE_KEYS_MAX: usize = 10_000;
 /// Range tombstones of one layer.
 pub const RANGES_PER_LAYER_MAX: u64 = 1_000;
+/// Their starts and ends together. Every reader of the layer holds them in memory.
+pub const RANGE_BOUNDS_BYTES_MAX: usize = 256 * KIB;
+/// Range tombstones that a reader of many collections keeps, beside those of the one that it is reading.
+pub const RANGE_CACHE_BYTES_MAX: u64 = 4 * MIB as u64;
 /// Retention references of one layer: clones, tags and leases.
 pub const RETENTIONS_PER_LAYER_MAX: u64 = 10_000;
 pub const LEASES_OPEN_MAX: u64 = 1_000;
@@ -80,6 +84,10 @@ pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
 pub const LOG_ENTRIES_MAX: u64 = 10_000;
 /// A page of a log has more entries only if they have the same index.
 pub const LOG_PAGE_ENTRIES: usize = 200;
+/// Memory for a page of a log, or for a list of tags.
+pub const NOTES_ANSWER_BYTES_MAX: usize = 8 * MIB;
+/// The stored state of the running merges and resets of one client, with their rules.
+pub const MERGES_OF_CLIENT_BYTES_MAX: usize = 2 * MIB;
 /// Keys whose conflicts one merge resolves individually.
 pub const RESOLUTIONS_MAX: usize = 1_000;
 pub const MESSAGE_BYTES_MAX: usize = 4 * KIB;

@@ -42,8 +42,8 @@ pub use read::{
     ScanShow,
 };
 pub use release::{
-    COMPRESSED_PACKS, EXACT_QUOTAS, FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES,
-    Release, STRICT_IDENTITY,
+    BOUNDED_METADATA, COMPRESSED_PACKS, EXACT_QUOTAS, FAIR_AUDIT, FeatureLevel, FeatureLevels,
+    GROUPED_CHANGES, OWNED_COPIES, Release, STRICT_IDENTITY,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};

@@ -25,6 +25,13 @@ pub const STRICT_IDENTITY: FeatureLevel = 3;
 /// From this level on, a full audit evicts from the client with the most entries. Since 0.4.0.
 pub const FAIR_AUDIT: FeatureLevel = 3;
 
+/// From this level on, range deletions, running merges and the cursors of links have tighter limits, and
+/// work on metadata is metered. Since 0.4.0.
+pub const BOUNDED_METADATA: FeatureLevel = 3;
+
+/// From this level on, a drop materializes only clones that its client owns. Since 0.4.0.
+pub const OWNED_COPIES: FeatureLevel = 3;
+
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Release {

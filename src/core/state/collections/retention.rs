@@ -7,7 +7,7 @@
 //! much, so a crashed client cannot fill the disk.
 
 use crate::codec::stored::{Commit, CommitTime, Layer, Lease, Retention, Tag};
-use crate::limits::{LEASES_OF_CLIENT_MAX, LEASES_OPEN_MAX, RETENTIONS_PER_LAYER_MAX};
+use crate::limits::{KIB, LEASES_OF_CLIENT_MAX, LEASES_OPEN_MAX, RETENTIONS_PER_LAYER_MAX};
 use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, Note, OpenLease,
     Reply, Retry, Scope,
@@ -22,6 +22,9 @@ use crate::state::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
 use crate::state::rows;
+
+/// The work of tagging one collection, without the note.
+const TAG_COST_BYTES: usize = 4 * KIB;
 
 impl Execution<'_> {
     /// Adds a retention reference; returns the commit time of the index.
@@ -128,6 +131,7 @@ impl Execution<'_> {
         let moment = if *moment == Moment::Now { Moment::Now } else { Moment::Index(index) };
         let mut newest = None;
         for (name, entry) in catalog::collections_in(&self.transaction, scope)? {
+            self.count_metadata((TAG_COST_BYTES + row.author.len() + row.message.len()) as u64);
             if self.descriptor(entry.collection_id)?.created.index <= index {
                 let row = Tag { namespace_index: Some(index), ..row.clone() };
                 newest = newest.max(Some(self.tag_collection(&name, tag, &moment, row)?));

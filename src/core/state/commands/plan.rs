@@ -18,8 +18,9 @@ pub(in crate::state) struct Rules {
     /// Checked in this order.
     needs: Vec<Need>,
     stores_data: bool,
-    /// Refused while its client has taken too much of the applier's time; see `work.rs`.
-    pub is_metered: bool,
+    /// From this feature level on, it is refused while its client has taken too much of the applier's time;
+    /// see `work.rs`.
+    pub metered_since: Option<FeatureLevel>,
     /// Its refusal would block the cluster's own work for ever. Steps that store data check the quotas themselves.
     pub may_overdraw_quota: bool,
     /// The feature level that it needs, and the code with which earlier releases refuse to decode it.
@@ -104,7 +105,7 @@ impl Rules {
         Rules {
             needs: Vec::new(),
             stores_data: false,
-            is_metered: false,
+            metered_since: None,
             may_overdraw_quota: false,
             since: None,
             audit: None,
@@ -154,7 +155,11 @@ impl Rules {
     }
 
     pub fn metered(self) -> Rules {
-        Rules { is_metered: true, ..self }
+        self.metered_since(1)
+    }
+
+    pub fn metered_since(self, level: FeatureLevel) -> Rules {
+        Rules { metered_since: Some(level), ..self }
     }
 
     pub fn audit(self, audit: impl Into<Option<Audit>>) -> Rules {

@@ -4,7 +4,7 @@ use super::{Plan, Rules};
 use crate::limits;
 use crate::proto::{DecodeError, collection_from, invalid, moment_from, note_from, scope_from, v1};
 use crate::state::audit::Audit;
-use crate::types::{Failure, Name, OpenLease, Right};
+use crate::types::{BOUNDED_METADATA, Failure, Name, OpenLease, Right};
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let scope = scope_from(request.collection, &request.namespace)?;
@@ -12,6 +12,8 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let moment = moment_from(request.moment)?;
     let note = note_from(request.note)?;
     Ok(Rules::needs(Right::Own, &scope.namespace)
+        .stores_data_if(!note.message.is_empty())
+        .metered_since(BOUNDED_METADATA)
         .audit(Audit::data("create tag", format!("{scope}@{tag}")).within(&scope.namespace))
         .call(move |execution| execution.create_tag(&scope, &tag, &moment, note)))
 }

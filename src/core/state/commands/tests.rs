@@ -21,7 +21,10 @@ fn rules_of(command: &Command) -> String {
     assert_eq!(stores_data(command), plan.stores_data(), "{command:?}");
     let mut rules = needed_grants(&plan);
     rules.extend(plan.stores_data().then(|| "stores".to_owned()));
-    rules.extend(plan.rules.is_metered.then(|| "metered".to_owned()));
+    rules.extend(plan.rules.metered_since.map(|level| match level {
+        1 => "metered".to_owned(),
+        _ => format!("metered since {level}"),
+    }));
     if let Some(audit) = plan.rules.audit {
         let reply = match command {
             Command::RedeemToken(_) => Reply::Node(NodeId(2)),
@@ -62,7 +65,7 @@ fn records_and_collections() -> Vec<Row> {
         (put_to("c", "k", "v"), "default=write, stores, metered"),
         (patch_in("c", "k", "{}"), "default=write, stores, metered"),
         (Command::write([Write::delete(&c(), "k"), Write::delete(&d(), "k")].into()), "a=write, b=write, metered"),
-        (delete_range("c", "a", "b"), r#"default=own, Data of clients: delete range <default/c from "a" to "b">"#),
+        (delete_range("c", "a", "b"), r#"default=own, metered since 3, Data of clients: delete range <default/c from "a" to "b">"#),
         (Command::OPEN_SESSION, ""),
         (Command::create_namespace(name("a")), "a=own, stores, Data of clients: create namespace <a>"),
         (Command::drop_namespace(name("a")), "a=own, Data of clients: drop namespace <a>"),
@@ -81,7 +84,7 @@ fn records_and_collections() -> Vec<Row> {
         (Command::clone_collection(clone), "a=read, b=own, stores, Clones of clients: clone collection <a/c to b/d>"),
         (Command::materialize_collection(c(), true), "a=own, stores, Data of clients: materialize collection <a/c>"),
         (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
-        (Command::create_tag(tag), "a=own, Data of clients: create tag <a/c@t>"),
+        (Command::create_tag(tag), "a=own, metered since 3, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
         (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
         (Command::open_lease(lease), "a=read"),
