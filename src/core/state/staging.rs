@@ -40,12 +40,14 @@ pub type Window = Range<Index>;
 pub struct StagedRow {
     value_bytes: Option<usize>,
     replaced_bytes: Option<usize>,
+    /// What the range deletions in the way count as work.
+    range_bytes: usize,
 }
 
 impl StagedRow {
     /// What `unstage` reads for this row.
     pub fn read_bytes(&self) -> usize {
-        self.value_bytes.unwrap_or(0) + self.replaced_bytes.unwrap_or(0)
+        self.value_bytes.unwrap_or(0) + self.replaced_bytes.unwrap_or(0) + self.range_bytes
     }
 }
 
@@ -185,8 +187,14 @@ impl Execution<'_> {
             Record::Value { value, .. } => Some(value.len()),
         };
         let before = ReadView::of_layer(id, layer, version - 1, BEFORE_EXPIRY);
-        let replaced = Lookup::new(&self.transaction).find(&before, key, |_, value| value.len())?;
-        Ok(Some(StagedRow { value_bytes, replaced_bytes: replaced.map(|old| old.taken) }))
+        let mut lookup = Lookup::new(&self.transaction);
+        let replaced = lookup.find(&before, key, |_, value| value.len())?;
+        let range_bytes = self.count_metadata(lookup.range_bytes) as usize;
+        Ok(Some(StagedRow {
+            value_bytes,
+            replaced_bytes: replaced.map(|old| old.taken),
+            range_bytes,
+        }))
     }
 
     /// Deletes the staged row of a key. False: it has none.

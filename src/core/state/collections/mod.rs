@@ -19,8 +19,8 @@ use crate::codec::stored::{
     SourceNamespace,
 };
 use crate::limits::{
-    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGES_PER_LAYER_MAX,
-    UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
+    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGE_BOUNDS_BYTES_MAX,
+    RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
 use crate::types::{
     Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
@@ -32,6 +32,7 @@ use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
 use super::key::{Expiring, Key};
+use super::read::range_deletions::RangeDeletion;
 use super::rows;
 
 pub use disposal::Disposal;
@@ -257,15 +258,7 @@ impl Execution<'_> {
         let mut row = self.layer(layer)?;
         require_idle(&range.collection, &row)?;
         self.require_writable(&range.collection, &row)?;
-        if row.stored.ranges >= RANGES_PER_LAYER_MAX {
-            return Err(limit_reached("deleted ranges in one collection", RANGES_PER_LAYER_MAX)
-                .hint(
-                    "truncate the collection, or wait: garbage collection removes deleted ranges \
-                     that are older than the history, unless a tag, a lease or a clone needs them; \
-                     if the collection is itself a clone, materialize it first",
-                )
-                .into());
-        }
+        self.require_room_for_range(layer, &row, range)?;
         let index = self.index();
         let end = (!range.end.is_empty()).then(|| range.end.to_vec());
         let key = Key::Range { layer, start: range.start.clone(), index };
@@ -282,6 +275,32 @@ impl Execution<'_> {
         self.transaction.put(&Key::Layer(layer), &row);
         self.put_entry(&range.collection, layer, &row);
         Ok(Reply::Done)
+    }
+
+    fn require_room_for_range(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        range: &DeleteRange,
+    ) -> Result<(), RequestError> {
+        let hint = "truncate the collection, or wait: garbage collection removes deleted ranges \
+                    that are older than the history, unless a tag, a lease or a clone needs them; \
+                    if the collection is itself a clone, materialize it first";
+        if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
+            let what = "deleted ranges in one collection";
+            return Err(limit_reached(what, RANGES_PER_LAYER_MAX).hint(hint).into());
+        }
+        if !self.has_bounded_metadata() {
+            return Ok(());
+        }
+        let stored = RangeDeletion::all(&self.transaction, id)?;
+        self.count_metadata(stored.iter().map(RangeDeletion::cost_bytes).sum());
+        let stored_bytes: usize = stored.iter().map(RangeDeletion::bounds_bytes).sum();
+        if stored_bytes + range.start.len() + range.end.len() > RANGE_BOUNDS_BYTES_MAX {
+            let what = "bytes in the bounds of one collection's deleted ranges";
+            return Err(limit_reached(what, RANGE_BOUNDS_BYTES_MAX as u64).hint(hint).into());
+        }
+        Ok(())
     }
 
     /// Fails if the collection exists, or its namespace does not.

@@ -45,7 +45,7 @@ impl Execution<'_> {
         }
         let spent = records.spent;
         self.work_bytes.update(|bytes| bytes + spent.bytes as usize + spent.rows * ROW_COST_BYTES);
-        *budget = budget.minus(spent);
+        *budget = budget.minus(spent).minus_bytes(self.count_metadata(records.setup_bytes()));
         Ok(file_bytes)
     }
 }

@@ -44,6 +44,8 @@ pub struct Page {
     /// The key at which to continue. None: this is the last page.
     pub next_key: Option<Bytes>,
     pub spent: ScanBudget,
+    /// The cost of loading range deletions, which `spent` does not include.
+    pub range_bytes: u64,
 }
 
 /// The rules of a merge for one collection.
@@ -116,7 +118,7 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn lookup<'a>(&self, view: &'a dyn View) -> Lookup<'a> {
-        Lookup::with_cursors(view, self.theirs.layers.len().max(1))
+        Lookup::across(view, [&self.ours, &self.theirs].into_iter().chain(&self.base))
     }
 
     /// The first key is always compared, so that every page makes progress.
@@ -127,7 +129,7 @@ impl Comparison {
         budget: ScanBudget,
     ) -> Result<Page, StateError> {
         let earlier = self.base.as_ref().unwrap_or(&self.ours);
-        let Candidates { keys, end, rows } =
+        let Candidates { keys, end, rows, range_bytes } =
             Candidates::find(view, [earlier, &self.theirs], &bounds.start, budget)?;
         let mut next_key = end.filter(|end| bounds.contains(end));
         let end = next_key.clone();
@@ -149,6 +151,7 @@ impl Comparison {
             differences,
             next_key,
             spent: ScanBudget { rows, bytes: work_bytes.get() as u64 },
+            range_bytes: range_bytes + lookup.range_bytes,
         })
     }
 

@@ -40,6 +40,8 @@ pub struct Candidates {
     pub end: Option<Bytes>,
     /// The rows that the search has read.
     pub rows: usize,
+    /// The cost of the range deletions that it has read.
+    pub range_bytes: u64,
 }
 
 impl Candidates {
@@ -50,7 +52,7 @@ impl Candidates {
         start: &Bytes,
         budget: ScanBudget,
     ) -> Result<Candidates, StateError> {
-        let found = Candidates { keys: BTreeSet::new(), end: None, rows: 0 };
+        let found = Candidates { keys: BTreeSet::new(), end: None, rows: 0, range_bytes: 0 };
         let mut search = Search { view, page_start: start, budget, found };
         search.collect(one, other)?;
         Ok(search.found)
@@ -153,9 +155,14 @@ impl Search<'_> {
         layers.keys().try_for_each(|id| self.scan(*id, &deleted, Versions::ALL))
     }
 
-    fn deleted_ranges(&self, id: LayerId, versions: Versions) -> Result<Vec<KeyRange>, StateError> {
-        let all = RangeDeletion::all(self.view, id)?.into_iter();
-        let deletions = all.filter(|deletion| versions.contains(deletion.index));
+    fn deleted_ranges(
+        &mut self,
+        id: LayerId,
+        versions: Versions,
+    ) -> Result<Vec<KeyRange>, StateError> {
+        let all = RangeDeletion::all(self.view, id)?;
+        self.found.range_bytes += all.iter().map(RangeDeletion::cost_bytes).sum::<u64>();
+        let deletions = all.into_iter().filter(|deletion| versions.contains(deletion.index));
         Ok(deletions
             .map(|deletion| KeyRange { start: deletion.start, end: deletion.end })
             .collect())

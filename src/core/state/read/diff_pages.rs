@@ -194,7 +194,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
             &KeyBounds { start: std::mem::take(&mut start).max(lowest), end },
             budget,
         )?;
-        budget = budget.minus(page.spent);
+        budget = budget.minus(page.spent).minus_bytes(page.range_bytes);
         let times = [comparison.ours.time, comparison.theirs.time];
         response.differences = page
             .differences

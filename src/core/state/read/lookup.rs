@@ -1,12 +1,12 @@
 //! Reads single keys: the nearest layer with a version of the key determines the result.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
 use crate::codec::stored::{LayerRef, Record as Row, RunningTime};
 use crate::kv::{Cursor, View};
+use crate::limits::RANGE_CACHE_BYTES_MAX;
 use crate::types::{CommitTime, Index, LayerId, Record};
 
 use super::merge_iterator::VisibleRecord;
@@ -71,8 +71,13 @@ pub struct Lookup<'a> {
     view: &'a dyn View,
     /// The layers use them in turns, from the lowest up.
     cursors: Vec<VersionCursor<'a>>,
-    /// By layer and maximum version.
-    deletions: BTreeMap<(LayerId, Index), RangeDeletionMap>,
+    deletions: BTreeMap<LayerId, RangeDeletionMap>,
+    /// The layers whose range deletions are never evicted.
+    pinned: Vec<LayerId>,
+    /// The cost of the maps in `deletions`.
+    cached_bytes: u64,
+    /// The cost of all range deletions that were loaded.
+    pub range_bytes: u64,
 }
 
 /// Avoids the seek if it is asked for an earlier version of the same key.
@@ -113,13 +118,32 @@ impl VersionCursor<'_> {
 
 impl<'a> Lookup<'a> {
     pub fn new(view: &'a dyn View) -> Self {
-        Self::with_cursors(view, 1)
+        Self::with_cursors(view, 1, Vec::new())
     }
 
-    /// A cursor for each layer saves seeks if each key is looked up in several read views, the newest first.
-    pub fn with_cursors(view: &'a dyn View, count: usize) -> Self {
+    /// For keys that are each looked up in all these read views, the newest first. A cursor for each layer of
+    /// the deepest saves seeks.
+    pub fn across<'r>(view: &'a dyn View, read_views: impl Iterator<Item = &'r ReadView>) -> Self {
+        let mut depth = 1;
+        let mut layers = Vec::new();
+        for read_view in read_views {
+            depth = depth.max(read_view.layers.len());
+            layers.extend(read_view.layers.iter().map(|layer| layer.layer));
+        }
+        Self::with_cursors(view, depth, layers)
+    }
+
+    fn with_cursors(view: &'a dyn View, count: usize, pinned: Vec<LayerId>) -> Self {
         let cursor = |_| VersionCursor { records: view.version_cursor(), target: Vec::new() };
-        Lookup { view, cursors: (0..count).map(cursor).collect(), deletions: BTreeMap::new() }
+        let cursors = (0..count).map(cursor).collect();
+        Lookup {
+            view,
+            cursors,
+            deletions: BTreeMap::new(),
+            pinned,
+            cached_bytes: 0,
+            range_bytes: 0,
+        }
     }
 
     /// Finds the value of `key`; `take` extracts what the caller needs from its content type and
@@ -130,8 +154,31 @@ impl<'a> Lookup<'a> {
         key: &[u8],
         take: impl Fn(&str, &[u8]) -> T,
     ) -> Result<Option<Found<T>>, StateError> {
+        self.search(read_view, key, take, |lookup, layer| {
+            Ok(lookup.deletions_in(read_view, layer)?.over(key, layer.max_version))
+        })
+    }
+
+    /// Like `find`, for a caller that knows the newest range deletion over the key in each layer.
+    pub fn find_covered<T>(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+        deleted_at: impl Fn(LayerId) -> Option<Index>,
+        take: impl Fn(&str, &[u8]) -> T,
+    ) -> Result<Option<Found<T>>, StateError> {
+        self.search(read_view, key, take, |_, layer| Ok(deleted_at(layer.layer)))
+    }
+
+    fn search<T>(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+        take: impl Fn(&str, &[u8]) -> T,
+        deleted_at: impl Fn(&mut Self, &LayerRef) -> Result<Option<Index>, StateError>,
+    ) -> Result<Option<Found<T>>, StateError> {
         for (depth, layer) in read_view.layers.iter().enumerate() {
-            let deleted_at = if layer.ranges { self.deletions_in(layer)?.over(key) } else { None };
+            let deleted_at = if layer.ranges { deleted_at(self, layer)? } else { None };
             let cursor = (read_view.layers.len() - 1 - depth) % self.cursors.len();
             let Some((version, value)) = self.cursors[cursor].find(layer, key)? else {
                 match deleted_at {
@@ -175,10 +222,27 @@ impl<'a> Lookup<'a> {
         Ok(found.map(|(version, value)| (version, value.len() as u64)))
     }
 
-    fn deletions_in(&mut self, layer: &LayerRef) -> Result<&RangeDeletionMap, StateError> {
-        Ok(match self.deletions.entry((layer.layer, layer.max_version)) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(RangeDeletionMap::of(self.view, layer)?),
-        })
+    fn deletions_in(
+        &mut self,
+        read_view: &ReadView,
+        layer: &LayerRef,
+    ) -> Result<&RangeDeletionMap, StateError> {
+        if !self.deletions.contains_key(&layer.layer) {
+            if self.cached_bytes > RANGE_CACHE_BYTES_MAX {
+                self.evict_all_but(read_view);
+            }
+            let map = RangeDeletionMap::of(self.view, layer)?;
+            self.cached_bytes += map.cost_bytes;
+            self.range_bytes += map.cost_bytes;
+            self.deletions.insert(layer.layer, map);
+        }
+        Ok(&self.deletions[&layer.layer])
+    }
+
+    /// The layers in use stay whatever their size, because the next key would load them again.
+    fn evict_all_but(&mut self, read_view: &ReadView) {
+        let is_read = |id: &LayerId| read_view.layers.iter().any(|layer| layer.layer == *id);
+        self.deletions.retain(|id, _| is_read(id) || self.pinned.contains(id));
+        self.cached_bytes = self.deletions.values().map(|map| map.cost_bytes).sum();
     }
 }

@@ -48,6 +48,10 @@ impl ScanBudget {
         ScanBudget { rows: rows.min(GARBAGE_STEP_ROWS_MAX), bytes: GARBAGE_STEP_BYTES_MAX }
     }
 
+    pub fn minus_bytes(self, bytes: u64) -> ScanBudget {
+        self.minus(ScanBudget { rows: 0, bytes })
+    }
+
     pub fn is_spent(self) -> bool {
         self.rows == 0 || self.bytes == 0
     }
@@ -223,8 +227,8 @@ impl<'a> MergeIterator<'a> {
             return Ok(true);
         }
         let (key, version) = record_key(row)?;
-        let is_deleted = layer.deletions.over(&key).is_some_and(|index| index > version);
-        let is_hidden = self.layers[..depth].iter().any(|it| it.deletions.over(&key).is_some());
+        let is_deleted = layer.deleted_at(&key).is_some_and(|index| index > version);
+        let is_hidden = self.layers[..depth].iter().any(|it| it.deleted_at(&key).is_some());
         Ok(!is_deleted && !is_hidden)
     }
 
@@ -306,6 +310,11 @@ impl<'a> LayerIterator<'a> {
             is_positioned: false,
             versions: Vec::new(),
         })
+    }
+
+    /// The newest range deletion over a key that readers of the layer see.
+    fn deleted_at(&self, key: &[u8]) -> Option<Index> {
+        self.deletions.over(key, self.layer.max_version)
     }
 
     /// The current row, if it is within bounds.

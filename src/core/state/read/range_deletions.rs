@@ -3,9 +3,13 @@
 //! A range deletion hides older versions of the keys in its range, which includes the start but not
 //! the end. A layer has a limited number of range deletions, so all are read at once. For lookups,
 //! overlapping ones are split into segments.
+//!
+//! A small request can name thousands of layers, so whatever reads several collections must neither keep all
+//! their maps, nor load them without counting `cost_bytes`.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -13,6 +17,7 @@ use crate::codec::stored::LayerRef;
 use crate::kv::View;
 use crate::types::{Index, LayerId};
 
+use super::read_view::ReadView;
 use crate::state::error::StateError;
 use crate::state::rows;
 
@@ -37,69 +42,122 @@ impl RangeDeletion {
         deletions.collect()
     }
 
+    pub fn bounds_bytes(&self) -> usize {
+        self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// What it costs to read it, as the bytes of records that take as long. It needs no more memory than that.
+    pub fn cost_bytes(&self) -> u64 {
+        (ROW_COST_BYTES + self.bounds_bytes()) as u64
+    }
+
     pub fn covers(&self, key: &[u8]) -> bool {
         self.start[..] <= *key && self.end.as_ref().is_none_or(|end| end[..] > *key)
     }
 }
 
-/// Maps keys to the newest range deletion that covers them.
+/// Maps keys to the range deletions of a layer that cover them. It serves the readers of all moments.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RangeDeletionMap {
-    /// A segment begins at its key and ends before the next key. The value is the index of the
-    /// newest range deletion that covers the segment.
-    segments: BTreeMap<Bytes, Option<Index>>,
-    /// What it cost to read the deletions, as the bytes of records that take as long.
+    /// Ascending. Segment `n` has the keys with `n` bounds at or before them.
+    bounds: Vec<Bytes>,
+    /// The index and the segments of each deletion, the newest first.
+    deletions: Vec<(Index, Range<usize>)>,
+    /// For each segment, the newest deletion that covers it.
+    newest: Vec<Option<Index>>,
+    /// The sum of the deletions' costs.
     pub cost_bytes: u64,
 }
 
 impl RangeDeletionMap {
-    /// Contains the range deletions that a reader of the layer sees.
+    /// Reads nothing if a reader of the layer is known to see no range deletion.
     pub fn of(view: &dyn View, layer: &LayerRef) -> Result<RangeDeletionMap, StateError> {
         match layer.ranges {
-            true => {
-                Ok(RangeDeletionMap::new(RangeDeletion::all(view, layer.layer)?, layer.max_version))
-            }
+            true => Ok(RangeDeletionMap::new(RangeDeletion::all(view, layer.layer)?)),
             false => Ok(RangeDeletionMap::default()),
         }
     }
 
-    fn new(all: impl IntoIterator<Item = RangeDeletion>, max_version: Index) -> RangeDeletionMap {
-        let mut begins: BTreeMap<Bytes, Vec<Index>> = BTreeMap::new();
-        let mut ends: BTreeMap<Bytes, Vec<Index>> = BTreeMap::new();
-        let mut cost_bytes = 0;
-        let count = |range: &RangeDeletion| {
-            cost_bytes += (ROW_COST_BYTES
-                + range.start.len()
-                + range.end.as_ref().map_or(0, Bytes::len)) as u64;
-        };
-        for range in all.into_iter().inspect(count).filter(|range| range.index <= max_version) {
-            if let Some(end) = range.end {
-                ends.entry(end).or_default().push(range.index);
-            }
-            begins.entry(range.start).or_default().push(range.index);
+    fn new(all: Vec<RangeDeletion>) -> RangeDeletionMap {
+        let bounds = all.iter().flat_map(|range| range.end.iter().chain([&range.start]));
+        let bounds: Vec<Bytes> = BTreeSet::from_iter(bounds).into_iter().cloned().collect();
+        let segments = bounds.len() + 1;
+        let mut deletions = Vec::with_capacity(all.len());
+        for range in &all {
+            let end = range.end.as_ref().map_or(segments, |end| segment_of(&bounds, end));
+            deletions.push((range.index, segment_of(&bounds, &range.start)..end));
         }
-        let bounds: BTreeSet<Bytes> = begins.keys().chain(ends.keys()).cloned().collect();
-        let mut open = BTreeSet::new();
-        let mut segments = BTreeMap::new();
-        for bound in bounds {
-            for index in ends.get(&bound).into_iter().flatten() {
-                open.remove(index);
-            }
-            open.extend(begins.get(&bound).into_iter().flatten().copied());
-            segments.insert(bound, open.last().copied());
+        deletions.sort_by_key(|(index, _)| Reverse(*index));
+        let mut newest = vec![None; segments];
+        for (index, covered) in deletions.iter().rev() {
+            newest.get_mut(covered.clone()).unwrap_or_default().fill(Some(*index));
         }
-        RangeDeletionMap { segments, cost_bytes }
+        let cost_bytes = all.iter().map(RangeDeletion::cost_bytes).sum();
+        RangeDeletionMap { bounds, deletions, newest, cost_bytes }
     }
 
-    /// The index of the newest range deletion that covers `key`.
-    pub fn over(&self, key: &[u8]) -> Option<Index> {
-        let (_, index) =
-            self.segments.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        *index
+    /// The index of the newest range deletion up to `max_version` that covers `key`.
+    pub fn over(&self, key: &[u8], max_version: Index) -> Option<Index> {
+        let segment = segment_of(&self.bounds, key);
+        let newest = self.newest.get(segment).copied().flatten()?;
+        if newest <= max_version {
+            return Some(newest);
+        }
+        let first_seen = self.deletions.partition_point(|(index, _)| *index > max_version);
+        let mut seen = self.deletions[first_seen..].iter();
+        seen.find(|(_, covered)| covered.contains(&segment)).map(|(index, _)| *index)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.segments.is_empty()
+        self.deletions.is_empty()
+    }
+}
+
+fn segment_of(bounds: &[Bytes], key: &[u8]) -> usize {
+    bounds.partition_point(|bound| bound[..] <= *key)
+}
+
+/// The range deletions that cover the keys of a batch. Each key may have another read view.
+#[derive(Default)]
+pub struct CoveredKeys {
+    /// By the position of the key, and the layer.
+    newest: BTreeMap<(usize, LayerId), Index>,
+    pub cost_bytes: u64,
+}
+
+impl CoveredKeys {
+    /// Reads each layer once, and holds one map at a time. The result is incomplete if its cost exceeds
+    /// `cost_bytes_max`.
+    pub fn find<'k>(
+        view: &dyn View,
+        keys: impl Iterator<Item = (&'k ReadView, &'k [u8])>,
+        cost_bytes_max: u64,
+    ) -> Result<CoveredKeys, StateError> {
+        let mut by_layer = BTreeMap::<LayerId, Vec<_>>::new();
+        for (position, (read_view, key)) in keys.enumerate() {
+            for layer in read_view.layers.iter().filter(|layer| layer.ranges) {
+                by_layer.entry(layer.layer).or_default().push((position, key, layer.max_version));
+            }
+        }
+        let mut covered = CoveredKeys::default();
+        for (layer, keys) in by_layer {
+            let map = RangeDeletionMap::new(RangeDeletion::all(view, layer)?);
+            covered.cost_bytes += map.cost_bytes;
+            if covered.cost_bytes > cost_bytes_max {
+                break;
+            }
+            for (position, key, max_version) in keys {
+                if let Some(index) = map.over(key, max_version) {
+                    covered.newest.insert((position, layer), index);
+                }
+            }
+        }
+        Ok(covered)
+    }
+
+    /// The newest range deletion of a layer that covers the key at this position.
+    pub fn over(&self, position: usize, layer: LayerId) -> Option<Index> {
+        self.newest.get(&(position, layer)).copied()
     }
 }
 
@@ -129,7 +187,7 @@ mod tests {
                     && range.end.as_ref().is_none_or(|end| end[..] > [key][..])
             };
             let expected = all.iter().filter(covers).map(|range| range.index).max();
-            prop_assert_eq!(RangeDeletionMap::new(all.clone(), max_version).over(&[key]), expected);
+            prop_assert_eq!(RangeDeletionMap::new(all.clone()).over(&[key], max_version), expected);
         }
     }
 }

@@ -168,7 +168,8 @@ impl LayerRetention<'_> {
             Some((row, _)) => Some(split_version(row)?.1),
             None => self.records.status().map(|()| None)?,
         };
-        let deleted = self.deletions.over(&record.key).filter(|index| *index > record.version);
+        let deleted =
+            self.deletions.over(&record.key, Index::MAX).filter(|index| *index > record.version);
         let superseded_at = [newer, deleted, self.layer.closed_at].into_iter().flatten().min();
         let Some(superseded_at) = superseded_at else { return Ok(false) };
         let first = self.others.partition_point(|index| *index < record.version);

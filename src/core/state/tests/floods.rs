@@ -30,6 +30,10 @@ const OF_DATA: [(&str, Flood); 3] = [
 
 const OF_METADATA: [(&str, Flood); 5] = [
     ("range deletions", |replica, round| {
+        // The deletions of one layer have a lower limit.
+        if round.ends_with('9') {
+            replica.run(truncate("c"))?;
+        }
         let end = long_key(round).into();
         replica.run(v1::DeleteRangeRequest { collection: c(), end, ..Default::default() })
     }),

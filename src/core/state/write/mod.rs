@@ -29,6 +29,7 @@ use super::key::{Key, after_prefix, record_row, versions_of};
 use super::quotas::legacy::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
+use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
 use super::rows::KeyRange;
 use super::transaction::ChainedPut;
@@ -123,16 +124,21 @@ impl Execution<'_> {
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Reply, RequestError> {
         validate_writes(batch)?;
         let targets = self.targets(batch)?;
+        let covered = self.covered_keys(batch, &targets)?;
         let mut lookup = Lookup::new(&self.transaction);
         let mut checked = Vec::with_capacity(batch.writes.len());
         let mut patched_bytes = 0;
         let mut read_bytes = 0;
         for (position, write) in batch.writes.iter().enumerate() {
             let target = &targets[&write.collection];
-            let one = self.check(&mut lookup, write, target).map_err(|error| match error {
-                RequestError::Refused(failure) => at_write(batch, position, failure).into(),
-                other => other,
-            })?;
+            let deleted_at = |layer| covered.over(position, layer);
+            let one =
+                self.check(&mut lookup, write, target, deleted_at).map_err(
+                    |error| match error {
+                        RequestError::Refused(failure) => at_write(batch, position, failure).into(),
+                        other => other,
+                    },
+                )?;
             let read = one.old.as_ref().map_or(0, |old| old.taken.bytes);
             read_bytes += read;
             if read_bytes > BATCH_READ_BYTES_MAX {
@@ -208,18 +214,45 @@ impl Execution<'_> {
         Ok(targets)
     }
 
+    fn covered_keys(
+        &self,
+        batch: &WriteBatch,
+        targets: &Targets<'_>,
+    ) -> Result<CoveredKeys, RequestError> {
+        let mut layers = targets.values().flat_map(|target| &target.read_view.layers);
+        if !layers.any(|layer| layer.ranges) {
+            return Ok(CoveredKeys::default());
+        }
+        // Earlier feature levels have let one collection exceed the limit, and it must stay writable.
+        let is_limited = self.has_bounded_metadata() && targets.len() > 1;
+        let limit = if is_limited { BATCH_READ_BYTES_MAX as u64 } else { u64::MAX };
+        let keys = batch
+            .writes
+            .iter()
+            .map(|write| (&targets[&write.collection].read_view, &write.key[..]));
+        let covered = CoveredKeys::find(&self.transaction, keys, limit)?;
+        self.count_metadata(covered.cost_bytes);
+        if covered.cost_bytes > limit {
+            let message =
+                format!("the deleted ranges of the batch's collections exceed {limit} bytes");
+            return Err(batch_too_large(message).into());
+        }
+        Ok(covered)
+    }
+
     fn check(
         &self,
         lookup: &mut Lookup<'_>,
         write: &Write,
         target: &Target<'_>,
+        deleted_at: impl Fn(LayerId) -> Option<Index>,
     ) -> Result<CheckedWrite, RequestError> {
         let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
-        let mut old =
-            lookup.find(&target.read_view, &write.key, |content_type, value| OldValue {
-                bytes: value.len(),
-                document: needs_value.then(|| (content_type.to_owned(), value.to_vec())),
-            })?;
+        let take = |content_type: &str, value: &[u8]| OldValue {
+            bytes: value.len(),
+            document: needs_value.then(|| (content_type.to_owned(), value.to_vec())),
+        };
+        let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
         self.work_bytes.update(|bytes| bytes + old.as_ref().map_or(0, |old| old.taken.bytes));
         let live = old.as_ref().filter(|old| !old.is_expired);
         check_condition(write, live.map(|old| old.version))?;
@@ -348,6 +381,7 @@ impl Execution<'_> {
             }
             checked.push(NewVersion { key, record, old });
         }
+        self.count_metadata(lookup.range_bytes);
         drop(lookup);
         if written.rows > 0
             && let Some(frozen) = &mut layer.frozen

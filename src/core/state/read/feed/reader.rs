@@ -29,10 +29,10 @@ use bytes::Bytes;
 
 use crate::codec::stored::{Applied, Change, Layer, Record as Row};
 use crate::kv::{Family, View};
-use crate::limits::SCAN_PAGE_READ_BYTES_MAX;
+use crate::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::event::Kind;
-use crate::types::{CollectionId, Index, Scope};
+use crate::types::{BOUNDED_METADATA, CollectionId, Index, Scope};
 
 use super::spans::{Span, Spans};
 use super::{FeedEvent, FeedPage, gap};
@@ -43,7 +43,7 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
-use crate::state::{catalog, cuts, rows, staging};
+use crate::state::{catalog, cuts, read, rows, staging};
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;
@@ -79,10 +79,12 @@ pub fn read_page(
         },
         events: Vec::new(),
         catalog_rows: 0,
+        setup_bytes: 0,
     };
     let caught_up = reader.read()? == Progress::Finished;
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
-        + (reader.catalog_rows * ROW_COST_BYTES) as u64;
+        + (reader.catalog_rows * ROW_COST_BYTES) as u64
+        + reader.range_bytes()?;
     Ok(FeedPage { cost_bytes, events: reader.events, cursor: reader.cursor, caught_up })
 }
 
@@ -109,6 +111,8 @@ struct Reader<'a> {
     reads_left: ScanBudget,
     /// How many rows were read to find the spans. They count toward the cost, but never end a page.
     catalog_rows: usize,
+    /// The cost of the range deletions that were loaded to read contents.
+    setup_bytes: u64,
     cursor: FeedCursor,
     events: Vec<FeedEvent>,
 }
@@ -148,6 +152,9 @@ impl Reader<'_> {
             let position = (self.cursor.index, self.cursor.collection_id);
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
+                if self.range_bytes()? > RANGE_CACHE_BYTES_MAX {
+                    return Ok(Progress::PageFull);
+                }
             }
             let is_already_sent = (index, collection_id) < position;
             if !is_already_sent && self.read_commit(span, layer)? == Progress::PageFull {
@@ -158,6 +165,16 @@ impl Reader<'_> {
         }
         self.move_to(self.applied.index + 1, 0);
         Ok(Progress::Finished)
+    }
+
+    /// What the range deletions that were loaded count toward this page.
+    fn range_bytes(&self) -> Result<u64, StateError> {
+        let bytes = self.lookup.range_bytes + self.setup_bytes;
+        // Log entries read feeds of the latest changes, so the end of such a page depends on the feature level.
+        if bytes > 0 && self.is_latest && read::feature_level(self.view)? < BOUNDED_METADATA {
+            return Ok(0);
+        }
+        Ok(bytes)
     }
 
     fn move_to(&mut self, index: Index, collection_id: CollectionId) {
@@ -390,6 +407,7 @@ impl Reader<'_> {
         let prefix = self.cursor.prefix.clone();
         let keys = Keys { start, prefix, ..Keys::default() };
         let mut records = MergeIterator::new(self.view, &read_view, &keys, false, self.reads_left)?;
+        self.setup_bytes += records.setup_bytes();
         loop {
             match records.next()? {
                 Next::Record(record) => {

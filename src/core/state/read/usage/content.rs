@@ -140,7 +140,9 @@ impl<'a> Content<'a> {
         for row in versions(self.view, &rows::records(part.id)) {
             let VersionRow { key, version, .. } = row?;
             let is_deleted = part.layer.closed_at.is_some()
-                || deletions.over(&key).is_some_and(|index| index > version.index);
+                || deletions
+                    .over(&key, whole.max_version)
+                    .is_some_and(|index| index > version.index);
             found_bytes = found_bytes.saturating_add(content_bytes(&version.chunks));
             let chunks =
                 if key == last_key || is_deleted { &mut named.older } else { &mut named.newest };
