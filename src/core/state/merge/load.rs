@@ -14,7 +14,7 @@ use crate::proto::v1::log_entry::Kind;
 use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
 use crate::types::{Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration};
 
-use super::{ROW_COST_BYTES, describe_merge};
+use super::{ROW_COST_BYTES, describe_merge, merge_after};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
@@ -22,8 +22,7 @@ use crate::state::rows;
 
 impl Merge {
     fn receives_from(&self, client: &str) -> bool {
-        let is_of_client = self.entry.as_ref().is_some_and(|entry| entry.client == client);
-        self.phase() == Phase::Receiving && is_of_client
+        self.phase() == Phase::Receiving && self.is_of(client)
     }
 }
 
@@ -109,8 +108,9 @@ impl Execution<'_> {
 
     /// For a client that is dropped. The next one with its name must not publish what it has staged.
     pub fn cancel_loads_of(&mut self, client: &Name) -> Result<(), StateError> {
-        for (_, row) in rows::merges().all(&self.transaction)? {
-            let load: Merge = rows::decode_message(row)?;
+        let mut last = 0;
+        while let Some((began_index, load)) = merge_after(&self.transaction, last)? {
+            last = began_index;
             if load.receives_from(client.as_str()) {
                 self.fail_load(load, "the client of the load was dropped")?;
             }

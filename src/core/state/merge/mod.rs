@@ -25,9 +25,11 @@ mod publish;
 mod steps;
 
 use bytes::Bytes;
+use prost::Message;
 
 use crate::codec::stored::{Commit, Layer};
 use crate::kv::View;
+use crate::limits::MERGES_OF_CLIENT_BYTES_MAX;
 use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
@@ -101,7 +103,18 @@ pub fn first_to_advance(view: &dyn View, from: Index) -> Result<Option<Index>, S
     Ok(None)
 }
 
+/// The first running merge after an index. For loops that write, and must not hold all merges in memory.
+fn merge_after(view: &dyn View, index: Index) -> Result<Option<(Index, Merge)>, StateError> {
+    let later = rows::merges().starting_at(&Key::Merge(index + 1));
+    let Some((began_index, row)) = later.first(view)? else { return Ok(None) };
+    Ok(Some((began_index, rows::decode_message(row)?)))
+}
+
 impl Merge {
+    fn is_of(&self, client: &str) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.client == client)
+    }
+
     fn status_mut(&mut self) -> &mut v1::MergeResponse {
         self.status.get_or_insert_default()
     }
@@ -125,6 +138,14 @@ impl Merge {
 
     fn budget(&self) -> ScanBudget {
         ScanBudget::of_step(self.step_rows)
+    }
+
+    /// Every step stores the merge again, which must not cost more than the rows that it compares.
+    fn enlarge_steps(&mut self) {
+        let rows_min = self.encoded_len() / ROW_COST_BYTES;
+        if self.budget().rows < rows_min {
+            self.step_rows = rows_min as u32;
+        }
     }
 
     fn bounds_from(&self, key: &Bytes) -> KeyBounds {
@@ -383,7 +404,9 @@ impl Execution<'_> {
         if layer.staging.is_none() {
             return Ok(());
         }
-        for (_, row) in rows::merges().all(&self.transaction)? {
+        for row in rows::merges().rows(&self.transaction) {
+            let (_, row) = row?;
+            self.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
             let parts = rows::decode_message::<Merge>(row)?.parts;
             if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
                 && let Some(theirs) = part.theirs
@@ -433,8 +456,32 @@ impl Execution<'_> {
             self.require_quota(&target.namespace, bytes as u64)?;
         }
         self.begin_attempt(&mut merge, false)?;
+        if self.has_bounded_metadata() {
+            self.require_merge_capacity(&merge)?;
+            merge.enlarge_steps();
+        }
         self.transaction.put_message(&Key::Merge(self.index()), &merge);
         Ok(Reply::Started)
+    }
+
+    fn require_merge_capacity(&self, new: &Merge) -> Result<(), RequestError> {
+        let mut own_bytes = ROW_COST_BYTES + new.encoded_len();
+        for row in rows::merges().rows(&self.transaction) {
+            let (_, row) = row?;
+            let bytes = ROW_COST_BYTES + row.0.len();
+            self.count_metadata(bytes as u64);
+            if rows::decode_message::<Merge>(row)?.is_of(self.client_name()) {
+                own_bytes += bytes;
+            }
+        }
+        if own_bytes > MERGES_OF_CLIENT_BYTES_MAX {
+            let message = format!(
+                "the running merges of the client would exceed {MERGES_OF_CLIENT_BYTES_MAX} bytes"
+            );
+            let hint = "wait until one has ended, or resolve fewer keys individually";
+            return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+        }
+        Ok(())
     }
 
     /// The sides of a part, with the target as it is now.
@@ -490,7 +537,7 @@ impl Execution<'_> {
         // Even a merge that is refused has read this much.
         self.work_bytes
             .update(|bytes| bytes + page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);
-        *budget = budget.minus(page.spent);
+        *budget = budget.minus(page.spent).minus_bytes(self.count_metadata(page.range_bytes));
         let values =
             page.differences.into_iter().map(|difference| part.accept(&target, difference));
         Ok((values.collect::<Result<_, _>>()?, page.next_key))

@@ -23,12 +23,13 @@ use std::cell::Cell;
 use bytes::Bytes;
 
 use crate::codec::stored::Layer;
+use crate::limits::BATCH_READ_BYTES_MAX;
 use crate::proto::failure_to_proto;
 use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
 use crate::proto::v1::log_entry::Kind;
 use crate::types::{Code, Failure, Index};
 
-use super::target_has_changed;
+use super::{merge_after, target_has_changed};
 use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
@@ -154,10 +155,12 @@ impl Execution<'_> {
                 // The catch-up sees only the collections that the merge writes.
                 self.require_unchanged(&merge.status_mut().target.parse()?, since)?;
             }
-            let deferred = merge.parts.iter().map(|part| self.deferred_values(merge, part));
-            let deferred = deferred.collect::<Result<_, _>>()?;
-            self.publish_merge(merge, deferred)?;
-            progress = Progress::Ended;
+            if let Some(deferred) = self.deferred_values(merge)? {
+                self.publish_merge(merge, deferred)?;
+                progress = Progress::Ended;
+            } else {
+                merge.begin_discarding(Phase::Restarting);
+            }
         }
         self.allow_overdraft(merge.overdraft_bytes());
         self.check_quotas()?;
@@ -281,25 +284,37 @@ impl Execution<'_> {
             *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
             written.push((key, value.map(|_| work_bytes.get())));
         }
+        if let Some((_, lookup)) = &comparing {
+            *budget = budget.minus_bytes(self.count_metadata(lookup.range_bytes));
+        }
         part.unseen_index = self.index();
         part.unseen_key = Bytes::new();
         Ok((written, true))
     }
 
-    fn deferred_values(&self, merge: &Merge, part: &MergePart) -> Result<Values, RequestError> {
-        if part.deferred.is_empty() {
-            return Ok(Values::new());
+    /// The values of each part. None: their range deletions exceed one entry.
+    fn deferred_values(&self, merge: &Merge) -> Result<Option<Vec<Values>>, RequestError> {
+        let mut all = vec![Values::new(); merge.parts.len()];
+        let mut range_bytes = 0;
+        for (part, values) in merge.parts.iter().zip(&mut all) {
+            if part.deferred.is_empty() {
+                continue;
+            }
+            let layer = self.layer(part.target_layer)?;
+            let comparison = self.comparison(merge, part, &layer)?;
+            let mut lookup = comparison.lookup(&self.transaction);
+            for key in &part.deferred {
+                let difference = comparison.at(&mut lookup, key, &self.work_bytes)?;
+                values.extend(
+                    difference.map(|difference| part.accept(&layer, difference)).transpose()?,
+                );
+            }
+            range_bytes += self.count_metadata(lookup.range_bytes);
+            if range_bytes > BATCH_READ_BYTES_MAX as u64 {
+                return Ok(None);
+            }
         }
-        let layer = self.layer(part.target_layer)?;
-        let comparison = self.comparison(merge, part, &layer)?;
-        let mut lookup = comparison.lookup(&self.transaction);
-        let mut values = Values::new();
-        for key in &part.deferred {
-            let difference = comparison.at(&mut lookup, key, &self.work_bytes)?;
-            values
-                .extend(difference.map(|difference| part.accept(&layer, difference)).transpose()?);
-        }
-        Ok(values)
+        Ok(Some(all))
     }
 
     fn discard_step(&mut self, merge: &mut Merge) -> Result<Progress, StateError> {
@@ -326,8 +341,9 @@ impl Execution<'_> {
 
     /// After a take-over, the old cluster may have given a staged version to other values.
     pub fn restart_merges_after(&mut self, committed: Index) -> Result<(), StateError> {
-        for (began_index, row) in rows::merges().all(&self.transaction)? {
-            let mut merge: Merge = rows::decode_message(row)?;
+        let mut last = 0;
+        while let Some((began_index, mut merge)) = merge_after(&self.transaction, last)? {
+            last = began_index;
             if merge.is_load() && merge.phase() != Phase::Failing {
                 // Only its client has the records to begin again.
                 self.fail_load(merge, "the cluster was recovered during the load")?;
