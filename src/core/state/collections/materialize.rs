@@ -18,7 +18,9 @@ use crate::codec::stored::{
     self, CollectionEntry, Copies, Counts, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
-use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Reply};
+use crate::types::{
+    Code, CollectionName, Command, CopyBelow, Failure, LayerId, OWNED_COPIES, Reply, Right,
+};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
@@ -75,12 +77,21 @@ impl Execution<'_> {
     pub fn materialize_all(
         &mut self,
         clones: &BTreeMap<CollectionName, CollectionEntry>,
-    ) -> Result<(), StateError> {
+    ) -> Result<(), RequestError> {
         let layers: BTreeSet<LayerId> = clones.values().map(|clone| clone.layer).collect();
-        for clone in clones.values() {
-            if !clone.below.iter().any(|below| layers.contains(&below.layer)) {
-                self.want_copies(clone.layer, true)?;
+        for (name, clone) in clones {
+            if clone.below.iter().any(|below| layers.contains(&below.layer)) {
+                continue;
             }
+            // The copies count for the quota of the clone's namespace.
+            if self.state.feature_level() >= OWNED_COPIES
+                && let Some(client) = &self.client
+            {
+                client
+                    .require_indirect(&name.namespace, Right::Own, "the namespace of a clone")
+                    .map_err(|refusal| refusal.hint("--detach leaves the clones as they are"))?;
+            }
+            self.want_copies(clone.layer, true)?;
         }
         Ok(())
     }
