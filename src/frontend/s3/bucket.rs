@@ -277,7 +277,7 @@ fn require_empty(view: &dyn View, mut names: Vec<CollectionName>) -> Outcome<Emp
     tokio::task::block_in_place(|| {
         for name in &names {
             if listing::first_record(view, name, &Moment::Now, b"", b"")?.is_some()
-                || !read::list_tags(view, name)?.is_empty()
+                || read::has_tags(view, name)?
             {
                 return Err(refusal!(BucketNotEmpty, "{name} has records or tags"));
             }

@@ -290,7 +290,7 @@ impl Sender<'_> {
             .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
             .collect();
         for (target, source) in &pairs {
-            let mut tags = read::list_tags(&*self.view, source)?;
+            let mut tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
             let known = self.client.list_tags(target).await.unwrap_or_default();
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
             tags.sort_by_key(|tag| tag.index);

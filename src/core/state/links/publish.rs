@@ -21,7 +21,7 @@ use crate::state::catalog;
 use crate::state::collections::updated_settings;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::read::list_tags;
+use crate::state::read::has_tags;
 
 impl Execution<'_> {
     /// Makes the staged rows, names and settings of all members visible. `time` is the source's.
@@ -142,7 +142,7 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         let is_permitted =
             link.options.as_ref().is_some_and(|options| options.mirror || options.overwrite > 0);
-        if is_permitted || list_tags(&self.transaction, name)?.is_empty() {
+        if is_permitted || !has_tags(&self.transaction, name)? {
             return Ok(());
         }
         let message = format!("the source no longer has {}, but {name} has tags", name.name);

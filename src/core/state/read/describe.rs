@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use prost::Message;
 
 use crate::codec::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
 use crate::kv::View;
-use crate::limits::{COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use crate::limits::{
+    COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, NOTES_ANSWER_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX,
+};
 use crate::proto::v1;
 use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, RegisteredClient, Right,
@@ -94,6 +97,7 @@ pub fn recount<'a>(
         }
         collection.inexact |= stored.iter().any(|stored| stored.has_expiry);
         if !collection.inexact
+            || budget.bytes == 0
             || stored.iter().map(|stored| stored.versions).sum::<u64>() > budget.rows as u64
         {
             continue;
@@ -113,7 +117,7 @@ pub fn recount<'a>(
                 Next::End => break true,
             }
         };
-        budget = budget.minus(records.spent);
+        budget = budget.minus(records.spent).minus_bytes(records.setup_bytes());
         if is_complete {
             collection.records = count;
             collection.bytes = bytes;
@@ -146,7 +150,7 @@ pub fn details(
         index: 0,
         now_unix_ms: 0,
         lineage,
-        tags: rows::tags(id).all(view)?.len() as u64,
+        tags: rows::tags(id).rows(view).try_fold(0, |count, row| row.map(|_| count + 1))?,
         leases: leases.iter().filter(|(_, lease)| lease.collection_id == id).count() as u64,
         clones: catalog::clones_of(view, id)?.keys().map(Into::into).collect(),
     })
@@ -203,9 +207,25 @@ fn dropped(
     }))
 }
 
+pub fn has_tags(view: &dyn View, name: &CollectionName) -> Result<bool, RequestError> {
+    let id = catalog::collection(view, name)?.collection_id;
+    Ok(rows::tags(id).first(view)?.is_some())
+}
+
 /// The tags of a collection, or those that were created for a whole namespace, sorted by name.
 pub fn list_tags(view: &dyn View, scope: impl Into<Scope>) -> Result<Vec<v1::Tag>, RequestError> {
+    list_tags_up_to(view, scope, NOTES_ANSWER_BYTES_MAX)
+}
+
+/// Fails if the tags need more memory than `bytes_max`.
+pub fn list_tags_up_to(
+    view: &dyn View,
+    scope: impl Into<Scope>,
+    bytes_max: usize,
+) -> Result<Vec<v1::Tag>, RequestError> {
     let scope = scope.into();
+    let size = |tag: &v1::Tag| size_of::<v1::Tag>() + tag.encoded_len();
+    let mut bytes = 0;
     let mut tags = BTreeMap::new();
     for (_, entry) in catalog::collections_in(view, &scope)? {
         for row in rows::tags(entry.collection_id).rows(view) {
@@ -214,7 +234,15 @@ pub fn list_tags(view: &dyn View, scope: impl Into<Scope>) -> Result<Vec<v1::Tag
             let Some(index) = index else { continue };
             let unix_ms = at.time.unix_ms;
             let tag = v1::Tag { name: name.to_string(), index, unix_ms, client, author, message };
-            tags.insert(name, tag);
+            bytes += size(&tag);
+            if let Some(replaced) = tags.insert(name.clone(), tag) {
+                bytes -= size(&replaced);
+            }
+            if bytes > bytes_max {
+                let message = format!("the tags of {scope} exceed {bytes_max} bytes at {name}");
+                let hint = "drop some; `ratoon log` shows them page by page";
+                return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+            }
         }
     }
     Ok(tags.into_values().collect())

@@ -1,12 +1,17 @@
 //! Reads the log of a collection or a namespace: its entries and its tags, the newest first.
+//!
+//! The cursor is an index, so a page has all entries of an index or none. Any number of tags can name one
+//! index. If they alone exceed a page, the request fails instead of omitting some.
 
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use prost::Message;
 
 use crate::kv::View;
-use crate::limits::LOG_PAGE_ENTRIES;
+use crate::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
 use crate::proto::internal::v1::LogRow;
 use crate::proto::v1::{LogEntry, LogResponse, log_entry::Kind};
-use crate::types::{CollectionId, CollectionName, Index, Scope};
+use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::expires_unix_ms;
 use crate::state::error::{RequestError, StateError};
@@ -15,31 +20,74 @@ use crate::state::{catalog, rows};
 
 /// One page of the entries below an index. The caller sets the field `index`.
 pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse, RequestError> {
-    let mut page = LogResponse::default();
+    let mut page = Page::default();
     for (name, found) in catalog::collections_in(view, scope)? {
-        page.entries.extend(entries_of(view, &name, found.collection_id, before)?);
-        // The sort is stable, so a tag stays above the entry whose moment it names.
-        page.entries.sort_by_key(|entry| Reverse(entry.index));
-        if let Some(last) = page.entries.get(LOG_PAGE_ENTRIES - 1).map(|entry| entry.index) {
-            page.entries.retain(|entry| entry.index >= last);
-            page.next = last;
-        }
+        add_entries(&mut page, view, &name, found.collection_id, before)?;
     }
-    Ok(page)
+    let oldest = page.by_index.keys().next().copied();
+    if let (None, Some(index)) = (oldest, page.omitted) {
+        let message =
+            format!("the log of {scope} exceeds {NOTES_ANSWER_BYTES_MAX} bytes at index {index}");
+        let hint = "read the log of one collection, or drop tags of that index";
+        return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+    }
+    let may_continue = page.omitted.is_some() || page.count >= LOG_PAGE_ENTRIES;
+    let next = if may_continue { oldest.unwrap_or(0) } else { 0 };
+    let entries = page.by_index.into_values().rev().flatten().collect();
+    Ok(LogResponse { entries, next, index: 0 })
 }
 
-/// All tags below an index, and a page of the other entries.
-fn entries_of(
+/// The newest of the entries that were added.
+#[derive(Default)]
+struct Page {
+    by_index: BTreeMap<Index, Vec<LogEntry>>,
+    count: usize,
+    bytes: usize,
+    /// The entries up to this index are left to later pages.
+    omitted: Option<Index>,
+}
+
+impl Page {
+    fn add(&mut self, entry: LogEntry) {
+        if Some(entry.index) <= self.omitted {
+            return;
+        }
+        self.count += 1;
+        self.bytes += memory_of(&entry);
+        self.by_index.entry(entry.index).or_default().push(entry);
+        while let Some(oldest) = self.by_index.first_entry() {
+            let newer_count = self.count - oldest.get().len();
+            if newer_count < LOG_PAGE_ENTRIES && self.bytes <= NOTES_ANSWER_BYTES_MAX {
+                break;
+            }
+            let (index, entries) = oldest.remove_entry();
+            self.count = newer_count;
+            self.bytes -= entries.iter().map(memory_of).sum::<usize>();
+            self.omitted = Some(index);
+        }
+    }
+}
+
+fn memory_of(entry: &LogEntry) -> usize {
+    size_of::<LogEntry>() + entry.encoded_len()
+}
+
+/// Adds all tags below an index, and then a page of the other entries. So a tag is above the entry whose moment
+/// it names.
+fn add_entries(
+    page: &mut Page,
     view: &dyn View,
     name: &CollectionName,
     collection_id: CollectionId,
     before: Index,
-) -> Result<Vec<LogEntry>, StateError> {
-    let mut entries = Vec::new();
+) -> Result<(), StateError> {
     for row in rows::tags(collection_id).rows(view) {
         let (tag, row) = row?;
         let index = row.namespace_index.unwrap_or(row.at.index);
-        entries.extend((index < before).then(|| LogEntry {
+        if index >= before {
+            continue;
+        }
+        page.add(LogEntry {
             kind: Kind::Tag.into(),
             index,
             unix_ms: row.at.time.unix_ms,
@@ -49,14 +97,14 @@ fn entries_of(
             message: row.message,
             tag: tag.to_string(),
             ..LogEntry::default()
-        }));
+        });
     }
     let newest = Key::Log { collection_id, index: before.saturating_sub(1) };
     for row in rows::log(collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
         let (index, row) = row?;
         let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
         let undo_unix_ms = expires_unix_ms(view, Expiring::Undo(collection_id, index))?;
-        entries.push(LogEntry { collection: Some(name.into()), undo_unix_ms, ..entry });
+        page.add(LogEntry { collection: Some(name.into()), undo_unix_ms, ..entry });
     }
-    Ok(entries)
+    Ok(())
 }

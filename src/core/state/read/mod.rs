@@ -53,8 +53,8 @@ pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
 pub use describe::{
-    collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
-    recount,
+    collection_of, describe, details, has_tags, list_collections, list_dropped, list_leases,
+    list_tags, list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};
