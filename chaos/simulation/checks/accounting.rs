@@ -16,7 +16,7 @@ use ratoon_core::codec::stored::{
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{ChunkRef, chunks_of};
 use ratoon_core::kv::{Batch, Family, KeyWrites, View};
-use ratoon_core::proto::internal::v1::{ChunkRow, RaiseFeatureLevel};
+use ratoon_core::proto::internal::v1::{ChunkRow, Link, RaiseFeatureLevel};
 use ratoon_core::proto::v1::{ChunkList, SetQuotaRequest};
 use ratoon_core::state::{State, applied_key, read};
 use ratoon_core::storage::StateStorage;
@@ -32,10 +32,12 @@ const FINALIZE_AFTER: usize = 8 * COMPARE_EVERY;
 
 const VERSION_OVERHEAD_BYTES: u64 = 64;
 const METADATA_OVERHEAD_BYTES: usize = 256;
+const CHUNK_BYTES_MIN: u64 = 256;
 
 const DESCRIPTOR: u8 = 0x12;
 const LAYER: u8 = 0x13;
 const TAG: u8 = 0x16;
+const LINK: u8 = 0x1d;
 const CHUNK: u8 = 0x45;
 const CHUNK_LIST: u8 = 0x46;
 const LOG: u8 = 0x52;
@@ -183,6 +185,8 @@ impl Accounting {
         metadata.add_metadata()?;
         let mut changes = new_count();
         changes.add_changes()?;
+        let mut deleted = new_count();
+        deleted.add_deleted()?;
         for (pattern, quota) in read::list_quotas(view, 0)? {
             let row = data.row(ACCOUNT, pattern.to_string().as_bytes())?;
             let account: Account = stored::decode(&row.context("a quota has no account")?)?;
@@ -190,6 +194,7 @@ impl Accounting {
                 ("data", &data, quota.used_bytes),
                 ("metadata", &metadata, quota.metadata_bytes),
                 ("changes", &changes, account.charge.change_bytes.try_into()?),
+                ("deleted content", &deleted, account.charge.deleted_bytes.try_into()?),
             ] {
                 let stored = count.sum(&pattern);
                 ensure!(
@@ -245,6 +250,15 @@ impl Count<'_> {
                 self.add(&namespace, (1 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)
             })?;
         }
+        for_each_row(self.view, Family::Meta, &[LINK], |key, row| {
+            let link: Link = message(row)?;
+            if link.options.as_ref().is_none_or(|options| !options.remote.is_empty()) {
+                return Ok(());
+            }
+            let (namespace, _) =
+                std::str::from_utf8(key)?.split_once('\0').context("a link has no scope")?;
+            self.add(namespace, (link.encoded_len() + METADATA_OVERHEAD_BYTES) as u64)
+        })?;
         self.add_layers(Family::Ranges, |_, key, row| {
             Ok((8 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)
         })
@@ -336,6 +350,22 @@ impl Count<'_> {
                     charged >= stored,
                     "an upload keeps {stored} bytes, but is charged {charged}"
                 );
+            }
+            Ok(())
+        })
+    }
+
+    fn add_deleted(&mut self) -> Result<()> {
+        for_each_row(self.view, Family::Meta, &[CHUNK], |_, row| {
+            let chunk: ChunkRow = message(row)?;
+            for namespace in &chunk.namespaces {
+                let is_deleted = match chunk.claims.get(namespace) {
+                    Some(claim) if claim.references == 0 => !claim.is_uploaded,
+                    _ => chunk.references == 0 && !chunk.is_uploaded,
+                };
+                if is_deleted {
+                    self.add(namespace, CHUNK_BYTES_MIN.max(chunk.size + chunk.excess_bytes))?;
+                }
             }
             Ok(())
         })

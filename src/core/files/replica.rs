@@ -186,6 +186,7 @@ impl Packs {
         }
         let cost = new.iter().map(|chunk| chunk.reference.size.max(read::UPLOAD_BYTES_MIN)).sum();
         // A pack whose entry is refused stays on the disks until its deadline, so it must not be written.
+        read::require_swept(&*view, &user.namespace)?;
         if !read::refusals_of_pack(&*view, &user.namespace, cost)?.is_empty() {
             self.make_room(user, cost).await?;
         }
@@ -205,6 +206,7 @@ impl Packs {
     async fn make_room(&self, user: &User, cost: u64) -> Result<(), Failure> {
         loop {
             let view = self.host.view(Consistency::Linearizable).await?.view;
+            read::require_swept(&*view, &user.namespace)?;
             let mut refusals = read::refusals_of_pack(&*view, &user.namespace, cost)?;
             let Some((quota, refusal)) = refusals.pop() else { return Ok(()) };
             let discards = files::blocking_uploads(&*view, &quota, self.host.now())?;

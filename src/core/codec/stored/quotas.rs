@@ -17,6 +17,7 @@ pub struct Charge {
     pub uploaded_bytes: i128,
     pub metadata_bytes: i128,
     pub change_bytes: i128,
+    pub deleted_bytes: i128,
 }
 
 /// The lengths of the prefixes that have an account, ascending.

@@ -80,8 +80,14 @@ fn the_encoding_of_cluster_rows_is_stable() {
     let quota =
         Quota { bytes_max: 1, used_bytes: 2, counted_ms: 3, uploaded_bytes: 4, uploaded_ms: 5 };
     golden(&quota, "010102030405", &mut Vec::new());
-    let charge = Charge { stored_bytes: 2, uploaded_bytes: 3, metadata_bytes: 4, change_bytes: 5 };
-    golden(&Account { bytes_max: 1, charge }, "01010406080a", &mut Vec::new());
+    let charge = Charge {
+        stored_bytes: 2,
+        uploaded_bytes: 3,
+        metadata_bytes: 4,
+        change_bytes: 5,
+        deleted_bytes: 6,
+    };
+    golden(&Account { bytes_max: 1, charge }, "01010406080a0c", &mut Vec::new());
     golden(&PrefixLengths(vec![0, 4]), "01020004", &mut Vec::new());
     golden(&Incoming { namespace: "a".into(), name: "b".into() }, "0101610162", &mut Vec::new());
     golden(&Upload { bytes: 1, since_ms: 2 }, "010102", &mut Vec::new());

@@ -62,7 +62,7 @@ pub fn change_link(request: v1::ChangeLinkRequest) -> Result<Plan, DecodeError> 
         LinkAction::ForcePromote => admin().audit(audit("promote mirror by force")),
         LinkAction::CancelPromotion => admin().audit(audit("cancel promotion")),
         LinkAction::Drop => owner_of(&scope).audit(audit("drop link")),
-        LinkAction::Fence => owner_of(&scope).audit(audit("fence")),
+        LinkAction::Fence => owner_of(&scope).overdraws_quota().audit(audit("fence")),
         _ => owner_of(&scope),
     };
     Ok(rules.call(move |execution| {
@@ -100,7 +100,8 @@ pub fn fence(message: internal::Fence) -> Result<Plan, DecodeError> {
     let slot = Name::parse("slot", &message.slot)?;
     let scope: Scope = message.scope.parse()?;
     let epoch = message.epoch.unwrap_or_default();
-    Ok(owner_of(&scope).audit(Audit::data("fence", &scope)).call(move |execution| {
+    let rules = owner_of(&scope).overdraws_quota().audit(Audit::data("fence", &scope));
+    Ok(rules.call(move |execution| {
         execution.fence(&scope, Some((&epoch, &slot)))?;
         Ok(Reply::Started)
     }))

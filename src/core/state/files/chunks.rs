@@ -23,7 +23,7 @@ use super::{chunk, expired_chunks, expired_uploads, list, miscounted, require_ch
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs, owner};
+use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs, owner, require_swept};
 use crate::state::rows;
 
 /// The lists of chunks of the usual size are smaller than this share of their content, and cost nothing. Lists
@@ -108,6 +108,10 @@ impl Execution<'_> {
         let is_upload = add.replaces.is_empty();
         if is_upload {
             let namespace = Name::parse("namespace", &add.namespace)?;
+            let adds_content = add.pack.is_some() || !add.lists.is_empty();
+            if adds_content && self.has_accounts() {
+                require_swept(&self.transaction, &namespace)?;
+            }
             if add.pack.is_none() {
                 // The content may be paid for already: the lists that complete an S3 upload name
                 // the chunks of its parts.

@@ -19,7 +19,7 @@ use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
-use crate::types::CommitTime;
+use crate::types::{CommitTime, Name};
 
 impl ChunkClaim {
     pub(super) fn has_expired(&self, sweep: SweepChunks, now: CommitTime) -> bool {
@@ -38,6 +38,18 @@ impl ChunkRow {
     /// A namespace loses the chunk when one of these expires.
     pub fn claims_for(&self, namespace: &str) -> impl Iterator<Item = ChunkClaim> {
         self.claims.get(namespace).copied().into_iter().chain([self.common_claim()])
+    }
+
+    /// The namespaces for which only the grace time keeps the chunk.
+    pub fn deleted_by(&self) -> impl Iterator<Item = Name> {
+        let has_deleted = |namespace: &&String| {
+            let mut unused = self.claims_for(namespace).filter(|claim| claim.references == 0);
+            unused.next().is_some_and(|claim| !claim.is_uploaded)
+        };
+        self.namespaces
+            .iter()
+            .filter(has_deleted)
+            .filter_map(|name| Name::parse("namespace", name).ok())
     }
 
     /// Its keys in the two queues for the sweep: in each, that of the claim that expires first.

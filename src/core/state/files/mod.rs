@@ -58,7 +58,7 @@ fn too_late(problem: &str) -> RequestError {
 
 impl ChunkRow {
     /// What a version or an upload pays for this chunk. It never changes while the row exists.
-    fn charged_bytes(&self) -> u64 {
+    pub(super) fn charged_bytes(&self) -> u64 {
         self.size.saturating_add(self.excess_bytes)
     }
 }

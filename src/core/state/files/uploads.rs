@@ -74,7 +74,7 @@ impl Execution<'_> {
         }
         self.refund_upload(namespace, digest)?;
         let since_ms = self.time().monotonic_ms;
-        let bytes = chunk.charged_bytes().max(quotas::UPLOAD_BYTES_MIN);
+        let bytes = quotas::chunk_bytes(chunk);
         let upload = Upload { bytes, since_ms };
         self.transaction.put(&Key::Upload(namespace.clone(), digest.clone()), &upload);
         let order = Key::UploadOrder(since_ms, namespace.clone(), digest.clone());

@@ -120,6 +120,11 @@ impl Execution<'_> {
         // Every page has the hash of the catalog, but most omit the catalog itself.
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
+        // Only the cursor of a watch has a prefix.
+        let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
+        if has_prefix && self.has_bounded_metadata() {
+            return Err(malformed().into());
+        }
         link.failure = None;
         link.contact_ms = self.time().assumed_ms;
         if link.phase().is_promoted() {

@@ -13,7 +13,6 @@ use super::{find_link, select_links};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::rows;
 
 impl Execution<'_> {
     /// Fails if only a link may create a collection with this name.
@@ -38,7 +37,7 @@ impl Execution<'_> {
     /// Removes the links of a namespace that is dropped.
     pub fn unlink_namespace(&mut self, namespace: &Name) -> Result<(), RequestError> {
         self.require_no_reservation(namespace)?;
-        for (scope, _) in rows::links(Some(namespace)).all(&self.transaction)? {
+        for scope in select_links(&self.transaction, Some(namespace), |scope, _| Some(scope))? {
             self.transaction.delete(&Key::Link(scope));
         }
         Ok(())

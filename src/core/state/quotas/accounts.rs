@@ -24,7 +24,7 @@ const SCARCE_PERCENT: u64 = 50;
 const ALLOWANCE_BYTES_MIN: u64 = MIB as u64;
 
 impl Account {
-    /// The limit of the metadata, and that of the change log.
+    /// The limit of the metadata, that of the change log, and that of deleted content.
     pub(super) fn allowance(&self) -> u64 {
         self.bytes_max.max(ALLOWANCE_BYTES_MIN)
     }

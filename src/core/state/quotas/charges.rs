@@ -5,6 +5,8 @@
 //! | a layer | its versions with their files (visible, staged or old), and its change log | its `owner` |
 //! | metadata (`metadata.rs`) | its size | the `owner` of its collection |
 //! | an upload (`files/uploads.rs`) | the size of its chunk | the namespace that has sent it |
+//! | a chunk in its grace time | its size | the namespaces that have sent it |
+//! | the link of a push | its size, as metadata | the namespace of its scope |
 //!
 //! Sizes are those before compression and deduplication. So they are the same on every node, and reveal
 //! nothing about other namespaces.
@@ -15,6 +17,7 @@ use std::ops::{AddAssign, SubAssign};
 
 use crate::codec::stored::{Charge, Incoming, Layer, Upload};
 use crate::kv::{Batch, Family, View};
+use crate::proto::internal::v1::ChunkRow;
 use crate::state::error::StateError;
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::key::{self, Key};
@@ -75,6 +78,7 @@ impl AddAssign for Charge {
         self.uploaded_bytes += other.uploaded_bytes;
         self.metadata_bytes += other.metadata_bytes;
         self.change_bytes += other.change_bytes;
+        self.deleted_bytes += other.deleted_bytes;
     }
 }
 
@@ -84,6 +88,7 @@ impl SubAssign for Charge {
         self.uploaded_bytes -= other.uploaded_bytes;
         self.metadata_bytes -= other.metadata_bytes;
         self.change_bytes -= other.change_bytes;
+        self.deleted_bytes -= other.deleted_bytes;
     }
 }
 
@@ -134,6 +139,18 @@ pub fn count(
     is_wanted: impl Fn(&Name) -> bool,
 ) -> Result<BTreeMap<Name, Charge>, StateError> {
     let mut charges = uploads_by_namespace(view)?;
+    for row in rows::links(None).rows(view) {
+        let (scope, link) = row?;
+        *charges.entry(scope.namespace).or_default() +=
+            Charge::of_metadata(metadata::of_link(link)?);
+    }
+    let is_uploaded = false;
+    for row in rows::unreferenced(is_uploaded).rows(view) {
+        let ((_, digest), _) = row?;
+        for (namespace, charge) in of_chunk(view, &Key::Chunk(digest))? {
+            *charges.entry(namespace).or_default() += charge;
+        }
+    }
     charges.retain(|namespace, _| is_wanted(namespace));
     let mut collections = BTreeSet::new();
     for row in rows::layers().rows(view) {
@@ -149,6 +166,17 @@ pub fn count(
         }
     }
     Ok(charges)
+}
+
+fn of_chunk(view: &dyn View, key: &Key) -> Result<Vec<(Name, Charge)>, StateError> {
+    let Some(row) = rows::message::<ChunkRow>(view, key)? else { return Ok(Vec::new()) };
+    let charge = Charge { deleted_bytes: chunk_bytes(&row).into(), ..Charge::default() };
+    Ok(row.deleted_by().map(|namespace| (namespace, charge)).collect())
+}
+
+/// The cost of a chunk that no version pays for.
+pub fn chunk_bytes(row: &ChunkRow) -> u64 {
+    row.charged_bytes().max(UPLOAD_BYTES_MIN)
 }
 
 fn of_collection(
@@ -200,9 +228,11 @@ pub fn changes(
 }
 
 fn affects_charges(family: Family, row: &[u8]) -> bool {
-    use key::{DESCRIPTOR, INCOMING, LAYER, LOG, TAG, UPLOAD};
+    use key::{CHUNK, DESCRIPTOR, INCOMING, LAYER, LINK, LOG, TAG, UPLOAD};
     match family {
-        Family::Meta => matches!(row, [DESCRIPTOR | INCOMING | LAYER | LOG | TAG | UPLOAD, ..]),
+        Family::Meta => {
+            matches!(row, [CHUNK | DESCRIPTOR | INCOMING | LAYER | LINK | LOG | TAG | UPLOAD, ..])
+        }
         Family::Ranges => true,
         // The row of a layer has the sums of its versions and changes.
         Family::Records | Family::Changes | Family::Times => false,
@@ -256,7 +286,10 @@ impl<'a> Touched<'a> {
             }
         }
         for key in self.written {
-            charges.extend(self.charge_of_row(view, key)?);
+            match key {
+                Key::Chunk(_) => charges.extend(of_chunk(view, key)?),
+                _ => charges.extend(self.charge_of_row(view, key)?),
+            }
         }
         Ok(charges)
     }
@@ -270,6 +303,10 @@ impl<'a> Touched<'a> {
             Key::Upload(namespace, _) => {
                 let Some(Upload { bytes, .. }) = rows::find(view, key)? else { return Ok(None) };
                 Ok(Some((namespace.clone(), Charge::of_upload(bytes))))
+            }
+            Key::Link(scope) => {
+                let Some(link) = rows::find(view, key)? else { return Ok(None) };
+                Ok(Some((scope.namespace.clone(), Charge::of_metadata(metadata::of_link(link)?))))
             }
             Key::Layer(_) => {
                 let Some(layer) = rows::find::<Layer>(view, key)? else { return Ok(None) };

@@ -2,9 +2,12 @@
 //!
 //! These are its descriptors (one for each creation, rename, truncation and undrop), its tags, the entries of
 //! its log, and its range deletions. The descriptor of a drop is free, so that a drop is never refused.
+//!
+//! The link that receives a push is metadata of its namespace, because the sender decides what it stores.
 
-use crate::codec::stored::{Descriptor, Layer};
+use crate::codec::stored::{Descriptor, Encoded, Layer};
 use crate::kv::View;
+use crate::proto::internal::v1::Link;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::{catalog, rows};
@@ -43,6 +46,14 @@ pub fn of_collection(view: &dyn View, id: CollectionId) -> Result<i128, StateErr
         }
     }
     Ok(bytes)
+}
+
+/// Only an administrator starts a link with a remote, so that is free.
+pub fn of_link(row: Encoded) -> Result<i128, StateError> {
+    let bytes = row.0.len() + ROW_OVERHEAD_BYTES;
+    let link: Link = rows::decode_message(row)?;
+    let is_push = link.options.is_some_and(|options| options.remote.is_empty());
+    Ok(if is_push { bytes as i128 } else { 0 })
 }
 
 fn cost(key: &Key, value: &[u8]) -> Result<i128, StateError> {

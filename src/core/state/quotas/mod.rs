@@ -6,7 +6,7 @@
 //! before and after, and adds the difference to the *account* of every quota that covers the namespace
 //! (`accounts.rs`). If an account has grown beyond its limit, the command is rolled back.
 //!
-//! A charge has four parts:
+//! A charge has five parts:
 //!
 //! | part | is | may grow while |
 //! |---|---|---|
@@ -14,9 +14,13 @@
 //! | *uploaded* | content that is not a complete file yet | stored + uploaded ≤ limit |
 //! | *metadata* | names, tags, logs and range deletions | metadata ≤ allowance |
 //! | *changes* | the change logs | always, but slots keep nothing while changes > allowance |
+//! | *deleted* | content in its grace time | always, but no content is added while deleted > allowance |
 //!
 //! So an upload that was too large does not block the writes of records, and a full namespace can still clone,
 //! truncate and delete ranges. The *allowance* is as large as the limit, but has a minimum.
+//!
+//! Deleted content needs a limit because a client can restart its grace time for ever, by naming it in a file
+//! or a list for a moment.
 //!
 //! A command must ask for every exception, so an omission refuses too much and never too little:
 //!
@@ -48,7 +52,7 @@ use charges::Change;
 
 pub use accounts::{has_room_for_changes, is_space_scarce, list_quotas, quota_of};
 pub use charges::{
-    UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, collection_bytes, layer_bytes, owner,
+    UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, chunk_bytes, collection_bytes, layer_bytes, owner,
     uploads_by_namespace,
 };
 
@@ -136,6 +140,29 @@ impl Posting {
         }
         Err(Failure::new(Code::QuotaExceeded, message))
     }
+}
+
+fn check_deleted(pattern: &NamespacePattern, account: &Account) -> Result<(), Failure> {
+    let bytes = clamped(account.charge.deleted_bytes);
+    if bytes <= account.allowance() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} still stores {} of deleted files, and its quota allows {}",
+        pattern.described(),
+        ShownSize(bytes),
+        ShownSize(account.allowance())
+    );
+    let hint = "wait until they are removed after `files.grace_ms`, or raise the quota";
+    Err(Failure::new(Code::QuotaExceeded, message).hint(hint))
+}
+
+/// Fails if a namespace must wait for the sweep of deleted content before it adds more.
+pub fn require_swept(view: &dyn View, namespace: &Name) -> Result<(), RequestError> {
+    for (pattern, account) in accounts::covering(view, namespace)? {
+        check_deleted(&pattern, &account)?;
+    }
+    Ok(())
 }
 
 /// The content of a link's files arrives before its pages, and needs the same overdraft.

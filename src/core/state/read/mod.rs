@@ -48,7 +48,7 @@ pub use super::access_tokens::access_tokens;
 pub use super::catalog::{require_namespace, scope_id};
 pub use super::commits::known_time_of;
 pub use super::merge::{describe_merge, describe_merge_for};
-pub use super::quotas::{UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack};
+pub use super::quotas::{UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack, require_swept};
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
