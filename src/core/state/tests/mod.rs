@@ -3,6 +3,7 @@
 
 mod access_tokens;
 mod accounting;
+mod bounds;
 mod branches;
 mod changes;
 mod chunks;
