@@ -48,13 +48,13 @@ pub use super::access_tokens::access_tokens;
 pub use super::catalog::{require_namespace, scope_id};
 pub use super::commits::known_time_of;
 pub use super::merge::{describe_merge, describe_merge_for};
-pub use super::quotas::{UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack};
+pub use super::quotas::{UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack, require_swept};
 pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
 pub use describe::{
-    collection_of, describe, details, list_collections, list_dropped, list_leases, list_tags,
-    recount,
+    collection_of, describe, details, has_tags, list_collections, list_dropped, list_leases,
+    list_tags, list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};
