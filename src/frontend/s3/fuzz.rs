@@ -95,7 +95,8 @@ const EXAMPLES: [(&str, &str); 10] = [
     (
         "listing",
         "GET /media/?list-type=2&prefix=a%20b/&continuation-token=Yy9r&\
-         X-Amz-Expires=60&X-Amz-Credential=c/d/r/s3/aws4_request&X-Amz-SignedHeaders=host&X-Amz-Signature=0\n\
+         X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Date=19700112T134640Z&X-Amz-Expires=60&\
+         X-Amz-Credential=c/19700112/r/s3/aws4_request&X-Amz-SignedHeaders=host&X-Amz-Signature=0\n\
          host: h",
     ),
     (

@@ -82,6 +82,7 @@ impl Credential {
             (Some(authorization), None, false) => of_header(authorization, &head.headers)?,
             (None, Some(_), false) => {
                 require_timely(parameter("X-Amz-Expires"), URL_SECONDS_MAX)?;
+                require_plain_date(parameter("X-Amz-Date").unwrap_or_default())?;
                 require_coverage(
                     parameter("X-Amz-SignedHeaders").unwrap_or_default(),
                     &head.headers,
@@ -199,6 +200,7 @@ fn of_header<'a>(authorization: &'a str, headers: &HeaderMap) -> Outcome<&'a str
             ));
         }
     };
+    require_plain_date(header_text(headers, "x-amz-date").unwrap_or_default())?;
     let mut fields = fields.split(',').map(str::trim_ascii_start);
     let mut field =
         |name| fields.next().and_then(|field| field.strip_prefix(name)).ok_or_else(malformed);
@@ -213,8 +215,20 @@ fn of_header<'a>(authorization: &'a str, headers: &HeaderMap) -> Outcome<&'a str
 
 fn access_key_in(scope: &str) -> Outcome<&str> {
     match scope.splitn(5, '/').collect::<Vec<_>>()[..] {
-        [access_key, _date, _region, "s3", "aws4_request"] => Ok(access_key),
+        [access_key, date, _region, "s3", "aws4_request"] => {
+            require_plain_date(date)?;
+            Ok(access_key)
+        }
         _ => Err(malformed()),
+    }
+}
+
+/// The library subtracts `'0'` from each byte before it checks for a digit.
+fn require_plain_date(date: &str) -> Outcome<()> {
+    if date.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        Ok(())
+    } else {
+        Err(refusal!(InvalidRequest, "the date of a signature must be like 20260131T120000Z"))
     }
 }
 

@@ -13,6 +13,7 @@
 //! | collects an `aws-chunked` chunk of any size, and takes a cut body for a whole one | PR 709 | `chunked` |
 //! | compares signatures of version 2 in variable time | PR 659 | `verify` |
 //! | takes an operation that it does not know for a put or a deletion | | `features.rs` |
+//! | panics on punctuation in a date, if overflows are checked | | `credential` |
 //! | panics on the metadata `=?=` | | `prepare` |
 //! | refuses UTF-8 in headers, and ignores headers in a presigned URL | | `prepare` |
 //!

@@ -66,6 +66,17 @@ fn a_signature_in_a_header_must_be_of_version_4_with_a_date_and_a_hash() {
 }
 
 #[test]
+fn a_date_with_punctuation_is_refused() {
+    for head in [
+        SIGNED.replace("date: 1", "date: 19700112T13$640Z"),
+        SIGNED.replace("/d/", "/1970-112/"),
+        format!("{URL_4}&X-Amz-Date=19700112T13-640Z\nhost: h"),
+    ] {
+        assert_eq!(checked(&head), "InvalidRequest", "{head}");
+    }
+}
+
+#[test]
 fn only_version_4_can_sign_a_listing() {
     for path in ["/", "/media", "/media/", "/media%2F"] {
         let listing =
