@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use ratoon_client::Profile;
+use ratoon_client::{Client, Code, Profile};
+use ratoon_core::types::ClusterId;
 
 use crate::bad_input::callers::{profile, runtime};
 use crate::cluster::{Cluster, link_program};
@@ -243,4 +244,38 @@ fn nodes_find_their_addresses_on_an_ipv6_network() {
 #[test]
 fn bulk_data_fits_a_loopback_device_with_a_small_mtu() {
     run_on_lan("loopback", "1500");
+}
+
+#[test]
+fn a_port_in_use_is_reported_with_its_flag() {
+    let mut cluster = Cluster::of_one(&[]);
+    cluster.stop(1);
+    let raft = std::net::UdpSocket::bind(cluster.node(1).addresses.raft).unwrap();
+    let _api = std::net::TcpListener::bind(cluster.node(1).addresses.api).unwrap();
+    let mut assert_refused = |flag: &str| {
+        cluster.launch(1);
+        let exit = cluster.wait_for_exit(1);
+        assert!(exit.code == Some(3) && exit.log.contains(flag), "{exit}");
+    };
+    assert_refused("--listen-raft");
+    drop(raft);
+    assert_refused("--listen-api");
+}
+
+#[test]
+fn a_client_reaches_a_node_under_a_name_that_the_node_does_not_know() {
+    let cluster = Cluster::of_one(&[]);
+    let api = cluster.node(1).addresses.api;
+    let mut profile = profile(&cluster);
+    assert_eq!(profile.endpoints, [api.to_string()]);
+    profile.endpoints = vec![format!("localhost:{}", api.port())];
+    runtime().block_on(async {
+        let status = Client::connect(&profile).unwrap().status(true).await;
+        assert_eq!(status.unwrap().nodes.len(), 1);
+
+        // The name of another cluster is refused.
+        profile.server_name = ClusterId([1; 16]).server_name();
+        let failure = Client::connect(&profile).unwrap().status(true).await.unwrap_err();
+        assert_eq!(failure.code, Code::WrongCluster, "{failure}");
+    });
 }

@@ -1,9 +1,10 @@
-//! Nodes created and started in this process, with faults of the local machine.
+//! Nodes created in this process, with faults of the local machine.
+//!
+//! None is started here: its threads could still use RocksDB while the exit of the test destroys that library's
+//! static objects, which aborts the process.
 
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
-
-use slog::{Discard, Logger, o};
 
 use super::*;
 
@@ -26,10 +27,6 @@ fn config(data: &Path, more: &[(&str, String)]) -> Config {
 
 fn options(config_directory: &Path) -> InitOptions {
     InitOptions { profile: "default".into(), config_directory: config_directory.to_owned() }
-}
-
-fn silent() -> Logger {
-    Logger::root(Discard, o!())
 }
 
 #[tokio::test]
@@ -72,7 +69,7 @@ async fn an_init_interrupted_before_it_publishes_its_profile_completes_when_run_
 }
 
 #[tokio::test]
-async fn an_invalid_directory_and_a_port_in_use_have_their_own_errors() {
+async fn an_invalid_directory_has_its_own_error() {
     let directory = tempfile::tempdir().unwrap();
     let options = options(&directory.path().join("config"));
     let odd = directory.path().join("odd");
@@ -80,42 +77,6 @@ async fn an_invalid_directory_and_a_port_in_use_have_their_own_errors() {
     let failure = init(&config(&odd, &[]), &options).await.unwrap_err();
     assert_eq!(failure.code, Code::LocalFault, "{failure}");
     assert!(failure.message.contains("LOCK"), "{failure}");
-
-    let data = directory.path().join("a");
-    let free = config(&data, &[]);
-    init(&free, &options).await.unwrap();
-    let taken = UdpSocket::bind(free.listen.raft).unwrap();
-    let failure =
-        start(free.clone(), Vec::new(), silent(), CancellationToken::new()).await.unwrap_err();
-    assert_eq!(failure.code, Code::LocalFault, "{failure}");
-    assert!(failure.hint.contains("--listen-raft"), "{}", failure.hint);
-    drop(taken);
-    let _taken = TcpListener::bind(free.listen.api).unwrap();
-    let failure = start(free, Vec::new(), silent(), CancellationToken::new()).await.unwrap_err();
-    assert_eq!(failure.code, Code::LocalFault, "{failure}");
-    assert!(failure.hint.contains("--listen-api"), "{}", failure.hint);
-}
-
-#[tokio::test]
-async fn a_client_reaches_a_node_under_a_name_that_the_node_does_not_know() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = options(&directory.path().join("config"));
-    let config = config(&directory.path().join("a"), &[]);
-    init(&config, &options).await.unwrap();
-    let port = config.listen.api.port();
-    let shutdown = CancellationToken::new();
-    let running = tokio::spawn(start(config, Vec::new(), silent(), shutdown.clone()));
-    let mut profile = Profile::load_from(&options.config_directory, "default").unwrap();
-    assert_eq!(profile.endpoints, [format!("127.0.0.1:{port}")]);
-    profile.endpoints = vec![format!("localhost:{port}")];
-    let client = Client::connect(&profile).unwrap();
-    assert_eq!(client.status(true).await.unwrap().nodes.len(), 1);
-    // The name of another cluster is refused.
-    profile.server_name = ClusterId([1; 16]).server_name();
-    let failure = Client::connect(&profile).unwrap().status(true).await.unwrap_err();
-    assert_eq!(failure.code, Code::WrongCluster, "{failure}");
-    shutdown.cancel();
-    running.await.unwrap().unwrap();
 }
 
 #[tokio::test]
