@@ -122,9 +122,10 @@ def test_a_node_uses_more_memory_than_it_may(lab):
 def test_a_panic_while_a_request_is_read_ends_only_its_connection(lab):
     cluster = lab.cluster()
     node = cluster.nodes[0]
-    for port in ["http", "api"]:
+    # The HTTP port first reads three bytes alone, to learn the version.
+    for port, data in [("http", b"GETPANIC"), ("api", b"PANIC")]:
         with socket.create_connection((node.host, PORTS[port]), timeout=10) as connection:
-            connection.sendall(b"PANIC")
+            connection.sendall(data)
             assert connection.recv(1) == b""
     begins(cluster, "request_panicked")
     cluster.put()
