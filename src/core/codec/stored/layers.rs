@@ -24,7 +24,7 @@ pub struct Layer {
     pub gc_horizon: Commit,
     /// Monotonic time at which the last pass of garbage collection began; 0: there was none.
     pub passed_ms: u64,
-    /// The pass of garbage collection under way.
+    /// The garbage collection pass in progress.
     pub pass: Option<Pass>,
     /// Progress of a materialization.
     pub copies: Copies,

@@ -228,7 +228,9 @@ impl<'a> MergeIterator<'a> {
         }
         let (key, version) = record_key(row)?;
         let is_deleted = layer.deleted_at(&key).is_some_and(|index| index > version);
-        let is_hidden = self.layers[..depth].iter().any(|it| it.deleted_at(&key).is_some());
+        // A range deletion in a nearer layer hides every version of this one.
+        let nearer_layers = &self.layers[..depth];
+        let is_hidden = nearer_layers.iter().any(|nearer| nearer.deleted_at(&key).is_some());
         Ok(!is_deleted && !is_hidden)
     }
 

@@ -173,8 +173,8 @@ fn refuse_earlier_namespace(
     Ok(())
 }
 
-/// The first response of a watch, whose cursor may be forged. It needs the namespace, because the drops
-/// would name its collections to whoever has a grant for that name by now.
+/// The first response of a watch, whose cursor may be forged. The namespace must exist. Otherwise its drop
+/// events would reveal its collections to any client that was later granted that name.
 pub fn open_watch(
     view: &dyn View,
     scope: &Scope,
