@@ -32,25 +32,36 @@ pub(super) fn open_log(
 }
 
 /// See `Disk::check_files`.
-pub(super) fn check(shared: &Shared) -> Result<Vec<LostFile>, StorageError> {
-    let log = &shared.storage.log;
-    let mut lost = Vec::new();
-    if let Some((generation, db)) = shared.live.current() {
-        if let Some(problem) = db.find_lost_file()? {
-            shared.storage.data.restore_state_directory(generation)?;
-            lost.push(LostFile::OfState(problem));
-        }
-        lost.extend(restore_current(shared, generation)?.map(LostFile::Rewritten));
-    }
-    match log.find_lost_file()? {
-        Some(problem) => lost.push(LostFile::OfLog(problem)),
-        None => lost.extend(log.restore_recent_files()?.map(LostFile::Rewritten)),
-    }
-    lost.extend(shared.identity_files.restore()?.into_iter().map(LostFile::Rewritten));
-    Ok(lost)
+pub(super) fn check(shared: &Shared) -> Vec<Result<LostFile, StorageError>> {
+    let checks = [check_state, restore_current, check_log, restore_identity];
+    checks.into_iter().filter_map(|check| check(shared).transpose()).collect()
 }
 
-fn restore_current(shared: &Shared, live: u64) -> Result<Option<String>, StorageError> {
+fn check_state(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
+    let Some((generation, db)) = shared.live.current() else { return Ok(None) };
+    let Some(problem) = db.find_lost_file()? else { return Ok(None) };
+    shared.storage.data.restore_state_directory(generation)?;
+    Ok(Some(LostFile::OfState(problem)))
+}
+
+fn check_log(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
+    let log = &shared.storage.log;
+    match log.find_lost_file()? {
+        Some(problem) => Ok(Some(LostFile::OfLog(problem))),
+        None => Ok(log.restore_recent_files()?.map(LostFile::Rewritten)),
+    }
+}
+
+fn restore_identity(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
+    let problems = shared.identity_files.restore()?;
+    if problems.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(LostFile::Rewritten(problems.join("; "))))
+}
+
+fn restore_current(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
+    let Some((live, _)) = shared.live.current() else { return Ok(None) };
     let data = &shared.storage.data;
     // An install changes the file before the live state.
     let is_intact = || match data.current_generation() {
@@ -65,7 +76,8 @@ fn restore_current(shared: &Shared, live: u64) -> Result<Option<String>, Storage
         return Ok(None);
     }
     data.set_current_generation(live)?;
-    Ok(Some(format!("state/CURRENT in {} was deleted or changed", data.path().display())))
+    let problem = format!("state/CURRENT in {} was deleted or changed", data.path().display());
+    Ok(Some(LostFile::Rewritten(problem)))
 }
 
 fn save_log(shared: &Shared) -> Result<(), StorageError> {
@@ -91,10 +103,15 @@ fn save_log(shared: &Shared) -> Result<(), StorageError> {
 /// The last work of a process: copies what is lost or damaged while its files are still open.
 pub(super) fn save_all(shared: &Shared) -> Result<(), StorageError> {
     shared.databases.stop_waiting();
-    let lost = check(shared)?;
-    let has_lost_state = lost.iter().any(|file| matches!(file, LostFile::OfState(_)));
-    let saved = if has_lost_state { save_state(shared) } else { Ok(()) };
-    saved.and(save_log(shared))
+    let mut results = Vec::new();
+    for lost in check(shared) {
+        results.push(match lost {
+            Ok(LostFile::OfState(_)) => save_state(shared),
+            other => other.map(drop),
+        });
+    }
+    results.push(save_log(shared));
+    results.into_iter().collect()
 }
 
 fn save_state(shared: &Shared) -> Result<(), StorageError> {

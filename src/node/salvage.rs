@@ -104,7 +104,7 @@ impl Disk for Handle {
         }
     }
 
-    fn check_files(&self) -> Result<Vec<LostFile>, StorageError> {
+    fn check_files(&self) -> Vec<Result<LostFile, StorageError>> {
         super::own_files::check(&self.shared)
     }
 

@@ -183,3 +183,18 @@ def test_a_single_node_saves_a_directory_that_is_taken_away(lab, name, is_stoppe
         node.kill()
     node.start()
     assert count_records(cluster) >= 30 + is_acknowledged
+
+
+def test_a_file_that_cannot_be_written_again_does_not_keep_the_log_from_being_saved(lab):
+    cluster = lab.cluster()
+    [node] = cluster.nodes
+    put_many(cluster)
+    identity = node.data / "identity"
+    moved = identity.rename(lab.directory / "identity")
+    identity.touch()
+    (node.data / "raft").rename(lab.directory / "raft")
+    wait_for("a failed restart", lambda: not cluster.running())
+    identity.unlink()
+    moved.rename(identity)
+    node.start()
+    assert count_records(cluster) == 30

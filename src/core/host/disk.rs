@@ -19,8 +19,9 @@ pub trait Disk: Send + Sync {
     /// Verifies what the store reads only when it is opened, and forgets cached blocks.
     fn refresh(&self) -> Result<(), KvError>;
     /// Looks for files that were deleted, cut or replaced while the node runs. A disk without files has none.
-    fn check_files(&self) -> Result<Vec<LostFile>, StorageError> {
-        Ok(Vec::new())
+    /// Each kind of file has its own result, so that a failure hides no other loss.
+    fn check_files(&self) -> Vec<Result<LostFile, StorageError>> {
+        Vec::new()
     }
     /// What can be read of a state that was too damaged to become live.
     fn remains(&self) -> Option<Arc<dyn View>>;

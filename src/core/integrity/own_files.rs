@@ -29,22 +29,24 @@ impl Job for OwnFiles {
         let host = &self.0;
         let health = host.live().health();
         let mut needs_new_log = false;
-        for lost in host.disk().check_files().map_err(KvError::from)? {
+        let mut step = Ok(JobStep::Idle { pause_ms: CHECK_EVERY_MS });
+        for lost in host.disk().check_files() {
             match lost {
-                LostFile::Rewritten(problem) => {
+                Ok(LostFile::Rewritten(problem)) => {
                     error!(host.logger(), "a file of this node was lost, and is written again"; "problem" => problem);
                 }
-                LostFile::OfState(problem) => health.note_damage(Cause::Unreadable, problem),
-                LostFile::OfLog(problem) => {
+                Ok(LostFile::OfState(problem)) => health.note_damage(Cause::Unreadable, problem),
+                Ok(LostFile::OfLog(problem)) => {
                     health.note_log_damage(problem);
                     needs_new_log = true;
                 }
+                Err(error) => step = Err(KvError::from(error).into()),
             }
         }
         // A restart would close the deleted files from which a repair still reads.
         if needs_new_log && health.lock().damage.is_none() {
             host.restart();
         }
-        Ok(JobStep::Idle { pause_ms: CHECK_EVERY_MS })
+        step
     }
 }
