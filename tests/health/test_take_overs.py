@@ -72,22 +72,24 @@ def test_a_take_over_is_corrected_from_its_backup(lab):
     cluster.ok("recover --take-over --data", node.data)
     node.start()
     cluster.ok("backup create", store)
-    wait_for("the marker", lambda: list(store.glob("epochs/*")))
+    wait_for("the marker", lambda: list(store.glob("epochs/*/*")))
     node.stop()
     shutil.rmtree(node.data)
     flags = [f"--listen-{name}={node.host}:{port}" for name, port in PORTS.items()]
-    cluster.ok(f"init --take-over --at {before} --key-file backup.key --from", store, "--data", node.data, *flags)
+    second_operator = cluster.run("init --take-over --key-file backup.key --data other --from", store, *flags)
+    assert "has taken over already" in second_operator.stderr
+    cluster.ok(f"init --take-over --force --at {before} --key-file backup.key --from", store, "--data", node.data, *flags)
     node.start()
-    wait_for("the second marker", lambda: len(list(store.glob("epochs/*"))) == 2)
+    wait_for("the second marker", lambda: len(list(store.glob("epochs/*/*"))) == 2)
     cluster.ok(f"put {COLLECTION} k 2")
 
 
 def test_the_marker_of_an_unknown_take_over_needs_force(lab):
     cluster = lab.cluster()
     [node] = cluster.nodes
-    markers = cluster.schedule_backups() / "epochs"
+    markers = cluster.schedule_backups() / "epochs" / cluster.json("status")["cluster_id"]
     node.stop()
-    markers.mkdir()
+    markers.mkdir(parents=True)
     (markers / "77").touch()
     assert "in epoch 77" in cluster.run("recover --take-over --data", node.data).stderr
     assert "epoch 77" in cluster.ok("recover --take-over --force --data", node.data)

@@ -34,6 +34,9 @@ impl Collector {
     }
 
     fn plan(&mut self, now_ms: u64) -> Result<Option<Step>, Failure> {
+        if !self.host.live().register().keyring.rivals().is_empty() {
+            return Ok(None);
+        }
         let view = self.host.state()?;
         let step = self.planner.next(&*view, now_ms)?;
         self.host.jobs().collected.lock().superseded = self.planner.superseded();

@@ -17,4 +17,4 @@ mod tests;
 
 pub use notice::{Announcer, answer_announcement, authority_of, take_over};
 pub use replay::{Survivor, replay_log};
-pub use rivals::{EPOCHS, RivalWatch, marked_epochs, record_rivals};
+pub use rivals::{EPOCHS, RivalWatch, epochs_of_backup, marked_epochs, record_rivals};

@@ -31,9 +31,9 @@ use crate::objects::{Objects, PutMode};
 use crate::proto::internal::v1::{Authority, RecordRival, TakeOver};
 use crate::proto::v1::Lineage;
 use crate::state::{backups, files, read};
-use crate::types::{Command, Failure, Index};
+use crate::types::{ClusterId, Command, Failure, Index};
 
-/// The directory of the markers of take-overs, beside the packs or a backup in an object store.
+/// The directory of the markers of take-overs, beside a cluster's packs in an object store.
 pub const EPOCHS: &str = "epochs";
 /// Listings cost money, and rivals mostly begin in the same night. So the pause between two listings grows
 /// with the age of the take-over.
@@ -117,9 +117,20 @@ pub async fn record_rivals(host: &Arc<dyn Host>, epochs: &[Index]) -> Result<(),
     Ok(())
 }
 
+/// Like `EPOCHS`, beside a backup. Its URL does not name the cluster, so another one may use it by mistake.
+pub fn epochs_of_backup(cluster: ClusterId) -> String {
+    format!("{EPOCHS}/{cluster}")
+}
+
 /// The epochs of the take-overs that have used a store.
-pub async fn marked_epochs(store: &dyn Objects) -> Result<Vec<Index>, Failure> {
-    Ok(store.list(EPOCHS).await?.iter().filter_map(|name| name.parse().ok()).collect())
+pub async fn marked_epochs(store: &dyn Objects, directory: &str) -> Result<Vec<Index>, Failure> {
+    Ok(store.list(directory).await?.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Where the markers are in one store.
+struct Markers {
+    store: Arc<dyn Objects>,
+    directory: String,
 }
 
 /// The leader's job that leaves its marker in every object store, and looks for those of rivals.
@@ -127,26 +138,34 @@ pub struct RivalWatch(pub Arc<dyn Host>);
 
 impl RivalWatch {
     /// Those that can be opened.
-    fn stores(&self) -> Result<Vec<Arc<dyn Objects>>, Failure> {
+    fn stores(&self) -> Result<Vec<Markers>, Failure> {
         let host = &self.0;
         let view = host.state()?;
         let (cluster, _) = read::cluster(&*view)?;
         let mut stores = Vec::new();
         for url in files::stores(&*view)?.used {
-            stores.extend(host.objects(&Place::Store(files::packs_url(&url, cluster))));
+            let opened = host.objects(&Place::Store(files::packs_url(&url, cluster)));
+            stores.extend(opened.map(|store| Markers { store, directory: EPOCHS.to_owned() }));
         }
         for backup in backups::list(&*view, host.now())? {
             let key = backups::destination(&*view, &backup.url)?.key;
-            stores.extend(host.destination(&backup.url, &key, Arc::default()));
+            let opened = host.destination(&backup.url, &key, Arc::default());
+            stores.extend(
+                opened.map(|store| Markers { store, directory: epochs_of_backup(cluster) }),
+            );
         }
         Ok(stores)
     }
 
-    async fn visit(&self, store: Arc<dyn Objects>, own: Index) -> Result<(), Failure> {
-        let epochs = marked_epochs(&*store).await?;
+    async fn visit(
+        &self,
+        Markers { store, directory }: Markers,
+        own: Index,
+    ) -> Result<(), Failure> {
+        let epochs = marked_epochs(&*store, &directory).await?;
         record_rivals(&self.0, &epochs).await?;
         if !epochs.contains(&own) {
-            store.put(&format!("{EPOCHS}/{own}"), Vec::new(), PutMode::Overwrite).await?;
+            store.put(&format!("{directory}/{own}"), Vec::new(), PutMode::Overwrite).await?;
         }
         Ok(())
     }

@@ -52,6 +52,18 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// Lets every clone live at least so long.
+    pub fn postpone_clones(&mut self, ms: u64) -> Result<(), StateError> {
+        let earliest = self.time().after(ms);
+        for (owner, Deadline(end)) in rows::deadlines().all(&self.transaction)? {
+            let is_clone = matches!(owner, Expiring::Namespace(_) | Expiring::Collection(_));
+            if is_clone && end.has_passed(earliest) {
+                self.set_deadline(owner, Some(ms))?;
+            }
+        }
+        Ok(())
+    }
+
     pub fn expire(&mut self) -> Result<Reply, RequestError> {
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {

@@ -37,6 +37,8 @@ use crate::types::{
 const STEP: Index = 1 << 32;
 /// The nodes of each epoch begin with a round id, above those that the lost past may have assigned.
 const NODE_STEP: u64 = 100;
+/// The time that the operator has to extend or keep a clone, which nobody could do during the outage.
+const CLONE_GRACE_MS: u64 = 24 * 3_600_000;
 
 /// All that a state needs to continue with one new node.
 pub struct NewEpoch {
@@ -270,6 +272,9 @@ impl Execution<'_> {
                 "found cluster"
             }
         };
+        // See `first_index`.
+        let outage_ms = (new.epoch / 1_000).saturating_sub(self.time().unix_ms);
+        self.postpone_clones(outage_ms + CLONE_GRACE_MS)?;
         self.renew_versions(&new.tail)?;
         self.charge_new_versions()?;
         new.tail.after.map_or(Ok(()), |committed| self.restart_merges_after(committed))?;

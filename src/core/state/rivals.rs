@@ -52,9 +52,8 @@ pub(super) fn runs_despite_rivals(command: &Command) -> bool {
         // The nodes keep the data safe.
         CreateToken(_) | RevokeToken(_) | RedeemToken(_) | SetNodeAddresses(_) | SetPin(_)
         | ReleasePin(_) | StepClock(_) | ComputeDigest(_) | Scrub(_) | RecordRival(_) => true,
-        // Jobs complete what earlier commands have begun, and report.
-        Purge(_) | TrimChanges(_) | TrimTimes(_) | CopyBelow(_) | EndCopy(_) | AdvanceLayer(_)
-        | AdvanceMerge(_) | Expire(_) | LinkProgress(_) | ReportLinkFailure(_) => true,
+        // Jobs report. The collector waits, because nobody can extend a clone or a history now.
+        LinkProgress(_) | ReportLinkFailure(_) => true,
         File(file) => match &file.kind {
             Some(FileCommand::Add(add)) => !add.replaces.is_empty(),
             Some(FileCommand::Hold(_) | FileCommand::Sweep(_)) => true,

@@ -152,7 +152,7 @@ fn findings_text(found: &Findings) -> String {
             "  has       all writes up to {}, in term {term}",
             describe::moment(index, found.unix_ms)
         ),
-        "  may lack  all that the other nodes have acknowledged after that".to_owned(),
+        "  may lack  all that was acknowledged after that".to_owned(),
     ];
     if found.epoch > 0 {
         lines.push(format!("  epoch     {}", found.epoch));

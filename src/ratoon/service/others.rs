@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::Authority;
+use ratoon_core::proto::internal::v1::{Authority, TakeOver};
 use ratoon_core::proto::v1::{AnnounceTakeOverRequest, TakeOverNotice};
 use ratoon_core::recovery;
 use ratoon_core::state::lost_time::{LostTime, Risk};
@@ -21,6 +21,7 @@ use ratoon_storage::objects::Store;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const RECENT_MS: u64 = 24 * 3_600_000;
 
 /// What is at the API address of each old node.
 pub(super) struct OldNodes(Vec<(String, Presence)>);
@@ -40,7 +41,7 @@ enum Presence {
 pub(super) struct OtherTakeOvers {
     /// The cluster has met them, and waits for the operator's choice.
     rivals: BTreeSet<Index>,
-    /// Only their markers in the object stores show them.
+    /// Only the object stores show them.
     unknown: BTreeSet<Index>,
 }
 
@@ -100,12 +101,17 @@ async fn presence(cluster: ClusterId, endpoint: &str, notices: &[TakeOverNotice]
 impl OtherTakeOvers {
     pub async fn find(view: &dyn View, newest: &Authority) -> Result<OtherTakeOvers, Failure> {
         let (cluster, _) = read::cluster(view)?;
-        let of_packs =
-            files::stores(view)?.used.into_iter().map(|url| files::packs_url(&url, cluster));
-        let of_backups =
-            backups::list(view, read::time(view)?)?.into_iter().map(|backup| backup.url);
-        let list = async |url: String| recovery::marked_epochs(&Store::open(&url)?).await;
-        let listings = of_packs.chain(of_backups).map(|url| timeout(LISTING_TIMEOUT, list(url)));
+        let mut places = Vec::new();
+        for url in files::stores(view)?.used {
+            places.push((files::packs_url(&url, cluster), recovery::EPOCHS.to_owned()));
+        }
+        for backup in backups::list(view, read::time(view)?)? {
+            places.push((backup.url, recovery::epochs_of_backup(cluster)));
+        }
+        let list = async |(url, directory): (String, String)| {
+            recovery::marked_epochs(&Store::open(&url)?, &directory).await
+        };
+        let listings = places.into_iter().map(|place| timeout(LISTING_TIMEOUT, list(place)));
         let mut unknown = BTreeSet::new();
         for listing in join_all(listings).await {
             // A take-over that is missed here is not replaced, so the new cluster meets it as a rival.
@@ -115,6 +121,14 @@ impl OtherTakeOvers {
         let last = newest.take_over();
         unknown.retain(|epoch| !last.includes(*epoch) && !last.rivals.contains(epoch));
         Ok(OtherTakeOvers { rivals: last.rivals.into_iter().collect(), unknown })
+    }
+
+    /// A successor writes to the backup at once. So a second operator who restores it in the same night
+    /// descends from the first one's take-over, and would end it without knowing of it.
+    pub fn add_if_recent(&mut self, of_backup: &TakeOver, now_unix_ms: u64) {
+        if of_backup.epoch > 0 && now_unix_ms < of_backup.unix_ms.saturating_add(RECENT_MS) {
+            self.unknown.insert(of_backup.epoch);
+        }
     }
 
     pub fn require_known(&self) -> Result<(), Failure> {

@@ -315,7 +315,7 @@ impl Recovery {
             Ok(Inherited { generation, db: db.map_err(of_storage)?, tail, lost_packs })
         };
         let staged = Config { data: work.new_node(), ..config.clone() };
-        let predecessor = Predecessor { cluster, authorities, last_index };
+        let predecessor = Predecessor { cluster, authorities, last_index, is_restored: false };
         predecessor.continue_in((&staged, options), succession, inherit).await
     }
 }

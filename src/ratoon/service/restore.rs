@@ -81,6 +81,7 @@ fn predecessor(manifest: BackupManifest) -> Result<Predecessor, Failure> {
         cluster: ClusterId(manifest.cluster[..].try_into().map_err(|_| malformed())?),
         last_index: last_point.max(manifest.epoch()),
         authorities: vec![manifest.authority.ok_or_else(malformed)?],
+        is_restored: true,
     })
 }
 

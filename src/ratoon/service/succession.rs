@@ -42,6 +42,8 @@ pub(super) struct Predecessor {
     pub authorities: Vec<Authority>,
     /// The highest index that it is known to have issued.
     pub last_index: Index,
+    /// Its state comes from a backup, not from the disk of a node.
+    pub is_restored: bool,
 }
 
 /// A state in a generation of the new data directory, which also has its packs.
@@ -104,7 +106,10 @@ impl Predecessor {
         save_settings(&data, config)?;
         let inherited = inherit(&data, self.cluster).await?;
         let newest = &self.authorities[0];
-        let others = OtherTakeOvers::find(&*inherited.db.view(), newest).await?;
+        let mut others = OtherTakeOvers::find(&*inherited.db.view(), newest).await?;
+        if self.is_restored {
+            others.add_if_recent(&newest.take_over(), unix_ms());
+        }
         if !is_forced {
             others.require_known()?;
         }

@@ -71,7 +71,7 @@ fn keeps_lost_packs(packs: &Packs) -> bool {
 async fn claim_store(packs: &Packs, place: &Place) -> Result<(), Failure> {
     let objects = packs.objects(place)?;
     let own = packs.host.live().register().keyring.epoch();
-    let epochs = marked_epochs(&*objects).await?;
+    let epochs = marked_epochs(&*objects, EPOCHS).await?;
     // The packs of a rival have no rows here, and the operator may choose that side.
     record_rivals(&packs.host, &epochs).await?;
     packs.host.live().register().keyring.require_no_rival()?;

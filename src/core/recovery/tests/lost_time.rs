@@ -60,3 +60,14 @@ fn the_last_point_of_the_lost_time_is_not_thinned() {
     new.back_up().unwrap();
     assert_eq!(old.restored(Moment::Index(end)).unwrap(), "lost=1");
 }
+
+#[test]
+fn a_clone_that_was_due_during_the_outage_can_still_be_saved() {
+    let old = Cluster::of(1);
+    old.run(clone_now("c", "trial")).unwrap();
+    old.run(Command::set_ttl("default/trial", 5_000)).unwrap();
+    old.machine.pass(60_000);
+    let new = Disk::of(&old, &[]).take_over(&old).with_jobs();
+    new.machine.pass(60_000);
+    new.run(Command::set_ttl("default/trial", 0)).unwrap();
+}

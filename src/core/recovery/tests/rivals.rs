@@ -146,3 +146,28 @@ fn rivals_meet_in_a_backup_which_the_chosen_side_continues() {
         assert!(accepts_writes(&chosen));
     }
 }
+
+#[test]
+fn no_clone_expires_while_the_operator_chooses() {
+    let old = Cluster::of(1);
+    let mut side = successor(&old).with_jobs();
+    side.run(clone_now("c", "trial")).unwrap();
+    side.run(Command::set_ttl("default/trial", 5_000)).unwrap();
+    deliver(announcement(&successor(&old)), &side);
+    side.machine.pass(60_000);
+    side.stop_jobs();
+    successor(&side).run(Command::set_ttl("default/trial", 0)).unwrap();
+}
+
+#[test]
+fn a_stranger_at_the_url_of_a_backup_is_no_rival() {
+    let old = Cluster::of(1);
+    let owner = successor(&old).with_jobs();
+    owner.schedule(1_000, 3_600_000);
+    let stranger = successor(&old.neighbour()).with_jobs();
+    stranger.back_up().unwrap_err();
+    old.machine.pass(30_000);
+    for cluster in [owner, stranger] {
+        assert!(own_take_over(&cluster.host()).rivals.is_empty());
+    }
+}
