@@ -229,7 +229,7 @@ Examples:
   ratoon backup restore s3://company-backups/ratoon prod/users lab/users --key-file backup.key
   ratoon backup restore s3://company-backups/ratoon prod old --at -2h --key-file backup.key";
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct BackupSource {
     /// Where the backups are.
     #[arg(value_parser = parse::store_url)]

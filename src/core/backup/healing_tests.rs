@@ -192,3 +192,24 @@ fn pruning_keeps_an_expired_point_while_the_newest_one_is_damaged() {
     });
     assert_eq!(cluster.restored(Moment::Now).unwrap(), LAST);
 }
+
+#[test]
+fn pruning_keeps_the_last_copy_of_content_that_the_cluster_has_lost() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.write_file("f", &noise(1, 600));
+    let before_loss = cluster.back_up().unwrap();
+    cluster.nodes[0].packs.content().clear();
+    cluster.read_file("f").unwrap_err();
+    cluster.until(|| cluster.packs()[0].1.is_damaged);
+    let prune = || {
+        cluster.machine.pass(5_000);
+        let pruning = SetBackupRequest { keep_ms: Some(1_000), ..request(BackupAction::Prune) };
+        let requested = cluster.run(Command::from(BackupCommand::Set(pruning))).unwrap();
+        cluster.until(|| cluster.progress().served >= requested);
+    };
+    prune();
+    assert_eq!(cluster.restored(Moment::Index(before_loss)).unwrap(), "f=file(600)");
+    cluster.write_file("f", &noise(1, 600));
+    prune();
+    cluster.restored(Moment::Index(before_loss)).unwrap_err();
+}

@@ -39,7 +39,7 @@ pub use job::BackupJob;
 pub use restore::{Restore, RestoredChunks, RestoredPacks};
 pub use retention::LogRetention;
 pub use store::{Manifests, ObjectSnapshotStore};
-pub use timeline::restore_points;
+pub use timeline::{points_before_losses, restore_points};
 
 /// Why a round of a backup has failed.
 #[derive(Debug, Error, Clone, PartialEq)]

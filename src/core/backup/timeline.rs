@@ -65,6 +65,23 @@ pub fn restore_points(points: &[BackupPoint]) -> Vec<(usize, &BackupPoint)> {
     all.filter(|(position, point)| point.has_packs && bases[*position].is_some()).collect()
 }
 
+/// The positions of the last restore points before each loss of packs that is not repaired yet, the newest
+/// first. A lost pack may have been merged from older ones, which only these points have.
+pub fn points_before_losses(points: &[BackupPoint]) -> Vec<usize> {
+    let mut positions = Vec::new();
+    for pair in restore_points(points).windows(2).rev() {
+        let (position, point) = pair[0];
+        let (_, next) = pair[1];
+        if next.damaged_packs == 0 {
+            break;
+        }
+        if point.damaged_packs < next.damaged_packs {
+            positions.push(position);
+        }
+    }
+    positions
+}
+
 /// Whether a restore point is kept although there is a `next` one. Points that an operator has
 /// asked for are kept for all of `keep_ms`.
 fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64) -> bool {
@@ -242,7 +259,8 @@ impl Timeline {
     }
 }
 
-/// The last point, the newest restore point, the other wanted ones, and the unfinished points.
+/// The last point, the newest restore point, the other wanted ones, those that a repair needs, and the
+/// unfinished points.
 fn wanted_positions(
     points: &[BackupPoint],
     now_ms: u64,
@@ -250,7 +268,7 @@ fn wanted_positions(
     unfinished: &[Index],
 ) -> BTreeSet<usize> {
     let restorable = restore_points(points);
-    let mut wanted = BTreeSet::new();
+    let mut wanted = BTreeSet::from_iter(points_before_losses(points));
     if let Some(last_position) = points.len().checked_sub(1) {
         wanted.insert(last_position);
     }

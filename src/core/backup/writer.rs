@@ -47,7 +47,7 @@ use crate::proto::v1::Backup;
 use crate::raft::{Answer, ClientRequest, logged_entry};
 use crate::recovery;
 use crate::snapshots::PartReader;
-use crate::state::{backups, read};
+use crate::state::{backups, files, read};
 use crate::types::{Code, Failure, FeatureLevel, Index};
 
 /// The parts of a snapshot are cut into objects of this many chunks.
@@ -445,6 +445,7 @@ impl Writer {
             fingerprint: backups::fingerprint(&*view)?,
             feature_level: read::feature_level(&*view)?,
             version: self.host.live().release().version.to_owned(),
+            damaged_packs: files::storage(&*view)?.damaged_packs,
             ..BackupPoint::default()
         };
         self.add_point(summary).await?;

@@ -9,18 +9,20 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::restore::with_state;
+use crate::service::BackupReader;
+use ratoon_cli::backup::read_key;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::BackupSource;
 use ratoon_cli::progress::Progress;
 use ratoon_cli::text;
 use ratoon_client::Client;
-use ratoon_core::backup::Restore;
+use ratoon_core::backup::{Restore, points_before_losses};
 use ratoon_core::files::{ChunkRef, ChunkSource, content_bytes, first_chunks};
 use ratoon_core::kv::View;
 use ratoon_core::limits::{API_REQUEST_MS_MAX, MIB};
 use ratoon_core::state::files;
-use ratoon_core::types::{Code, Failure};
+use ratoon_core::types::{Code, Failure, Moment};
 
 /// With its framing, it fits into one message.
 const BATCH_BYTES_MAX: u64 = 3 * MIB as u64;
@@ -36,17 +38,15 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
         .with_timeout(context.global.timeout.unwrap_or(Duration::from_millis(API_REQUEST_MS_MAX)));
     client.check_packs().await?;
     let mut repaired_bytes = 0;
-    let repair = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
-        let backup = plan.chunks(view.clone());
-        for chunks in wanted(&client, &*view).await?.into_values() {
-            let bytes = send(&client, &backup, &Vec::from_iter(chunks.into_values())).await?;
-            repaired_bytes += bytes;
-            bar.add(bytes);
+    let mut damaged_packs = 0;
+    for at in moments_to_try(context, &source).await? {
+        let point = BackupSource { at, ..source.clone() };
+        repaired_bytes += repair_from(context, &client, &point).await?;
+        damaged_packs = client.file_storage().await?.damaged_packs;
+        if damaged_packs == 0 {
+            break;
         }
-        Ok(())
-    };
-    with_state(context, &source, false, repair).await?;
-    let damaged_packs = client.file_storage().await?.damaged_packs;
+    }
     let repaired = format!("repaired {} of files", text::size(repaired_bytes));
     if damaged_packs > 0 {
         let message = format!(
@@ -61,6 +61,42 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
         json!({"repaired_bytes": repaired_bytes}),
         &format!("{repaired}; no pack is damaged"),
     )
+}
+
+/// The one that the operator has chosen, or the newest and then those before each loss.
+async fn moments_to_try(
+    context: &Context,
+    source: &BackupSource,
+) -> Result<Vec<Option<Moment>>, CliError> {
+    let mut moments = vec![source.at.clone()];
+    if source.at.is_none() {
+        let reader = BackupReader::open(&source.url, &read_key(&source.key_file)?, &drop)?;
+        let points = context.waiting().for_answer(&source.url, reader.manifest()).await?.points;
+        for position in points_before_losses(&points) {
+            moments.push(Some(Moment::Index(points[position].index)));
+        }
+    }
+    Ok(moments)
+}
+
+/// Returns the repaired bytes.
+async fn repair_from(
+    context: &Context,
+    client: &Client,
+    point: &BackupSource,
+) -> Result<u64, CliError> {
+    let mut repaired_bytes = 0;
+    let repair = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
+        let backup = plan.chunks(view.clone());
+        for chunks in wanted(client, &*view).await?.into_values() {
+            let bytes = send(client, &backup, &Vec::from_iter(chunks.into_values())).await?;
+            repaired_bytes += bytes;
+            bar.add(bytes);
+        }
+        Ok(())
+    };
+    with_state(context, point, false, repair).await?;
+    Ok(repaired_bytes)
 }
 
 /// The lost chunks that the state of the backup knows.
