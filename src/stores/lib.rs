@@ -166,7 +166,10 @@ impl Store {
         offset: u64,
     ) -> Result<(Option<String>, BoxStream<'static, Result<Bytes, Failure>>), Failure> {
         let options = GetOptions::new().with_range((offset > 0).then_some(offset..));
-        let object = self.call(self.store.get_opts(&self.prefix, options)).await?;
+        let Some(object) = self.if_exists(self.store.get_opts(&self.prefix, options)).await? else {
+            let message = format!("{}: there is no such object or bucket", self.url);
+            return Err(Failure::new(Code::InvalidArgument, message).hint("check the URL"));
+        };
         Ok((object.meta.e_tag.clone(), each_in_time(&self.url, object.into_stream())))
     }
 

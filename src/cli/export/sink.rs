@@ -189,7 +189,7 @@ pub fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
         return Err(CliError::refused(
             "not_a_line",
             message,
-            "export a tree, or use `ratoon backup`",
+            "export a tree to a directory, or use `ratoon backup`",
         ));
     }
     let mut line = match format {

@@ -21,7 +21,7 @@ pub async fn list(context: &Context) -> Result<(), CliError> {
         files.extend(page.files);
     }
     let shown = match files.is_empty() {
-        true => "no file is known to be damaged".to_owned(),
+        true => "no file is known to be damaged; `ratoon scrub --now` reads them all".to_owned(),
         false => files.iter().map(line).collect::<Vec<_>>().join("\n"),
     };
     context.output.result(json!({"files": files.iter().map(document).collect::<Value>()}), &shown)

@@ -111,6 +111,21 @@ fn each_page(mut next: impl FnMut(Bytes) -> Bytes) {
     }
 }
 
+/// Like `ratoon backup repair`.
+fn repair(cluster: &Cluster) {
+    let source = intact_source(cluster);
+    let packs = Packs::new(cluster.host());
+    each_page(|cursor| cluster.machine.run(packs.check_page(&cursor)).unwrap());
+    each_page(|cursor| {
+        let page = files::lost_chunks(&*cluster.view(), cursor).unwrap();
+        let chunks = cluster.machine.run(Packs::new(source.host()).read(&page.chunks)).unwrap();
+        let contents: Vec<_> = chunks.into_iter().map(|chunk| chunk.bytes).collect();
+        let twice = [contents.clone(), contents].concat();
+        cluster.machine.run(packs.repair(twice)).unwrap();
+        page.cursor
+    });
+}
+
 #[test]
 fn an_upload_right_after_a_loss_is_readable_and_repairs_older_files() {
     after_each(&ALL, |cluster, _| {
@@ -150,17 +165,7 @@ fn a_repair_finds_and_replaces_all_lost_chunks_despite_a_full_quota() {
         cluster
             .run(SetQuotaRequest { namespace: "*".into(), bytes_max: 1, session: None })
             .unwrap();
-        let source = intact_source(&cluster);
-        let packs = Packs::new(cluster.host());
-        each_page(|cursor| cluster.machine.run(packs.check_page(&cursor)).unwrap());
-        each_page(|cursor| {
-            let page = files::lost_chunks(&*cluster.view(), cursor).unwrap();
-            let chunks = cluster.machine.run(Packs::new(source.host()).read(&page.chunks)).unwrap();
-            let contents: Vec<_> = chunks.into_iter().map(|chunk| chunk.bytes).collect();
-            let twice = [contents.clone(), contents].concat();
-            cluster.machine.run(packs.repair(twice)).unwrap();
-            page.cursor
-        });
+        repair(&cluster);
         assert_eq!(cluster.read_file("a"), Ok(content()));
         assert_eq!(damaged_packs(&cluster), 0);
         files::check_references(&*cluster.view()).unwrap();
@@ -255,4 +260,53 @@ fn a_former_store_is_watched_as_long_as_it_has_packs() {
     cluster.until(|| condition(&cluster, "store_unreachable").is_some());
     cluster.edit("a-");
     cluster.until(|| condition(&cluster, "store_unreachable").is_none());
+}
+
+#[test]
+fn a_store_that_refuses_only_reads_is_reported() {
+    let (cluster, bucket) = with_bucket(&content());
+    *bucket.outage.lock() = Some(Outage::Unreadable);
+    assert_refused(cluster.read_file("a"), Code::StoreFailed);
+    cluster.until(|| condition(&cluster, "store_unreachable").is_some());
+    *bucket.outage.lock() = None;
+    cluster.until(|| condition(&cluster, "store_unreachable").is_none());
+}
+
+#[test]
+fn only_operators_learn_the_url_of_another_tenants_store() {
+    let (cluster, bucket) = with_bucket(&content());
+    cluster.run(Command::create_namespace(name("lab"))).unwrap();
+    let own_store = SetFileStoreRequest { namespace: "lab".into(), url: "s3://lab".into() };
+    cluster.run(Command::from(FileCommand::SetStore(own_store))).unwrap();
+    let source = cluster.neighbour();
+    let file = source.upload(&content()).unwrap();
+    let source = Packs::new(source.host());
+    let tenant = chunks_of_namespace(&cluster, "lab");
+    *bucket.outage.lock() = Some(Outage::Hung);
+    let failures = [
+        cluster.machine.run(tenant.upload().copy(&source, &file.chunks)).unwrap_err(),
+        cluster.machine.run(tenant.reuse(file.chunks.clone())).unwrap_err(),
+        cluster.read_file("a").unwrap_err(),
+    ];
+    for failure in failures {
+        assert_eq!(failure.code, Code::StoreFailed);
+        assert!(!failure.message.contains("s3://packs"), "{failure}");
+    }
+    let alarm = || condition(&cluster, "store_unreachable").unwrap_or_default();
+    cluster.until(|| alarm().contains("s3://packs"));
+}
+
+#[test]
+fn a_repair_moves_the_content_of_a_store_that_is_gone_for_good() {
+    for url in ["", "s3://new"] {
+        let (cluster, bucket) = with_bucket(&content());
+        *bucket.outage.lock() = Some(Outage::Down);
+        cluster.until(|| condition(&cluster, "store_unreachable").is_some());
+        let moved = SetFileStoreRequest { namespace: "default".into(), url: url.into() };
+        cluster.run(Command::from(FileCommand::SetStore(moved))).unwrap();
+        repair(&cluster);
+        assert_eq!(cluster.read_file("a"), Ok(content()));
+        assert!(cluster.packs().iter().all(|(_, row)| row.store == url));
+        cluster.until(|| condition(&cluster, "store_unreachable").is_none());
+    }
 }

@@ -27,8 +27,11 @@ use crate::types::{Code, Failure, FileCommand};
 
 /// Packs that are read at the same time.
 const CONCURRENT: usize = 32;
-/// More than a batch of an upload. For more content, the outlines must do.
-const VERIFIED_BYTES_MAX: u64 = 8 * MIB as u64;
+/// Chunks are verified in slices of this size, which is more than a batch of an upload.
+const VERIFIED_BYTES_MAX: u64 = if cfg!(test) { 8_000 } else { 8 * MIB as u64 };
+/// No further slice begins after this time, and the outlines must do. Otherwise the transfer of a large file
+/// could never resume on a connection that breaks more often than the file can be read.
+const VERIFYING_MS_MAX: u64 = 1_000;
 /// A request that can do without a complete proof starts no further read after this time.
 pub(super) const PROOF_MS_MAX: u64 = 5_000;
 /// One request looks at this many entries of lists, which stand for about 4 GiB.
@@ -98,7 +101,7 @@ impl Lists {
 
 impl Packs {
     /// Fails if content of a file is lost, before that file is copied or assembled from parts. Of a
-    /// very large file, it checks only the beginning.
+    /// very large file, it reads only the first packs, and goes by the rows of the others.
     pub async fn require_content(&self, roots: &[ChunkRef]) -> Result<(), Failure> {
         let view = self.host.state()?;
         let mut lists = Lists::default();
@@ -106,9 +109,8 @@ impl Packs {
         for root in roots {
             chunks.extend(lists.open(&*view, root)?);
         }
-        let mut packs = packs_of(&*view, &chunks)?;
-        packs.iter_mut().for_each(|pack| pack.chunks.clear());
-        if self.look_for(&*view, packs, PROOF_MS_MAX).await?.require_answers()?.lost.is_empty() {
+        let proof = self.look_for(&*view, outlines_of(&*view, &chunks)?, PROOF_MS_MAX).await?;
+        if proof.require_answers()?.lost.is_empty() && !files::is_damaged(&*view, roots)? {
             return Ok(());
         }
         Err(Failure::new(Code::Corrupt, "some content of the file is lost").hint(REPAIR_HINT))
@@ -121,11 +123,21 @@ impl Packs {
         chunks: &[ChunkRef],
         ms_max: u64,
     ) -> Result<Proof, Failure> {
-        let mut packs = packs_of(view, chunks)?;
-        if content_bytes(chunks) > VERIFIED_BYTES_MAX {
-            packs.iter_mut().for_each(|pack| pack.chunks.clear());
+        if content_bytes(chunks) <= VERIFIED_BYTES_MAX {
+            return self.look_for(view, packs_of(view, chunks)?, ms_max).await?.require_answers();
         }
-        self.look_for(view, packs, ms_max).await?.require_answers()
+        let began_ms = self.host.elapsed_ms();
+        let mut proof =
+            self.look_for(view, outlines_of(view, chunks)?, ms_max).await?.require_answers()?;
+        let mut rest = chunks;
+        while !rest.is_empty() && self.host.elapsed_ms() - began_ms < VERIFYING_MS_MAX {
+            let slice = first_chunks(rest, VERIFIED_BYTES_MAX);
+            let verified = self.look_for(view, packs_of(view, slice)?, VERIFYING_MS_MAX).await?;
+            proof.lost.extend(verified.require_answers()?.lost);
+            rest = &rest[slice.len()..];
+        }
+        proof.present.retain(|id| !proof.lost.contains(id));
+        Ok(proof)
     }
 
     /// Reads packs, and marks the lost ones as damaged. It starts no read after `ms_max`.
@@ -201,7 +213,7 @@ impl Packs {
         }
     }
 
-    async fn mark_damaged(&self, packs: &[PackId]) -> Result<(), Failure> {
+    pub(super) async fn mark_damaged(&self, packs: &[PackId]) -> Result<(), Failure> {
         let Some(first) = packs.first() else { return Ok(()) };
         let damaged = packs.iter().map(|id| id.to_bytes()).collect();
         let report = HoldPacks { node: self.host.id().0, damaged, ..HoldPacks::default() };
@@ -222,4 +234,9 @@ fn packs_of(view: &dyn View, chunks: &[ChunkRef]) -> Result<Vec<Sought>, Failure
         packs.entry(id).or_insert_with(|| Sought::outline((id, row))).chunks.push(chunk.clone());
     }
     Ok(packs.into_values().collect())
+}
+
+fn outlines_of(view: &dyn View, chunks: &[ChunkRef]) -> Result<Vec<Sought>, Failure> {
+    let packs = packs_of(view, chunks)?.into_iter();
+    Ok(packs.map(|pack| Sought::outline((pack.id, pack.row))).collect())
 }

@@ -2,6 +2,9 @@
 //!
 //! Content is matched by the digests of its chunks, so the backup may have it in other packs. A repair
 //! is a rewrite of the damaged pack, not an upload: it needs no quota, and gives nobody access.
+//!
+//! A *former store* is one that no namespace uses for new content. It may be gone for good, so a repair
+//! neither waits for it nor writes to it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,8 @@ use bytes::Bytes;
 
 use super::proof::Sought;
 use super::{Chunk, PackId, Packs, StoredChunk};
-use crate::proto::internal::v1::AddChunks;
+use crate::kv::View;
+use crate::proto::internal::v1::{AddChunks, ChunkRow, FileStores, PackRow};
 use crate::state::files::{self, PackWalk};
 use crate::state::read;
 use crate::types::{Consistency, Failure, FileCommand};
@@ -33,18 +37,38 @@ impl Packs {
         };
         let view = self.host.view(Consistency::Linearizable).await?.view;
         let page = walk.next_page(&*view, CHECKED_PACKS.min(self.options().packs.page))?;
-        let packs = page.into_iter().map(Sought::outline).collect();
-        self.look_for(&*view, packs, u64::MAX).await?.require_answers()?;
+        let stores = files::stores(&*view)?;
+        let (former, current): (Vec<_>, Vec<_>) =
+            page.into_iter().partition(|(_, row)| is_former(&stores, &row.store));
+        let current = current.into_iter().map(Sought::outline).collect();
+        self.look_for(&*view, current, u64::MAX).await?.require_answers()?;
+        self.mark_unreadable(&*view, former).await?;
         Ok(match walk {
             PackWalk::Before(id) => id.to_bytes(),
             PackWalk::AtStart | PackWalk::Ended => Bytes::new(),
         })
     }
 
-    /// Stores those of the chunks that are lost, in the place that has lost them.
+    async fn mark_unreadable(
+        &self,
+        view: &dyn View,
+        packs: Vec<(PackId, PackRow)>,
+    ) -> Result<(), Failure> {
+        let mut unread: Vec<PackId> = packs.iter().map(|(id, _)| *id).collect();
+        let packs = packs.into_iter().map(Sought::outline).collect();
+        let proof = self.look_for(view, packs, u64::MAX).await?;
+        if proof.failure.is_none() {
+            return Ok(());
+        }
+        unread.retain(|id| !proof.present.contains(id) && !proof.lost.contains(id));
+        self.mark_damaged(&unread).await
+    }
+
+    /// Stores those of the chunks that are lost.
     pub async fn repair(&self, contents: Vec<Bytes>) -> Result<(), Failure> {
         let view = self.host.view(Consistency::Linearizable).await?.view;
         let level = read::feature_level(&*view)?;
+        let stores = files::stores(&*view)?;
         let mut by_store = BTreeMap::<String, Replacement>::new();
         for content in contents {
             let is_list = false;
@@ -52,7 +76,7 @@ impl Packs {
             let Some(row) = files::chunk(&*view, &chunk.reference)? else { continue };
             let (_, pack) = files::pack_of(&*view, &row)?;
             if pack.is_damaged {
-                let replacement = by_store.entry(pack.store).or_default();
+                let replacement = by_store.entry(store_for(&stores, &row, pack)).or_default();
                 replacement.chunks.push(StoredChunk::new(chunk, level));
                 replacement.damaged_packs.push(row.pack);
             }
@@ -65,4 +89,17 @@ impl Packs {
         }
         Ok(())
     }
+}
+
+fn is_former(stores: &FileStores, url: &str) -> bool {
+    !url.is_empty() && stores.current.values().all(|current| current != url)
+}
+
+/// The place that has lost the chunk, or the one to which its namespace has moved. Empty: the nodes.
+fn store_for(stores: &FileStores, chunk: &ChunkRow, pack: PackRow) -> String {
+    if !is_former(stores, &pack.store) {
+        return pack.store;
+    }
+    let current = chunk.namespaces.iter().find_map(|namespace| stores.current.get(namespace));
+    current.cloned().unwrap_or_default()
 }

@@ -79,9 +79,17 @@ impl StoreProbes {
         // Unlike a read, a listing fails if the whole bucket is missing.
         let listing = async { host.objects(&place)?.list(PROBE_DIRECTORY).await.map(drop) };
         let outage = self.failure_of(&before.url, listing).await;
-        let retries_write = outage.is_none() && before.write_failure.is_some();
+        let is_down = outage.is_some();
         update(host, &place, |health| health.outage = outage);
-        if retries_write {
+        if is_down {
+            return;
+        }
+        if let Some((name, _)) = before.read_failure {
+            let reading = async { host.objects(&place)?.get(&name, Some(0..1)).await.map(drop) };
+            let failure = self.failure_of(&before.url, reading).await;
+            update(host, &place, |health| health.read_failure = Some(name).zip(failure));
+        }
+        if before.write_failure.is_some() {
             let writing = async {
                 let objects = host.objects(&place)?;
                 objects.put(PROBE_OBJECT, vec!["ratoon".into()], PutMode::Overwrite).await?;
@@ -144,6 +152,16 @@ impl Watched {
         self.host.jobs().stores.lock().get(&self.place)?.outage.clone()
     }
 
+    /// Namespaces share equal content. So among several stores, a read may go to that of another tenant,
+    /// whose URL must not appear in an answer or in the status of a mirror.
+    fn for_reader(&self, failure: Failure) -> Failure {
+        match self.host.state().map(|view| files::stores(&*view)) {
+            Ok(Ok(stores)) if stores.used.len() == 1 => failure,
+            _ => Failure::new(failure.code, "the object store with this content cannot be read")
+                .hint("`ratoon status` shows an operator which store it is, and why"),
+        }
+    }
+
     fn request_probe(&self) {
         update(&self.host, &self.place, |health| health.wants_probe = true);
     }
@@ -173,7 +191,14 @@ impl Objects for Watched {
     }
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure> {
-        self.watch(self.objects.get(name, range)).await
+        let failure = match self.watch(self.objects.get(name, range)).await {
+            Ok(bytes) => return Ok(bytes),
+            Err(failure) => failure,
+        };
+        update(&self.host, &self.place, |health| {
+            health.read_failure = Some((name.to_owned(), failure.clone()));
+        });
+        Err(self.for_reader(failure))
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Failure> {

@@ -64,12 +64,15 @@ pub struct StoreHealth {
     pub outage: Option<Failure>,
     /// Why the last write has failed. A store that is full or read-only still serves reads.
     pub write_failure: Option<Failure>,
+    /// The name of an object that the store has refused to read, and the reason.
+    pub read_failure: Option<(String, Failure)>,
     pub wants_probe: bool,
 }
 
 impl StoreHealth {
     pub fn failure(&self) -> Option<&Failure> {
-        self.outage.as_ref().or(self.write_failure.as_ref())
+        let read_failure = self.read_failure.as_ref().map(|(_, failure)| failure);
+        self.outage.as_ref().or(self.write_failure.as_ref()).or(read_failure)
     }
 }
 

@@ -24,6 +24,8 @@ pub enum Outage {
     Down,
     /// Calls never end.
     Hung,
+    /// Only reads fail, as for objects in an archive tier.
+    Unreadable,
 }
 
 impl MemoryObjects {
@@ -35,7 +37,7 @@ impl MemoryObjects {
     async fn reach(&self) -> Result<(), Failure> {
         let outage = *self.outage.lock();
         match outage {
-            None => Ok(()),
+            None | Some(Outage::Unreadable) => Ok(()),
             Some(Outage::Down) => Err(Failure::new(Code::StoreFailed, "connection refused")),
             Some(Outage::Hung) => std::future::pending().await,
         }
@@ -60,6 +62,9 @@ impl Objects for MemoryObjects {
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Failure> {
         self.reach().await?;
+        if matches!(*self.outage.lock(), Some(Outage::Unreadable)) {
+            return Err(Failure::new(Code::StoreFailed, "access denied"));
+        }
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         Ok(self.content().get(name).map(|object| {
             let within = |offset: u64| offset.min(object.len() as u64) as usize;

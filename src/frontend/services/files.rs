@@ -324,10 +324,8 @@ impl Files for FilesService {
                 store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
                 store.delete("probe").await
             });
-            let hint = Code::StoreFailed.usual_hint();
-            probing
-                .await
-                .map_err(|it| Failure::new(Code::InvalidArgument, it.message).hint(hint))?;
+            // Most often the URL is wrong, and a client that tried again would only delay that news.
+            probing.await.map_err(|failure| Failure { retry: types::Retry::Never, ..failure })?;
         }
         let index = self.execute(&client, Command::from(FileCommand::SetStore(request))).await;
         index.map(|index| SetFileStoreResponse { index })

@@ -110,6 +110,14 @@ pub fn invalid_cursor() -> Failure {
     Failure::new(Code::InvalidArgument, "the cursor is not that of a previous page")
 }
 
+/// Whether any content below these chunks is in a damaged pack.
+pub fn is_damaged(view: &dyn View, roots: &[ChunkRef]) -> Result<bool, RequestError> {
+    if storage(view)?.damaged_packs == 0 {
+        return Ok(false);
+    }
+    Search { view, is_lost: &|_, pack| pack.is_damaged, read_rows: 0 }.lacks_content(roots.to_vec())
+}
+
 /// A page of the present files that have content in damaged packs.
 pub fn damaged_files(
     view: &dyn View,
