@@ -297,6 +297,8 @@ pub async fn start_pushing(
         Err(failure) if failure.code == Code::LinkNotFound => true,
         found => found.map(|_| false)?,
     };
+    // Such a mirror may already hold the only copy of records that were deleted since its start.
+    let holds_history = request.keep_deleted;
     let start = v1::StartPushRequest { remote: remote.clone(), link: Some(request), session: None };
     client.start_push(start).await?;
     let client = context.patient(client);
@@ -304,7 +306,7 @@ pub async fn start_pushing(
     match follow_by(context, read_link, is_done).await {
         Err(failure) if failure.retry == Retry::Never => {
             let has_begun = read_link().await?.received.is_some();
-            if is_new && !has_begun {
+            if is_new && !has_begun && !holds_history {
                 // If this fails too, `mirror list` shows the mirror with the first failure.
                 let _dropped = client.drop_push(&remote, &scope).await;
             } else {

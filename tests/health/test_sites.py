@@ -134,6 +134,17 @@ def test_a_site_reaches_only_its_own_namespace_and_ends_its_mirror(lab):
     assert site.json("mirror list")["pushes"] == []
 
 
+def test_a_refused_mirror_still_holds_what_the_site_deletes(lab):
+    centre, site, _ = lab.centre_and_site()
+    create = f"mirror create {COLLECTION} centre:{COLLECTION} --keep-deleted"
+    assert "already_exists" in site.run(f"--json {create}").stderr
+    site.ok(f"put {COLLECTION} pruned sale")
+    site.ok(f"delete {COLLECTION} pruned")
+    centre.ok(f"collection rename {COLLECTION} {COLLECTION}-old")
+    site.ok(create)
+    assert "sale" in centre.ok(f"get {COLLECTION} pruned")
+
+
 def test_a_cluster_before_its_finalize_refuses_a_pushed_mirror_and_says_why(lab):
     old = lab.cluster(name="old", settings={"bootstrap.feature_level": 2})
     new = lab.cluster(name="new")

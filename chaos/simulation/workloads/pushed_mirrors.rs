@@ -13,7 +13,7 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::{links, read};
 use ratoon_core::types::{
-    CollectionName, Command, DeleteRange, Expiry, Index, LinkAction, PUSHED_MIRRORS, Record,
+    Code, CollectionName, Command, DeleteRange, Expiry, Index, LinkAction, PUSHED_MIRRORS, Record,
     ScanOptions, SettingsChange, Write,
 };
 use ratoon_history::random::Random;
@@ -110,6 +110,16 @@ fn set_up(world: &mut World) -> Result<bool> {
     Ok(false)
 }
 
+/// A resynchronised archive cannot tell that it has the records which the site has collected since, and waits
+/// for its operator. If it really lacks any, `check_centre` fails.
+fn accept_gap(world: &mut World) -> Result<()> {
+    let mut failures = pushes(world)?.into_iter().filter_map(|push| push.failure);
+    if failures.any(|failure| failure.code == Code::BelowGcHorizon.as_str()) {
+        world.clusters[SITE].propose(start(ARCHIVE, 0));
+    }
+    Ok(())
+}
+
 fn some_write(name: &str, random: &mut Random) -> Command {
     let collection = collection(name);
     let key = Bytes::from(random.below(KEYS).to_string());
@@ -183,6 +193,7 @@ impl Workload for PushedMirrors {
         if !is_set_up {
             return Ok(());
         }
+        accept_gap(world)?;
         let target = *world.random.pick(&[MIRROR, ARCHIVE]);
         let centre = world.clusters[CENTRE].reference().newest();
         let id = read::scope_id(&*centre, &target.parse()?).unwrap_or(0);
@@ -201,6 +212,7 @@ impl Workload for PushedMirrors {
     fn finish(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>> {
         let pushes = pushes(world)?;
         if stage == Stage::Converge {
+            accept_gap(world)?;
             let last_change = self.expected.keys().next_back().copied().unwrap_or(0);
             let is_behind = |push: &&v1::Link| {
                 push.state() != LinkState::Following || push.source_index < last_change

@@ -43,6 +43,8 @@ use crate::types::{Code, Failure, Index, Moment, Retry, Scope};
 const POLL_MS: u64 = LINK_HEARTBEAT_MS / 4;
 /// The pause of a mirror after a refusal. The backoff would not grow, because the polls in between succeed.
 const REFUSED_MS: u64 = 5_000;
+const LOST_FILE_HINT: &str = "at the source, upload the file again or run `ratoon backup repair`; to \
+                              skip the lost files, run the same `ratoon mirror create` again";
 
 /// What a push sends, and where to: the state of a node, or a restored backup.
 #[async_trait]
@@ -291,13 +293,17 @@ impl<S: PushSource> Push<S> {
         if state.request.is_empty() {
             return self.finish(link);
         }
+        let request = decode_bounded("request", state.request)?;
+        if !self.is_asked(&request) {
+            return Err(self.replaced());
+        }
         if let Some(sent) = sent {
             if link.source_index == sent.source_index {
                 self.status.lock().delivered_index = sent.source_index;
             }
             self.note_delivery(link);
         }
-        self.next = Next::Answer(Box::new(decode_bounded("request", state.request)?));
+        self.next = Next::Answer(Box::new(request));
         self.asked_ms = self.elapsed_ms();
         let round_ms = self.asked_ms - began_ms;
         let wire_bytes = sent.map_or(0, |sent| sent.pages.len() as u64);
@@ -325,6 +331,11 @@ impl<S: PushSource> Push<S> {
             && link.source == self.options.source
             && link.is_mirror == self.options.mirror
             && link.keep_deleted == self.options.keep_deleted
+    }
+
+    /// Whether a request is for this cluster. Only those of a mirror name their sender.
+    fn is_asked(&self, request: &PageRequest) -> bool {
+        self.options.writers.last().is_none_or(|own| *own == request.sender)
     }
 
     fn replaced(&self) -> Failure {
@@ -356,7 +367,8 @@ impl<S: PushSource> Push<S> {
         let link = state.link.unwrap_or_default();
         let is_known =
             link.failure.as_ref().is_some_and(|known| known.code == failure.code.as_str());
-        if is_known || state.request.is_empty() || !self.is_own(&link) {
+        let request = decode_bounded("request", state.request)?;
+        if is_known || !self.is_own(&link) || !self.is_asked(&request) {
             return Ok(());
         }
         let failure = Some(failure_to_proto(failure));
@@ -409,10 +421,11 @@ impl<S: PushSource> Push<S> {
             let copying = upload.copy(self.source.chunks(), &outgoing.roots);
             let report = |progress| self.report(receiver, link_index, progress);
             if let Err(failure) = with_reports(clock, &self.meter, copying, report).await {
-                let is_about_content =
-                    matches!(failure.code, Code::ChunkMissing | Code::Corrupt | Code::StoreFailed);
-                let failure =
-                    if is_about_content { failure } else { self.source.of_receiver(failure) };
+                let failure = match failure.code {
+                    Code::Corrupt if self.options.keep_deleted => failure.hint(LOST_FILE_HINT),
+                    Code::ChunkMissing | Code::Corrupt | Code::StoreFailed => failure,
+                    _ => self.source.of_receiver(failure),
+                };
                 return Err(self.drop_if_hopeless(receiver, failure).await);
             }
         }

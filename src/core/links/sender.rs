@@ -13,9 +13,9 @@ use super::connection::{Connection, from_remote};
 use super::push::{Push, PushSource, PushStatus};
 use super::source::{prepare_as, read_pages, read_pushed_pages};
 use crate::backoff::Backoff;
-use crate::files::{ChunkSource, Packs};
+use crate::files::{ChunkSource, Packs, chunks_of};
 use crate::host::{Clock, Host, Job, JobId, JobStep, Priority, Remote, Supervised, Task};
-use crate::proto::internal::v1::{Page, PageRequest, ReportPush};
+use crate::proto::internal::v1::{Page, PageRequest, ReportPush, Row};
 use crate::proto::{failure_to_proto, v1};
 use crate::state::links::PushTarget;
 use crate::state::{Plan, links, read};
@@ -158,7 +158,9 @@ impl PushedMirror {
         let row = links::push_row(&*state.view, target, *started_index)?;
         let driver = Driver::Mirror { started_index: *started_index };
         let source = NodeSource::new(host, driver, row.scope_id, target);
-        let mut push = Push::new(source, row.options.unwrap_or_default())?;
+        let mut options = row.options.unwrap_or_default();
+        options.writers = links::writers_of(&*state.view, &options.source.parse()?)?;
+        let mut push = Push::new(source, options)?;
         // Another start would undo what the receiver's operator has decided since, or overwrite again.
         if row.is_accepted {
             push.skip_start();
@@ -194,6 +196,32 @@ impl NodeSource {
             target: target.clone(),
             connection: Connection::default(),
         }
+    }
+
+    /// Reads every file of a page, because a damaged pack may still have all chunks of some files.
+    async fn skip_lost_files(&self, page: &mut Page) -> Result<(), Failure> {
+        for row in std::mem::take(&mut page.rows) {
+            match self.verify_content(&row).await {
+                Ok(()) => page.rows.push(row),
+                Err(Failure { code: Code::Corrupt, message, .. }) => {
+                    slog::warn!(self.packs.host.logger(), "a mirror skips a file whose content is lost";
+                        "mirror" => %self.target, "reason" => message);
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify_content(&self, row: &Row) -> Result<(), Failure> {
+        let mut unread = chunks_of(&row.content_type, row.value.as_deref().unwrap_or_default())?;
+        while let Some(next) = unread.pop() {
+            let chunks = self.packs.read(&[next]).await?;
+            for list in chunks.iter().filter(|chunk| chunk.reference.is_list()) {
+                unread.extend(list.children());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -241,7 +269,14 @@ impl PushSource for NodeSource {
             let hint = "run the same command again at the source";
             return Err(Failure::new(Code::Diverged, message).hint(hint));
         }
-        read_pushed_pages(&state, &request, hold)
+        let mut pages = read_pushed_pages(&state, &request, hold)?;
+        drop(state);
+        if hold.is_some_and(|hold| hold.index < hold.skips_until) {
+            for page in &mut pages {
+                self.skip_lost_files(page).await?;
+            }
+        }
+        Ok(pages)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

@@ -82,6 +82,11 @@ impl Cluster {
         Cluster::on(self.machine.clone(), 2, &[Release::THIS])
     }
 
+    /// Like `neighbour`, with yet another id.
+    pub fn second_neighbour(&self) -> Cluster {
+        Cluster::on(self.machine.clone(), 3, &[Release::THIS])
+    }
+
     fn on(machine: Rc<Machine>, id: u8, releases: &[Release]) -> Cluster {
         assert_eq!(releases[0], Release::THIS);
         let voters = releases.len() as u64;

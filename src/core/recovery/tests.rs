@@ -13,6 +13,7 @@ use crate::storage::memory::{MemoryState, MemoryStorage};
 use crate::storage::{LogStorage, StateStorage, Storage};
 use crate::types::{Keyring, Node, Request};
 
+mod archives;
 mod lost_time;
 mod rivals;
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::codec::stored::Counters;
 use crate::codec::{encode_entry, encode_request};
 use crate::kv::{Batch, Family, View};
 use crate::proto::internal::v1::RaiseFeatureLevel;
@@ -16,7 +17,9 @@ use crate::storage::memory::MemoryState;
 pub use crate::types::*;
 use crate::types::{JoinKeys, Keyring};
 
+use super::key::Key;
 use super::rows::KeyRange;
+use super::transaction::Transaction;
 use super::{
     Genesis, Outcome, Planner, RequestError, State, StateError, Step, StepSizes, catalog,
     content_digest, genesis, read,
@@ -27,6 +30,19 @@ pub type Rows = BTreeMap<Vec<u8>, Bytes>;
 pub fn rows_of(view: &dyn View, family: Family) -> Rows {
     let all = KeyRange { family, start: vec![], end: vec![0xff; 9] };
     all.rows(view).map(Result::unwrap).collect()
+}
+
+/// What readers see once later events of collections have displaced all present ones.
+pub fn trim_events(view: &dyn View) -> Batch {
+    let mut counters: Counters = super::rows::required(view, &Key::Counters).unwrap();
+    counters.events_trimmed_to = read::applied(view).unwrap();
+    let mut batch = Batch::default();
+    let mut transaction = Transaction::new(view, &mut batch);
+    transaction.put(&Key::Counters, &counters);
+    for ((index, collection_id), _) in super::rows::events().all(view).unwrap() {
+        transaction.delete(&Key::Event { index, collection_id });
+    }
+    batch
 }
 
 /// One replica: its store, the unwritten batch, and its state machine.

@@ -1,8 +1,9 @@
 //! Mirrors that their source, the site, pushes to the centre.
 
 use super::*;
-use crate::proto::internal::v1::{Epoch, FeedCursor, Page, PageRequest, Row};
+use crate::proto::internal::v1::{FeedCursor, Page, PageRequest, Row};
 use crate::state::read;
+use crate::storage::StateStorage;
 
 /// The longest time for which a stall may be invisible.
 const MINUTE_MS: u64 = 60_000;
@@ -232,8 +233,7 @@ fn a_site_cannot_make_the_centre_create_a_namespace_beyond_its_grant() {
     site.stop_jobs();
     let request = centre.request_of("sales");
     let recovered = Page { lost_after: Some(0), ..site.answer_to(&request).remove(0) };
-    let promoted =
-        Page { lineage: vec![request.epoch.unwrap(), Epoch::default()], ..Page::default() };
+    let promoted = Page { lineage: vec![request.epoch.unwrap(); 2], ..Page::default() };
     for (page, source) in [(recovered, "other"), (promoted, "default")] {
         assert_refused(centre.receive_from_owner("sales", page), Code::Diverged);
         assert!(read::require_namespace(&*centre.view(), &name("sales.lost")).is_err());
@@ -241,6 +241,7 @@ fn a_site_cannot_make_the_centre_create_a_namespace_beyond_its_grant() {
         centre.start_link(v1::StartLinkRequest {
             scope: "sales".into(),
             source: source.into(),
+            writers: vec![request.sender.clone()],
             ..mirror_of("")
         });
     }
@@ -253,4 +254,107 @@ fn both_ends_need_the_feature_level() {
     assert_refused(old.run(start_push(mirror_of(""))), Code::Incompatible);
     old.finalize();
     old.run(mirror_of("")).unwrap();
+}
+
+#[test]
+fn an_offline_site_counts_its_unsent_entries() {
+    let (mut site, _centre) = following(mirror_of(""));
+    site.go_offline();
+    site.until(|| site.pushed().state() == LinkState::Disconnected);
+    let before = site.pushed().lag_entries;
+    site.edit("c=3");
+    assert!(site.pushed().lag_entries > before);
+}
+
+#[test]
+fn an_archive_skips_lost_files_only_when_told_and_only_once() {
+    let (mut site, centre) = following(archive());
+    for seed in [1, 2] {
+        site.go_offline();
+        site.write_file("lost", &noise(seed, 20_000));
+        site.nodes[0].packs.content().clear();
+        site.write_file("whole", &noise(seed + 10, 600));
+        site.edit(&format!("lost- whole- pruned={seed} pruned-"));
+        // No loss was shown yet, so this accepts none.
+        site.run(start_push(archive())).unwrap();
+        site.go_online(&centre);
+        site.machine.pass(MINUTE_MS);
+        assert_eq!(centre.link().state(), LinkState::Degraded);
+        assert!(site.pushed().failure.unwrap().hint.contains("mirror create"));
+
+        site.run(start_push(archive())).unwrap();
+        site.until(|| site.pushed().state() == LinkState::Following);
+        assert_eq!(centre.shown(), format!("a=1 b=2 pruned={seed} whole=file(600)"));
+    }
+}
+
+#[test]
+fn an_archive_does_not_need_the_events_of_collections() {
+    let (mut site, centre) = following(archive());
+    site.stop_jobs();
+    site.edit("c=3");
+    site.run(truncate("c")).unwrap();
+    site.edit("d=4 d-");
+    site.nodes[0].db.write(&trim_events(&*site.view())).unwrap();
+    for page in site.answer_to(&centre.request_of(SCOPE)) {
+        centre.receive_from_owner(SCOPE, page).unwrap();
+    }
+    assert_eq!(centre.shown(), "a=1 b=2 c=3 d=4");
+}
+
+/// A second site whose collection has the same name.
+fn other_site(centre: &Cluster) -> Cluster {
+    let other = centre.second_neighbour().with_jobs();
+    other.connect("receiver", centre);
+    other.run(Command::create_collection(collection("c"))).unwrap();
+    other.edit("other=1");
+    other
+}
+
+#[test]
+fn the_start_and_the_pages_of_another_site_change_nothing() {
+    let (mut site, centre) = following(mirror_of(""));
+    site.stop_jobs();
+    site.machine.pass(1_000);
+    let request = centre.request_of(SCOPE);
+    let other = other_site(&centre);
+    other.run(start_push(mirror_of(""))).unwrap();
+    other.until(|| other.pushed().state() == LinkState::Diverged);
+    let page = other.answer_to(&request).remove(0);
+    assert_refused(centre.receive_from_owner(SCOPE, page), Code::LinkRefused);
+    assert_eq!(centre.request_of(SCOPE).step, request.step);
+}
+
+#[test]
+fn a_site_that_was_replaced_leaves_the_mirror_alone() {
+    let (site, centre) = following(mirror_of(""));
+    let other = other_site(&centre);
+    let overwrite = read::scope_id(&*centre.view(), &SCOPE.parse().unwrap()).unwrap();
+    let writers = links::writers_of(&*other.view(), &SCOPE.parse().unwrap()).unwrap();
+    // The old site gets the chance to answer first.
+    let step = centre.run(v1::StartLinkRequest { overwrite, writers, ..mirror_of("") }).unwrap();
+    site.machine.pass(MINUTE_MS);
+    assert_eq!(centre.request_of(SCOPE).step, step);
+
+    other.run(start_push(mirror_of(""))).unwrap();
+    site.machine.pass(MINUTE_MS);
+    assert_eq!(centre.shown(), "other=1");
+    assert_eq!([site.warnings(), centre.warnings()], ["mirror_failing", ""]);
+}
+
+#[test]
+fn the_promoted_successor_of_a_site_continues_its_mirror() {
+    let (site, centre) = following(mirror_of(""));
+    let successor = site.second_neighbour().with_jobs();
+    successor.connect("source", &site);
+    successor.connect("receiver", &centre);
+    successor.start_link(mirror_of("source"));
+    successor.until_link_is(LinkState::Following);
+    successor.change_link(LinkAction::Promote);
+    successor.until_link_is(LinkState::Promoted);
+    successor.run(start_push(mirror_of(""))).unwrap();
+    successor.edit("c=3");
+    site.machine.pass(MINUTE_MS);
+    assert_eq!(centre.shown(), "a=1 b=2 c=3");
+    assert_eq!(centre.link().state(), LinkState::Following);
 }

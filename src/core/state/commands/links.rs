@@ -5,12 +5,14 @@
 use prost::Message;
 
 use super::{Plan, Rules, enumerated};
-use crate::limits::{LAG_MS_MIN, LINK_RATE_MIN, NODES_MAX, REMOTE_BYTES_MAX};
+use crate::limits::{EPOCHS_MAX, LAG_MS_MIN, LINK_RATE_MIN, NODES_MAX, REMOTE_BYTES_MAX};
 use crate::proto::internal::v1 as internal;
 use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, moment_from, v1};
 use crate::state::audit::Audit;
 use crate::state::links::PushTarget;
-use crate::types::{Code, LinkAction, Moment, Name, PUSHED_MIRRORS, Reply, Right, Scope};
+use crate::types::{
+    ClusterId, Code, LinkAction, Moment, Name, PUSHED_MIRRORS, Reply, Right, Scope,
+};
 
 /// Also removes a remote that has no endpoints, and lets a restored cluster call a remote again.
 pub fn set_remote(request: v1::SetRemoteRequest) -> Result<Plan, DecodeError> {
@@ -173,6 +175,9 @@ fn validate_options(options: &v1::StartLinkRequest) -> Result<Scope, DecodeError
         Name::parse("remote", &options.remote)?;
     }
     let is_pushed_mirror = options.mirror && options.remote.is_empty();
+    let writers_max = if is_pushed_mirror { EPOCHS_MAX } else { 0 };
+    let has_valid_writers = options.writers.len() <= writers_max
+        && options.writers.iter().all(|id| id.len() <= size_of::<ClusterId>());
     let problem = if scope.name.is_some() != source.name.is_some() {
         "source and target must both be collections, or both be namespaces".to_owned()
     } else if is_earlier && (options.mirror || scope.name.is_none()) {
@@ -180,6 +185,8 @@ fn validate_options(options: &v1::StartLinkRequest) -> Result<Scope, DecodeError
     } else if options.keep_deleted && !(is_pushed_mirror && scope.name.is_some()) {
         "only a mirror of one collection, which its source pushes, can keep deleted records"
             .to_owned()
+    } else if !has_valid_writers {
+        format!("only a pushed mirror has writers: at most {EPOCHS_MAX} ids of clusters")
     } else if is_pushed_mirror && options.lag_ms_max > 0 {
         "a mirror that its source pushes has no maximum lag".to_owned()
     } else if options.lag_ms_max > 0 && (!options.mirror || options.lag_ms_max < LAG_MS_MIN) {

@@ -11,9 +11,17 @@
 //! ```
 //!
 //! The *hold* is the last index that the archive is known to have published. Garbage collection at the
-//! source does not pass it, however long the archive is away. An archive without a usable position gets
-//! the content at the hold, and all puts since. Its pages have only records without an expiry, so no
-//! resynchronisation can delete anything.
+//! source does not pass it, however long the archive is away. An archive without a position gets the
+//! content at the *first index*, at which it was created, and all puts since. Its pages have only records
+//! without an expiry, so no resynchronisation can delete anything.
+//!
+//! An archive never skips a record by itself. It stops with a failure, and keeps its hold. The operator
+//! accepts the loss by starting it again while it shows that failure:
+//!
+//! | failure | cause | once accepted |
+//! |---|---|---|
+//! | `below_gc_horizon` | it needs history from before the hold, as after a restore | it begins at the oldest readable index |
+//! | `corrupt` | the content of a file is lost | it omits such files until it has caught up |
 
 use std::collections::BTreeMap;
 
@@ -29,9 +37,10 @@ use super::ranges::page_size;
 use super::source::AnswerBudget;
 use crate::state::apply::Execution;
 use crate::state::commits::{last_commit, time_of};
-use crate::state::epochs;
 use crate::state::error::{RequestError, StateError};
-use crate::state::read::feed::{FeedEvent, cursor_after, feed};
+use crate::state::key::Key;
+use crate::state::read::feed::{FeedEvent, cursor_after, record_feed};
+use crate::state::{catalog, epochs, read, rows};
 
 /// For each source of an archive, the highest GC horizon that its layers may have.
 pub struct Holds(BTreeMap<CollectionId, Commit>);
@@ -72,7 +81,28 @@ impl Page {
 impl Execution<'_> {
     pub(super) fn new_hold(&self) -> Hold {
         let index = self.index();
-        Hold { first_index: index, index, monotonic_ms: self.time().monotonic_ms }
+        Hold { first_index: index, index, monotonic_ms: self.time().monotonic_ms, skips_until: 0 }
+    }
+
+    /// Lets an archive continue without what its failure has reported as lost.
+    pub(super) fn accept_loss(
+        &self,
+        hold: &mut Hold,
+        source: CollectionId,
+        failure: Code,
+    ) -> Result<(), StateError> {
+        match failure {
+            Code::Corrupt => hold.skips_until = self.index(),
+            Code::BelowGcHorizon => {
+                let oldest = history_start(&self.transaction, source, hold.index)?;
+                hold.first_index = hold.first_index.max(oldest);
+                // The hold moves back, so that this history lasts until it is sent.
+                hold.index = hold.first_index;
+                hold.monotonic_ms = time_of(&self.transaction, hold.index)?.monotonic_ms;
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     pub(super) fn advance_hold(&self, hold: &mut Hold, index: Index) -> Result<(), StateError> {
@@ -100,6 +130,22 @@ impl Execution<'_> {
     }
 }
 
+/// The oldest index from which the history of a collection is complete up to `held`.
+fn history_start(view: &dyn View, id: CollectionId, held: Index) -> Result<Index, StateError> {
+    let mut start = held;
+    // Each truncation has begun a layer with a horizon of its own.
+    while let Some(descriptor) = catalog::descriptor_at(view, id, start.saturating_sub(1))? {
+        let Some(layer) = rows::find::<Layer>(view, &Key::Layer(descriptor.layer))? else { break };
+        let horizon = layer.gc_horizon.index.max(layer.changes.trimmed_to);
+        let is_adjacent = layer.closed_at.is_none_or(|closed| closed >= start);
+        if horizon >= start || !is_adjacent || layer.is_being_removed() {
+            break;
+        }
+        start = horizon;
+    }
+    Ok(start)
+}
+
 /// Builds the pages of one answer to an archive.
 pub(super) struct Replay<'a> {
     pub view: &'a dyn View,
@@ -111,44 +157,57 @@ pub(super) struct Replay<'a> {
 
 impl Replay<'_> {
     pub fn read(&self, request: &PageRequest) -> Result<Vec<Page>, RequestError> {
-        let Some(cursor) = self.permitted_cursor(request)? else {
-            return Ok(vec![self.restart()?]);
+        let Some(asked) = &request.cursor else {
+            return Ok(vec![self.restart_at(self.hold.first_index)?]);
         };
-        if let Some(lost) = epochs::gap_at(self.view, cursor.read_at())? {
-            return Ok(vec![Page { lost_after: Some(lost.committed), ..self.restart()? }]);
+        let position = if asked.is_initial { asked.index } else { asked.index.saturating_sub(1) };
+        // This comes first: the lost past may have had an archive of which this cluster knows nothing.
+        if let Some(lost) = epochs::gap_at(self.view, asked.read_at())? {
+            let common =
+                if self.hold.index < lost.epoch { self.hold.index } else { lost.committed };
+            let restart = self.restart_at(common.min(position).max(self.hold.first_index))?;
+            return Ok(vec![Page { lost_after: Some(lost.committed), ..restart }]);
         }
-        let is_held = cursor.index > self.hold.index
-            || (cursor.index == self.hold.index && cursor.is_initial);
+        // The receiver chooses only the position, and none before the first index.
+        if position < self.hold.first_index {
+            return Ok(vec![self.restart_at(self.hold.first_index)?]);
+        }
+        let FeedCursor { scope_id, prefix, with_content, with_previous, .. } =
+            self.cursor_at(position)?;
+        let cursor = FeedCursor { scope_id, prefix, with_content, with_previous, ..asked.clone() };
         match self.read_from(cursor, request) {
             Err(RequestError::Refused(failure)) if failure.code == Code::BelowGcHorizon => {
-                if is_held {
-                    let hint = "to continue without them, drop the mirror at its source, and create it again";
-                    return Err(failure.hint(hint).into());
-                }
-                // The archive has gone back in time, for example by a restore.
-                Ok(vec![self.restart()?])
+                Err(self.gap_after(position).into())
             }
             pages => pages,
         }
     }
 
-    /// The receiver chooses only the position, and none from before the archive was created.
-    fn permitted_cursor(&self, request: &PageRequest) -> Result<Option<FeedCursor>, RequestError> {
-        let FeedCursor { scope_id, prefix, with_content, with_previous, .. } =
-            self.cursor_at_hold()?;
-        let asked = request.cursor.clone().filter(|cursor| cursor.index >= self.hold.first_index);
-        Ok(asked.map(|asked| FeedCursor { scope_id, prefix, with_content, with_previous, ..asked }))
+    fn gap_after(&self, position: Index) -> Failure {
+        let message = format!(
+            "the history of {} no longer reaches back to index {position}, so the mirror may lack \
+             records that were deleted since",
+            self.scope
+        );
+        let hint = if position < self.hold.index {
+            "restore a newer backup of the mirror, or run the same `ratoon mirror create` again at \
+             the source to continue without them"
+        } else {
+            "to continue without them, drop the mirror at its source, and create it again"
+        };
+        Failure::new(Code::BelowGcHorizon, message).hint(hint)
     }
 
-    fn cursor_at_hold(&self) -> Result<FeedCursor, RequestError> {
-        let index = self.hold.index;
-        let after = cursor_after(self.view, &self.scope, index)?;
-        Ok(FeedCursor { index, with_content: true, is_initial: true, ..after })
+    /// The cursor before the content at an index. It counts as read now, so that an index in the tail of
+    /// a recovery is not mistaken for one of the lost past.
+    fn cursor_at(&self, index: Index) -> Result<FeedCursor, RequestError> {
+        let now = cursor_after(self.view, &self.scope, read::applied(self.view)?)?;
+        Ok(FeedCursor { index, with_content: true, is_initial: true, ..now })
     }
 
-    /// A page that moves the archive to the content at the hold.
-    fn restart(&self) -> Result<Page, RequestError> {
-        Ok(Page { cursor: Some(self.cursor_at_hold()?), ..self.header.clone() })
+    /// A page that moves the archive to the content at an index.
+    fn restart_at(&self, index: Index) -> Result<Page, RequestError> {
+        Ok(Page { cursor: Some(self.cursor_at(index)?), ..self.header.clone() })
     }
 
     fn read_from(
@@ -157,12 +216,11 @@ impl Replay<'_> {
         request: &PageRequest,
     ) -> Result<Vec<Page>, RequestError> {
         let size = page_size(request.page_bytes);
-        let is_latest = false;
         let mut budget = AnswerBudget::of(request);
         let mut work_bytes = 0;
         let mut pages: Vec<Page> = Vec::new();
         loop {
-            let changes = feed(self.view, &self.scope, &cursor, is_latest, size)?;
+            let changes = record_feed(self.view, &self.scope, &cursor, size)?;
             cursor = changes.cursor;
             let page = Page {
                 previous: pages.last().map_or(&request.cursor, |last| &last.cursor).clone(),

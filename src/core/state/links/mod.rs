@@ -28,6 +28,7 @@ mod quota;
 mod ranges;
 mod receive;
 mod reservations;
+mod senders;
 mod source;
 mod staging;
 mod start;
@@ -56,6 +57,7 @@ use super::rows;
 pub(super) use archive::Holds;
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};
 pub(super) use quota::is_updated_by_link;
+pub use senders::writers_of;
 pub use source::{Preparation, is_idle, prepare, read_pages, read_pushed_pages, restrict_to_push};
 pub(super) use status::require_fresh;
 pub use status::{

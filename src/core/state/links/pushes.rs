@@ -26,7 +26,7 @@ use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::feed::short_hash;
-use crate::state::{catalog, rows};
+use crate::state::{catalog, read, rows};
 
 /// Where a push goes. It identifies the push at its sender.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -73,7 +73,11 @@ pub fn pushed_mirrors(view: &dyn View) -> Result<Vec<(PushTarget, Index)>, State
 }
 
 pub fn list_pushes(view: &dyn View, now: CommitTime) -> Result<Vec<v1::Link>, StateError> {
-    Ok(all_pushes(view)?.into_iter().map(|(target, row)| row.describe(&target, now)).collect())
+    let applied = read::applied(view)?;
+    Ok(all_pushes(view)?
+        .into_iter()
+        .map(|(target, row)| row.describe(&target, applied, now))
+        .collect())
 }
 
 /// Whether a push stays stuck after this failure until somebody removes its cause.
@@ -116,7 +120,7 @@ impl PushRow {
         }
     }
 
-    fn describe(self, target: &PushTarget, now: CommitTime) -> v1::Link {
+    fn describe(self, target: &PushTarget, applied: Index, now: CommitTime) -> v1::Link {
         let silence_ms = now.assumed_ms.saturating_sub(self.contact_ms);
         let state = self.state(silence_ms);
         let options = self.options.unwrap_or_default();
@@ -126,6 +130,10 @@ impl PushRow {
         let lag_ms = match link.lag_ms {
             Some(_) if state != LinkState::Following => Some(age_ms),
             reported => reported,
+        };
+        let lag_entries = match state {
+            LinkState::Following => link.lag_entries,
+            _ => applied.saturating_sub(link.source_index),
         };
         v1::Link {
             remote: target.remote.to_string(),
@@ -138,6 +146,7 @@ impl PushRow {
             failure: self.failure.or(link.failure),
             age_ms,
             lag_ms,
+            lag_entries,
             ..link
         }
     }
@@ -161,7 +170,17 @@ impl Execution<'_> {
             ..PushRow::default()
         };
         match find_push(&self.transaction, target)? {
-            Some(old) if old.is_mirror() => continue_mirror(target, old, &mut row)?,
+            Some(old) if old.is_mirror() => {
+                let had_hold = old.hold.is_some();
+                let failure = old.failure.clone().map(failure_from_proto);
+                continue_mirror(target, old, &mut row)?;
+                if had_hold
+                    && let Some(hold) = &mut row.hold
+                    && let Some(failure) = failure
+                {
+                    self.accept_loss(hold, row.scope_id, failure.code)?;
+                }
+            }
             None if rows::pushes().rows(&self.transaction).count() >= LINKS_MAX => {
                 let hint = "`ratoon mirror drop` dismisses those that have failed";
                 return Err(limit_reached("pushes", LINKS_MAX as u64).hint(hint).into());

@@ -120,6 +120,7 @@ impl Execution<'_> {
         // Every page has the hash of the catalog, but most omit the catalog itself.
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
+        link.require_sender(scope, &page)?;
         // Only the cursor of a watch has a prefix.
         let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
         if has_prefix && self.has_bounded_metadata() {
@@ -239,7 +240,7 @@ impl Execution<'_> {
         if is_small { ClockOffset::default() } else { offset }
     }
 
-    fn diverged(&self, scope: &Scope) -> RequestError {
+    pub(super) fn diverged(&self, scope: &Scope) -> RequestError {
         let message = format!(
             "the source is not the one that {scope} came from: it was created anew, it belongs to \
              another cluster, or it has missed a promotion"

@@ -9,6 +9,7 @@
 //! | has the id that `--overwrite` names | the link starts anew, and replaces the content |
 //! | has *diverged*: its source has another history | refused |
 //! | keeps deleted records, and the new link would not | refused |
+//! | came from other clusters than the new pushed mirror (`senders.rs`) | refused |
 //! | is read-only because of an earlier link | the link continues |
 //! | is an earlier copy, and was not written since | the link continues |
 //! | anything else | refused |
@@ -39,6 +40,7 @@ impl Execution<'_> {
             status::remote(&self.transaction, &options.remote)?;
         }
         let mut link = find_link(&self.transaction, scope)?.unwrap_or_default();
+        let is_foreign = link.is_foreign_start(options);
         let old = link.options.replace(options.clone()).unwrap_or_default();
         let is_same_source = old.source == options.source && old.moment == options.moment;
         let has_diverged = link.has_diverged() && is_same_source && old.remote == options.remote;
@@ -64,6 +66,8 @@ impl Execution<'_> {
             let message = format!("{scope} keeps records that its source has deleted");
             let hint = format!("pass --keep-deleted, or give them up with --overwrite {id}");
             return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
+        } else if is_foreign {
+            return Err(self.diverged(scope));
         }
         if old.moment.is_some() || options.moment.is_some() {
             // The offset between the clusters' clocks is measured against the copied moment, so it

@@ -114,6 +114,7 @@ pub fn next_request(
         fence: is_fencing,
         fence_only,
         asked_ms: if link.is_pushed_mirror() { now.assumed_ms } else { 0 },
+        sender: link.sender().cloned().unwrap_or_default(),
         ..PageRequest::default()
     };
     Ok((status, Some(request)))

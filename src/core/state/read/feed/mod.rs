@@ -24,6 +24,7 @@ use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::{self, event::Kind};
 use crate::types::{Code, CollectionId, CollectionName, Digest, Failure, Index, Moment, Scope};
 
+use self::spans::Spans;
 use super::lookup::Value;
 use super::merge_iterator::ScanBudget;
 use super::page_cursor::invalid;
@@ -245,6 +246,29 @@ pub fn feed(
     is_latest: bool,
     size: ScanBudget,
 ) -> Result<FeedPage, RequestError> {
+    read_feed(view, scope, cursor, is_latest, size, Spans::load)
+}
+
+/// Like `feed`, for a reader of one collection that needs only its records. It does not depend on the
+/// events of collections, of which the whole cluster keeps a limited number.
+pub fn record_feed(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+    size: ScanBudget,
+) -> Result<FeedPage, RequestError> {
+    let is_latest = false;
+    read_feed(view, scope, cursor, is_latest, size, Spans::of_layers)
+}
+
+fn read_feed(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+    is_latest: bool,
+    size: ScanBudget,
+    load_spans: fn(&dyn View, &Scope, &FeedCursor) -> Result<Spans, RequestError>,
+) -> Result<FeedPage, RequestError> {
     if cursor.scope_hash != own_hash(view, scope)? {
         return Err(invalid("belongs to another scope or cluster").into());
     }
@@ -279,6 +303,7 @@ pub fn feed(
         applied,
         is_latest,
         size,
+        load_spans(view, scope, cursor)?,
     )
 }
 

@@ -60,6 +60,7 @@ pub fn read_page(
     applied: Applied,
     is_latest: bool,
     size: ScanBudget,
+    spans: Spans,
 ) -> Result<FeedPage, RequestError> {
     let mut reader = Reader {
         view,
@@ -81,7 +82,7 @@ pub fn read_page(
         catalog_rows: 0,
         setup_bytes: 0,
     };
-    let caught_up = reader.read()? == Progress::Finished;
+    let caught_up = reader.read(spans)? == Progress::Finished;
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
         + (reader.catalog_rows * ROW_COST_BYTES) as u64
         + reader.range_bytes()?;
@@ -126,8 +127,8 @@ enum Progress {
 
 impl Reader<'_> {
     /// Merges the spans, up to the applied index.
-    fn read(&mut self) -> Result<Progress, RequestError> {
-        let Spans { all: spans, event_rows } = Spans::load(self.view, self.scope, &self.cursor)?;
+    fn read(&mut self, spans: Spans) -> Result<Progress, RequestError> {
+        let Spans { all: spans, event_rows } = spans;
         self.catalog_rows = event_rows + spans.len() * ROWS_READ_PER_EVENT;
         let layers: Vec<_> =
             spans.iter().map(|span| self.layer_of(span)).collect::<Result<_, _>>()?;

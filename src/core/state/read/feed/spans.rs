@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::codec::stored::{CollectionEvent, Counters, Placement};
+use crate::codec::stored::{CollectionEvent, Counters, Layer, Placement};
 use crate::kv::View;
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::event::Kind;
@@ -116,6 +116,33 @@ impl Spans {
             }
         }
         Ok(Spans { all: spans.into_values().flatten().collect(), event_rows })
+    }
+
+    /// One span, without a name, for each layer that the cursor's collection has had since.
+    pub fn of_layers(
+        view: &dyn View,
+        scope: &Scope,
+        cursor: &FeedCursor,
+    ) -> Result<Spans, RequestError> {
+        let collection_id = cursor.scope_id;
+        let mut kind = if cursor.is_initial { Kind::Enter } else { Kind::Unspecified };
+        let mut index = cursor.index;
+        let mut all = Vec::new();
+        while index < Index::MAX {
+            let gone = || gap(scope, cursor, index);
+            let id = catalog::descriptor_at(view, collection_id, index)?.ok_or_else(gone)?.layer;
+            let layer = rows::find::<Layer>(view, &Key::Layer(id))?.ok_or_else(gone)?;
+            let until = layer.closed_at.unwrap_or(Index::MAX);
+            if until <= index || layer.is_being_removed() {
+                return Err(gone());
+            }
+            let opening = FeedEvent { kind, index, collection_id, ..FeedEvent::default() };
+            let is_current = layer.closed_at.is_none();
+            all.push(Span { opening, layer: id, until, is_current, is_purged: false });
+            kind = Kind::Truncate;
+            index = until;
+        }
+        Ok(Spans { all, event_rows: 0 })
     }
 }
 
