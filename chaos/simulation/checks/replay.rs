@@ -54,9 +54,9 @@ impl Replay {
                 .with_context(|| format!("replaying entry {}", entry.index))?;
             db.write(&batch)?;
             let actual = (outcome.index, outcome.reply.clone().map_err(|failure| failure.code));
-            model
-                .check(position, entry, &actual)
-                .with_context(|| format!("replaying entry {}", entry.index))?;
+            model.check(position, entry, &actual).with_context(|| {
+                format!("replaying entry {}, with the outcome {:?}", entry.index, outcome.reply)
+            })?;
             if let Some((sequence, writes)) = writes_of(entry)
                 && outcome.index == entry.index
             {

@@ -216,6 +216,7 @@ impl Cluster {
 
     /// Checks the run as a whole, after the cluster has recovered.
     pub fn judge(&mut self) -> Result<()> {
+        let mut final_states = Vec::new();
         for (node, machine) in &self.machines {
             let Some(process) = &machine.process else { continue };
             if let Some((_, db)) = process.live.current()
@@ -223,7 +224,7 @@ impl Cluster {
             {
                 self.check_keys(*node)?;
                 self.checks.digest(*node, &content_digest(&*db.view())?)?;
-                self.checks.ends(&*db.view()).with_context(|| format!("node {node} in the end"))?;
+                final_states.push((*node, db));
             }
         }
         if self.rot.is_some() {
@@ -237,6 +238,10 @@ impl Cluster {
         };
         self.figures.stranded += self.machines.keys().filter(stranded).count() as u64;
         self.figures.undecided_histories += self.checks.judge(&self.genesis())?;
+        // These come last, because the first wrong answer says more than the state to which it has led.
+        for (node, db) in final_states {
+            self.checks.ends(&*db.view()).with_context(|| format!("node {node} in the end"))?;
+        }
         Ok(())
     }
 }

@@ -7,7 +7,8 @@ use ratoon_core::codec;
 use ratoon_core::limits::{CLONE_DEPTH_MAX, LEASE_TTL_MS_MAX, SESSIONS_MAX, TTL_MS_MAX};
 use ratoon_core::types::{
     CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
-    Moment, Name, OpenLease, Reply, Request, SessionSequence, SettingsChange, TokenId,
+    Moment, Name, OWNED_COPIES, OpenLease, Reply, Request, SessionSequence, SettingsChange,
+    TokenId,
 };
 
 use super::fields::{collection_in, moment_in, name_of, valid};
@@ -287,16 +288,12 @@ impl Reference {
                 return Err(Code::HasDependants);
             }
             if dependants == Dependants::Materialize {
-                self.materialize_all(&clones);
+                self.materialize_all(client, &clones)?;
                 continue;
             }
             waiting.extend(clones.into_iter().filter(|clone| dropped.insert(*clone)));
         }
-        for name in dropped.iter().filter_map(|id| self.collections[id].name()) {
-            if let Some(client) = client {
-                self.authorize(client, &Command::drop_collection(name.clone()))?;
-            }
-        }
+        self.require_owner(client, &dropped)?;
         let index = self.index();
         for collection_id in &dropped {
             if let Some(collection) = self.collections.get_mut(collection_id) {
@@ -309,16 +306,28 @@ impl Reference {
 
     /// Starts to materialize these clones. A clone that reads the layer of another one of them is
     /// skipped, because it will read the copies in that layer.
-    fn materialize_all(&mut self, clones: &BTreeSet<u64>) {
-        let layers: Vec<u64> =
-            clones.iter().map(|clone| self.collections[clone].era().layer).collect();
-        for clone in clones {
-            let Some(collection) = self.collections.get_mut(clone) else { continue };
-            let era = collection.era_mut();
-            if !layers.iter().any(|layer| era.through.contains_key(layer)) {
-                era.want_copies(true);
-            }
+    fn materialize_all(&mut self, client: Option<&Name>, clones: &BTreeSet<u64>) -> Result {
+        let era_of = |clone: &u64| self.collections[clone].era();
+        let layers: Vec<u64> = clones.iter().map(|clone| era_of(clone).layer).collect();
+        let mut direct = clones.clone();
+        direct
+            .retain(|clone| !layers.iter().any(|layer| era_of(clone).through.contains_key(layer)));
+        if self.feature_level >= OWNED_COPIES {
+            self.require_owner(client, &direct)?;
         }
+        for clone in &direct {
+            let Some(collection) = self.collections.get_mut(clone) else { continue };
+            collection.era_mut().want_copies(true);
+        }
+        Ok(Reply::Done)
+    }
+
+    fn require_owner(&self, client: Option<&Name>, collections: &BTreeSet<u64>) -> Result {
+        let Some(client) = client else { return Ok(Reply::Done) };
+        for name in collections.iter().filter_map(|id| self.collections[id].name()) {
+            self.authorize(client, &Command::drop_collection(name.clone()))?;
+        }
+        Ok(Reply::Done)
     }
 
     /// The clones that read data of this collection.
