@@ -10,6 +10,7 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -66,7 +67,9 @@ class Http:
             headers.setdefault("Content_Type", "application/json")
         method, path = request.split(" ")
         connection = self.connect()
-        connection.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})
+        # A node may refuse a large body before all of it is sent.
+        with suppress(BrokenPipeError, ConnectionResetError):
+            connection.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})
         return connection.getresponse()
 
     def __call__(self, request: str, body: Any = None, **headers: str) -> Answer:
