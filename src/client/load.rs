@@ -16,7 +16,7 @@ const SIGNS_OF_LIFE: u32 = 6;
 
 /// Any number of puts and deletions in one collection, which readers see all at once or not at all.
 ///
-/// Other clients can write keys meanwhile, and such a key keeps their value. Other changes of the collection
+/// Other clients can write keys meanwhile, but the load fails if one is among its own. Other changes of the collection
 /// wait. A load that is dropped is cancelled by the cluster, after its idle time.
 ///
 /// ```no_run

@@ -109,6 +109,24 @@ async fn a_copy_keeps_the_attributes_of_its_source_unless_it_replaces_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reset_object_is_newer_than_the_one_that_it_replaces() {
+    let (server, s3) = Server::start().await;
+    s3.ok("PUT /media/c/k", "10").await;
+    server.create_tag("c", "good").await;
+    let first_listing = s3.get("/media").await;
+    s3.ok("PUT /media/c/k", "99").await;
+    let cached = s3.ok("GET /media/c/k", "").await;
+    let date = cached.header("last-modified").unwrap();
+    // A date has whole seconds.
+    tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+    server.reset_to_tag("c", "good").await;
+    let revalidated = s3.ok(&format!("GET /media/c/k\nif-modified-since: {date}"), "").await;
+    assert_eq!(revalidated.body, "10");
+    assert_ne!(s3.get("/media").await, first_listing);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plain_record_is_an_object() {
     let (server, s3) = Server::start().await;
     s3.ok("PUT /media/c/creates-the-collection", "").await;

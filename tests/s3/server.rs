@@ -82,6 +82,15 @@ impl Server {
         self.native.create_tag(&CreateTag { collection, tag, moment: Moment::Now }).await.unwrap();
     }
 
+    pub async fn reset_to_tag(&self, collection: &str, tag: &str) {
+        let collection = CollectionName::parse("media", collection).unwrap();
+        let moment = Moment::Tag(Name::parse("tag", tag).unwrap());
+        self.native
+            .reset(&collection, &moment, &Default::default(), Default::default())
+            .await
+            .unwrap();
+    }
+
     pub async fn drop_client(&self, name: &str) {
         self.native.drop_client(&client_name(name)).await.unwrap();
     }

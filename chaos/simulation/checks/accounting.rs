@@ -328,7 +328,7 @@ impl Count<'_> {
         let escaped = &key[..key.len() - 10];
         let key_bytes = escaped.iter().filter(|byte| **byte != 0).count() as u64;
         let mut bytes = VERSION_OVERHEAD_BYTES + key_bytes;
-        if let Record::Value { content_type, value, .. } = stored::decode(row)? {
+        if let (Record::Value { content_type, value, .. }, _) = stored::decode_record(row)? {
             bytes += value.len() as u64;
             let version = !u64::from_be_bytes(*key.last_chunk().context("a row has no version")?);
             if content_type.len() > INCLUDED_TYPE_BYTES && self.follows_upgrade(version)? {

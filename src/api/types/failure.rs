@@ -122,7 +122,7 @@ codes! {
     MirrorBehind = "mirror_behind", Later;
     /// A large merge, a reset, a load, or the rollback of one is writing to the collection.
     CollectionBusy = "collection_busy", Later;
-    /// A clone and its source have changed the same record. Nothing was merged.
+    /// A clone and its source, or an import and another write, have changed the same record. Nothing was merged.
     MergeConflict = "merge_conflict", Never;
     /// The cluster lacks content of a file, or the client may not use it.
     ChunkMissing = "chunk_missing", Never;

@@ -44,7 +44,7 @@ pub use read::{
 pub use release::{
     BOUNDED_METADATA, COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS, FAIR_AUDIT,
     FeatureLevel, FeatureLevels, GROUPED_CHANGES, LAYERED_DIGEST, OWNED_COPIES, PUSHED_MIRRORS,
-    RIVAL_TAKE_OVERS, Release, STRICT_IDENTITY, UNREAD_PACKS,
+    RIVAL_TAKE_OVERS, Release, SERIAL_LARGE_WRITES, STRICT_IDENTITY, UNREAD_PACKS,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};

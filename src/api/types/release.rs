@@ -15,6 +15,9 @@ pub type FeatureLevel = u32;
 pub const COMPRESSED_PACKS: FeatureLevel = 2;
 /// From this level on, the writes of a batch share rows of the change log. Since 0.4.0.
 pub const GROUPED_CHANGES: FeatureLevel = 3;
+/// From this level on, a merge, reset or load takes effect entirely in its last entry, and each record keeps
+/// the index and the time at which it became visible. Since 0.4.0.
+pub const SERIAL_LARGE_WRITES: FeatureLevel = 3;
 /// From this level on, a scrub counts the packs that it could not read. Since 0.4.0.
 pub const UNREAD_PACKS: FeatureLevel = 3;
 /// From this level on, every entry charges what it stores, and a quota may have a pattern. Since 0.4.0.

@@ -5,6 +5,7 @@ use super::*;
 use crate::codec::{encode_entry, encode_request};
 use crate::memory::testing::{Cluster, noise, shown_in};
 use crate::proto::v1::{StartLinkRequest, StartPushRequest};
+use crate::proto::{loaded_to, v1};
 use crate::raft::{HardState, LogStart, LogWrite, normal_entry};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch};
 use crate::state::read::{self, ScanBudget};
@@ -70,8 +71,27 @@ fn version(cluster: &Cluster, key: &str) -> Index {
     record.unwrap().unwrap().version
 }
 
-fn notices(cluster: &Cluster) -> Vec<crate::proto::v1::TakeOverNotice> {
+fn notices(cluster: &Cluster) -> Vec<v1::TakeOverNotice> {
     cluster.host().live().register().keyring.take_over.clone().unwrap().notices
+}
+
+#[test]
+fn a_load_that_the_tail_has_published_gets_a_version_of_the_new_epoch() {
+    let old = Cluster::of(1);
+    old.edit("k=1");
+    let collection = Some((&collection("c")).into());
+    let began_index = old
+        .run(v1::BeginLoadRequest { collection, idle_ms: 10_000, ..Default::default() })
+        .unwrap();
+    let run = loaded_to(vec![("k".into(), put_action("loaded"))]).unwrap();
+    old.run(v1::LoadRequest { namespace: "default".into(), began_index, ..run }).unwrap();
+    let namespace = "default".into();
+    let end = v1::EndLoadRequest { namespace, began_index, records: 1, ..Default::default() };
+    let disk = Disk::of(&old, &[end.into()]);
+    let rival = old.run(put_to("c", "k", "of the majority")).unwrap();
+    let new = disk.take_over(&old);
+    assert_eq!(new.shown(), "k=loaded");
+    assert!(version(&new, "k") > rival + (1 << 32));
 }
 
 #[test]

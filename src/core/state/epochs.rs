@@ -299,7 +299,7 @@ impl Execution<'_> {
             }
             self.put_layer(entry.layer, &layer)?;
         }
-        Ok(())
+        self.renew_publications(committed)
     }
 
     /// A new version makes the guard of the holder fail. The lock is free once its heartbeat has expired.

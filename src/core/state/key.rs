@@ -82,6 +82,8 @@ pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
 pub const MERGE_BASE: u8 = 0x54;
 pub const MERGE_OUTCOME: u8 = 0x55;
+pub const PUBLICATION: u8 = 0x56;
+pub const ARRIVAL: u8 = 0x57;
 pub const ACCOUNT: u8 = 0x60;
 pub const PREFIX_LENGTHS: u8 = 0x61;
 pub const INCOMING: u8 = 0x62;
@@ -154,6 +156,12 @@ pub enum Key {
         layer: LayerId,
         end: Index,
     },
+    /// The rows of one large write, by the start of its window or by its cut.
+    Publication {
+        layer: LayerId,
+        id: Index,
+    },
+    Arrival(LayerId),
     /// What happened to a collection as a whole.
     Event {
         index: Index,
@@ -392,6 +400,8 @@ impl Key {
             Key::Cut { layer, index } => numbered(CUT, *layer, *index),
             Key::Event { index, collection_id } => numbered(EVENT, *index, *collection_id),
             Key::Window { layer, end } => numbered(WINDOW, *layer, *end),
+            Key::Publication { layer, id } => numbered(PUBLICATION, *layer, *id),
+            Key::Arrival(layer) => tagged(ARRIVAL, &[&layer.to_be_bytes()]),
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Key::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
@@ -629,6 +639,8 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
         }
         WINDOW => two_numbers(rest).map(|(layer, end)| Key::Window { layer, end }),
+        PUBLICATION => two_numbers(rest).map(|(layer, id)| Key::Publication { layer, id }),
+        ARRIVAL => number(rest).map(Key::Arrival),
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
         MERGE_OUTCOME => number(rest).map(Key::MergeOutcome),

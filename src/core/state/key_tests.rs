@@ -73,6 +73,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         (number(), number()).prop_map(|(collection_id, index)| Key::Log { collection_id, index }),
         (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
         (number(), number()).prop_map(|(layer, end)| Key::Window { layer, end }),
+        (number(), number()).prop_map(|(layer, id)| Key::Publication { layer, id }),
+        number().prop_map(Key::Arrival),
         number().prop_map(Key::MergeBase),
         Just(Key::PrefixLengths),
         number().prop_map(Key::Incoming),

@@ -162,6 +162,8 @@ impl Survey<'_> {
             // These only retain data, so it is harmless if they return. `Risk::History` covers the lost ones.
             Key::Tag { .. } | Key::Lease(_) | Key::Retention { .. } | Key::MergeBase(_)
             | Key::Log { .. } => return SKIP,
+            // These belong to their records. `epochs::begin` renews the versions of the tail.
+            Key::Publication { .. } | Key::Arrival(_) => return SKIP,
             // A request is forgotten together with its effect, so its retry is rightly executed.
             Key::Session(_) | Key::KeyedAnswer(..) | Key::AnswerOrder(..) => return SKIP,
             // Content lives as long as a record names it. `epochs::begin` marks the packs that are gone.

@@ -16,7 +16,7 @@
 //! | create, clone, materialize, retain and drop collections | `collections/` |
 //! | merge, update and reset them | `merge/` |
 //! | end what has a time to live | `deadlines.rs` |
-//! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
+//! | publish the writes of many entries at once | `visibility/` |
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
 //! | know who may do what | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
@@ -38,7 +38,6 @@ mod clock;
 mod collections;
 mod commands;
 mod commits;
-mod cuts;
 mod deadlines;
 mod digest;
 pub mod epochs;
@@ -66,9 +65,9 @@ mod s3_keys;
 pub mod scrub;
 mod sessions;
 mod slots;
-mod staging;
 mod tokens;
 mod transaction;
+mod visibility;
 mod work;
 mod write;
 

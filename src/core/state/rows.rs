@@ -24,7 +24,13 @@ pub fn decode<T: OwnedRow>(key: &Key, bytes: &[u8]) -> Result<T, StateError> {
 }
 
 pub fn decode_record(bytes: &[u8]) -> Result<stored::Record<'_>, StateError> {
-    stored::decode(bytes).map_err(|error| StateError::row(Family::Records, error))
+    Ok(decode_stamped(bytes)?.0)
+}
+
+pub fn decode_stamped(
+    bytes: &[u8],
+) -> Result<(stored::Record<'_>, Option<stored::Stamp>), StateError> {
+    stored::decode_record(bytes).map_err(|error| StateError::row(Family::Records, error))
 }
 
 pub fn find<T: OwnedRow>(view: &dyn View, key: &Key) -> Result<Option<T>, StateError> {
@@ -261,6 +267,11 @@ pub fn cuts(layer: LayerId) -> Table<Index, stored::Cut> {
 pub fn windows(layer: LayerId) -> Table<Index, AtIndex> {
     let prefix = tagged(key::WINDOW, &[&layer.to_be_bytes()]);
     Table::new(Family::Meta, prefix, fields!(Key::Window { end, .. } => end))
+}
+
+/// Of all layers.
+pub fn publications() -> Table<Key, stored::Publication> {
+    Table::new(Family::Meta, vec![key::PUBLICATION], Some)
 }
 
 /// The running merges, by the index at which they began.

@@ -188,7 +188,7 @@ pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestEr
     let mut lists = BTreeSet::new();
     for row in layers(view, collection)?.into_iter().flat_map(|it| rows::records(it).rows(view)) {
         let (_, value) = row?;
-        let record = stored::decode(&value).map_err(|it| StateError::row(Family::Records, it))?;
+        let record = rows::decode_record(&value)?;
         let mut chunks = files::references(&record)?;
         while let Some(chunk) = chunks.pop() {
             if !chunk.is_list() {

@@ -15,7 +15,7 @@ use crate::types::{Code, CollectionName, Failure, Index, LayerId, Name, Reply, R
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{catalog, cuts, links, quotas, rows, staging};
+use super::{catalog, links, quotas, rows, visibility};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -57,10 +57,7 @@ impl Slots {
         if index < horizon && !quotas::has_room_for_changes(view, layer.collection_id)? {
             index = horizon;
         }
-        match staging::window_at(view, id, layer, index)? {
-            Some(window) => Ok(window.start - 1),
-            None => cuts::version_at(view, id, layer, index),
-        }
+        visibility::visible_up_to(view, id, layer, index)
     }
 }
 
@@ -253,9 +250,9 @@ impl Execution<'_> {
 
     /// Fails if clients may not change the records of a collection now.
     pub fn require_writable(&self, name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
-        cuts::require_thawed(name, layer)?;
+        visibility::require_thawed(name, layer)?;
         if layer.staging.is_some_and(|staging| staging.blocks_writers) {
-            cuts::require_idle(name, layer)?;
+            visibility::require_idle(name, layer)?;
         }
         let late = self.state.counters.lag_guards.iter().find(|guard| {
             guard.until_ms < self.time().monotonic_ms

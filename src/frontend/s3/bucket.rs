@@ -50,16 +50,28 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// S3 needs a modification time. A record that stores none gets the time of its commit. Once
-    /// that is forgotten, it gets the time at which its collection was created.
-    pub fn new(view: &dyn View, collection: &CollectionName, record: &Record) -> Outcome<Stored> {
-        let mut file = File::of(record)?;
-        if file.modified_unix_ms == 0 {
-            file.modified_unix_ms = match read::known_time_of(view, record.version)? {
-                Some(time) => time.unix_ms,
-                None => read::describe(view, collection)?.created_unix_ms,
-            };
-        }
+    /// The record that a key has at a moment.
+    pub fn new(
+        view: &dyn View,
+        collection: &CollectionName,
+        moment: &Moment,
+        record: &Record,
+    ) -> Outcome<Stored> {
+        Stored::with_time(record, read::modified_unix_ms(view, collection, moment, record)?)
+    }
+
+    /// A record from the history of a key.
+    pub fn earlier(
+        view: &dyn View,
+        collection: &CollectionName,
+        record: &Record,
+    ) -> Outcome<Stored> {
+        Stored::with_time(record, read::published_unix_ms(view, collection, &Moment::Now, record)?)
+    }
+
+    /// The time within a file is that of its upload, which a merge or a reset can bring back.
+    fn with_time(record: &Record, modified_unix_ms: u64) -> Outcome<Stored> {
+        let file = File { modified_unix_ms, ..File::of(record)? };
         Ok(Stored {
             file,
             version: record.version,
@@ -71,7 +83,7 @@ impl Stored {
     pub fn current(view: &dyn View, location: &Location) -> Outcome<Option<Stored>> {
         let Location { collection, key } = location;
         let record = or_empty(read::get(view, collection, key, &Moment::Now))?;
-        record.map(|record| Stored::new(view, collection, &record)).transpose()
+        record.map(|record| Stored::new(view, collection, &Moment::Now, &record)).transpose()
     }
 }
 
@@ -135,7 +147,7 @@ impl Bucket {
         let key = past.rest.as_bytes();
         require_past(&*view, past)?;
         let record = or_empty(read::get(&*view, &past.collection, key, &past.moment))?;
-        Stored::new(&*view, &past.collection, &record.ok_or_else(no_such_key)?)
+        Stored::new(&*view, &past.collection, &past.moment, &record.ok_or_else(no_such_key)?)
     }
 
     /// Applies all writes or none. S3 has no command for directories, so a put first creates its

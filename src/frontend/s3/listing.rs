@@ -166,7 +166,8 @@ impl Page {
             page.entries.push(match common_prefix {
                 Some(common_prefix) => Entry::CommonPrefix(common_prefix.to_owned()),
                 None => {
-                    let stored = Stored::new(view, &found.collection, &found.record)?;
+                    let stored =
+                        Stored::new(view, &found.collection, &found.moment, &found.record)?;
                     Entry::object(key, VersionId::Current, stored)
                 }
             });
@@ -439,6 +440,7 @@ struct Found {
     /// The S3 key: the path of the record's directory, followed by its own key.
     key: Vec<u8>,
     collection: CollectionName,
+    moment: Moment,
     record: Record,
 }
 
@@ -493,7 +495,7 @@ impl Directory {
 
     fn found(&self, record: Record) -> Found {
         let key = [self.path.as_bytes(), &record.key].concat();
-        Found { key, collection: self.collection.clone(), record }
+        Found { key, collection: self.collection.clone(), moment: self.moment.clone(), record }
     }
 }
 

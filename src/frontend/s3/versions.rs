@@ -179,7 +179,7 @@ fn history<T>(
         let records = page.versions.into_iter().filter_map(|version| version.record);
         for record in records.filter(|record| record.version < below).take(count - found.len()) {
             bytes += cost(&location.key, record.value.len());
-            found.push(convert(Stored::new(view, &location.collection, &record)?));
+            found.push(convert(Stored::earlier(view, &location.collection, &record)?));
         }
         if page.cursor.is_empty() || found.len() == count || bytes >= PAGE_BYTES_MAX {
             return Ok(found);

@@ -103,6 +103,10 @@ impl Bucket {
             ));
         }
         self.write(vec![self.conditional_put(&input.key, &headers, &file)?]).await?;
+        // A later read must not show an earlier time than this answer.
+        if let Some(copy) = self.find(&self.locate(&input.key)?)? {
+            file.modified_unix_ms = copy.file.modified_unix_ms;
+        }
         let result = CopyObjectResult {
             e_tag: Some(etag(&file)),
             last_modified: Some(timestamp(file.modified_unix_ms)),

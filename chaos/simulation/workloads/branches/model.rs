@@ -8,7 +8,9 @@ use bytes::Bytes;
 use ratoon_core::kv::View;
 use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, CollectionName, Command, Index, Moment, Reply, ScanOptions};
+use ratoon_core::types::{
+    Code, CollectionName, Command, Index, Moment, Reply, SERIAL_LARGE_WRITES, ScanOptions,
+};
 
 use super::{CLONE, SOURCE, collection, exists, name};
 use crate::cluster::Entry;
@@ -31,6 +33,8 @@ pub struct Model {
     /// The clone that exists now.
     cloned_at: Index,
     may_expire: bool,
+    /// No merge or load from below `SERIAL_LARGE_WRITES` can still be running.
+    is_serial: bool,
     running: Vec<Merge>,
     /// By the index at which they began.
     loads: BTreeMap<Index, Load>,
@@ -122,6 +126,7 @@ impl Model {
 
     pub fn check(&mut self, entry: &Entry, figures: &mut Figures) -> Result<()> {
         let view = &*entry.state.view();
+        self.is_serial |= !self.is_merging() && read::feature_level(view)? >= SERIAL_LARGE_WRITES;
         match &entry.command {
             Some(Command::Merge(request)) if request.clone == CLONE => {
                 self.begin(entry, request, figures)?
@@ -154,6 +159,9 @@ impl Model {
         if self.past.last_key_value().is_none_or(|(_, last)| **last != shown) {
             self.past.insert(entry.index, Rc::new(shown));
             self.check_log(view)?;
+            if self.is_serial {
+                self.check_versions(view, entry.index)?;
+            }
         }
         Ok(())
     }
@@ -222,6 +230,8 @@ impl Model {
             if status.index == 0 {
                 self.loads.insert(began_index, load);
             } else if status.failure.is_none() {
+                let has_conflict = load.written.iter().any(|key| load.values.contains_key(key));
+                ensure!(!(self.is_serial && has_conflict), "a load misses a conflict");
                 let records = self.records(&load.target).context("a load has lost its target")?;
                 for (key, value) in load.values {
                     match value {
@@ -284,6 +294,22 @@ impl Model {
             self.base.extend(merge.theirs);
         }
         figures.namespace_merges += 1;
+        Ok(())
+    }
+
+    /// A record that this entry has changed has its index as the version.
+    fn check_versions(&self, view: &dyn View, index: Index) -> Result<()> {
+        for name in self.collections() {
+            let namespace = self.at(index - 1, name.namespace.as_str());
+            let Some(before) = namespace.get(name.name.as_str()) else { continue };
+            for record in read::scan(view, &name, &ScanOptions::default())?.records {
+                let is_unchanged = before.get(&record.key) == Some(&record.value);
+                ensure!(
+                    is_unchanged || record.version == index,
+                    "{name} shows {record:?} only from index {index} on"
+                );
+            }
+        }
         Ok(())
     }
 

@@ -14,7 +14,7 @@ pub struct Merge {
     pub began_index: Index,
     theirs: Records,
     kind: Kind,
-    /// Keys without an expectation: one of their records expires, or a client has written them during a reset.
+    /// Keys without an expectation: one of their records expires, or a reset skips them.
     unknown: BTreeSet<Bytes>,
     /// A conflict that a later write removes may still fail the merge.
     may_conflict: bool,
@@ -40,13 +40,17 @@ impl Merge {
         Merge { began_index, theirs, kind, unknown: BTreeSet::new(), may_conflict: false }
     }
 
-    /// Call it before each entry of the merge, with the target and with the keys that the entry writes.
-    pub fn observe(&mut self, ours: &Records, written: &BTreeSet<Bytes>) {
+    /// Call it before each entry of the merge, with the target. Below feature level 3, a reset skips the
+    /// keys that clients write.
+    pub fn observe(&mut self, ours: &Records, skipped: &BTreeSet<Bytes>) {
         let base = match &self.kind {
             Kind::Merge { base, .. } => base.as_ref(),
-            Kind::Load => return,
+            Kind::Load => {
+                self.may_conflict = true;
+                return;
+            }
             Kind::Reset => {
-                self.unknown.extend(written.iter().cloned());
+                self.unknown.extend(skipped.iter().cloned());
                 Some(ours)
             }
         };

@@ -14,8 +14,8 @@ use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::links;
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::types::{
-    Code, CollectionName, Command, Failure, Index, LinkAction, Moment, Record, Reply, ScanOptions,
-    Scope,
+    Code, CollectionName, Command, Failure, Index, LinkAction, Moment, Record, Reply,
+    SERIAL_LARGE_WRITES, ScanOptions, Scope,
 };
 
 use super::actors::{collection, name};
@@ -445,7 +445,9 @@ impl Oracle {
             running.into_iter().chain(self.plan_merge(at, entry, before, view))
         {
             let Some(Shown { records: ours, .. }) = before.get(&target) else { continue };
-            merge.observe(ours, &written_keys(done, &target));
+            let is_serial = read::feature_level(view)? >= SERIAL_LARGE_WRITES;
+            let skipped = if is_serial { BTreeSet::new() } else { written_keys(done, &target) };
+            merge.observe(ours, &skipped);
             let failure = if merge.began_index == entry.index && entry.reply != Ok(Reply::Started) {
                 entry.reply.as_ref().err().map(|failure| failure.code)
             } else {

@@ -217,6 +217,8 @@ fn rows_of_the_state() {
             row::<stored::Tag>(input),
             row::<stored::Lease>(input),
             row::<stored::RangeEnd>(input),
+            row::<stored::Publication>(input),
+            row::<stored::Arrival>(input),
             row::<stored::Node>(input),
             row::<stored::AtIndex>(input),
             row::<stored::TimeRow>(input),
@@ -229,7 +231,7 @@ fn rows_of_the_state() {
         ];
         // A decoded record borrows from the input, so the test compares its encoding instead.
         let record = |bytes: &[u8]| {
-            stored::decode::<stored::Record<'_>>(bytes).map(|record| stored::encode(&record))
+            stored::decode_record(bytes).map(|(record, stamp)| stored::encode_record(record, stamp))
         };
         if let Ok(stored::Session { outcome: Some(answer), .. }) = stored::decode(input)
             && let Ok(result) = bounded(input, || answer.outcome.into_result())

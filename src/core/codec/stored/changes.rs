@@ -12,11 +12,11 @@ pub struct ChangeLog {
     pub trimmed_to: u64,
     /// Index of the layer's oldest `Cut`; 0: it has none.
     pub first_cut: u64,
-    /// The end of the layer's last window; 0: it has had none. See `state/staging.rs`.
+    /// The end of the layer's last window; 0: it has had none. See `state/visibility/windows.rs`.
     pub last_window_end: u64,
 }
 
-/// The rows that a running merge has written to a layer. See `state/staging.rs`.
+/// The rows that a running merge has written to a layer. See `state/visibility/windows.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Staging {
     /// They all have this version.
@@ -28,7 +28,7 @@ pub struct Staging {
     pub blocks_writers: bool,
 }
 
-/// A layer that clients cannot write to. See `state/cuts.rs`.
+/// A layer that clients cannot write to. See `state/visibility/cuts.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Frozen {
     pub reason: FreezeReason,

@@ -12,6 +12,7 @@ mod layers;
 mod quotas;
 #[cfg(test)]
 mod tests;
+mod visibility;
 
 use std::num::NonZeroU64;
 
@@ -30,6 +31,7 @@ pub use clients::*;
 pub use cluster::*;
 pub use layers::*;
 pub use quotas::*;
+pub use visibility::*;
 
 pub trait Row: Encode {
     /// Name of the row in errors.
@@ -92,6 +94,9 @@ rows! {
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
     Record<'_> = "record row", 2;
+    StampedRecord<'_> = "record row", 3;
+    Publication = "publication row", 1;
+    Arrival = "arrival row", 1;
     ChangeGroup<'_> = "change row", 2;
     RangeEnd = "range row", 1;
     Cut = "cut row", 1;

@@ -264,6 +264,21 @@ fn the_encoding_of_layer_rows_is_stable() {
 }
 
 #[test]
+fn the_encoding_of_stamps_and_publications_is_stable() {
+    for (visible, hex) in [
+        (Visible::AtOnce, "03000700"),
+        (Visible::With(5), "0301050700"),
+        (Visible::From(6), "0302060700"),
+    ] {
+        let stamp = Stamp { visible, unix_ms: 7 };
+        golden(&StampedRecord { stamp, record: Record::Tombstone }, hex, &mut Vec::new());
+    }
+    let publication = Publication { first_version: 2, rows: 3, index: Some(4), unix_ms: 5 };
+    golden(&publication, "010203010405", &mut Vec::new());
+    golden(&Arrival { index: 2, unix_ms: 3 }, "010203", &mut Vec::new());
+}
+
+#[test]
 fn the_encoding_of_rows_for_feeds_is_stable() {
     golden(&Cut { time: Some(CommitTime::new(7)) }, "0101070707", &mut Vec::new());
     golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());

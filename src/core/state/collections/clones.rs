@@ -19,11 +19,11 @@ use crate::types::{
 use super::{Disposal, updated_settings};
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, name_in};
-use crate::state::cuts::require_idle;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::RetainedBy;
 use crate::state::read::read_view::{ReadView, index_of, moment_collected, read_view_at, resolve};
 use crate::state::rows;
+use crate::state::visibility::{Published, adoption, require_idle};
 
 /// A collection at the moment of the clone.
 struct Source {
@@ -200,6 +200,7 @@ impl Execution<'_> {
         let id = self.create_over(&source, target, settings, is_clone.then(|| source.origin()))?;
         if !is_clone {
             self.want_copies(id, true)?;
+            self.put_adoption(id, Published { index: self.index(), unix_ms: self.time().unix_ms });
         }
         Ok(id)
     }
@@ -238,6 +239,14 @@ impl Execution<'_> {
         for layer in &below {
             self.retain(layer.layer, layer.max_version, RetainedBy::Layer(id), &source.name)?;
         }
+        // The clone shows the versions of its source even if it omits the layer that has adopted them.
+        if let Some(top) = read_view.layers.first()
+            && below.first().is_some_and(|nearest| nearest.layer != top.layer)
+            && let Some(adoption) = adoption(&self.transaction, top.layer)?
+        {
+            self.put_adoption(id, adoption);
+        }
+        self.put_arrival(id)?;
         let layer = Layer { below, counts, ..self.new_layer(id, settings) };
         self.put_collection(target, id, &layer, origin)?;
         Ok(id)

@@ -18,6 +18,7 @@ use crate::codec::stored::{
     self, CollectionEntry, Copies, Counts, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
+use crate::state::visibility::adoption;
 use crate::types::{
     Code, CollectionName, Command, CopyBelow, Failure, LayerId, OWNED_COPIES, Reply, Right,
 };
@@ -123,6 +124,7 @@ impl Execution<'_> {
         let below = ReadView::below_layer(&layer, self.index(), BEFORE_EXPIRY);
         let mut originals =
             MergeIterator::new(&self.transaction, &below, &keys, false, ScanBudget::UNLIMITED)?;
+        let adoption = adoption(&self.transaction, step.layer)?;
         let mut copies = Vec::new();
         let mut bytes = 0;
         while let Next::Record(original) = originals.next()? {
@@ -138,7 +140,9 @@ impl Execution<'_> {
                 content_type: original.content_type,
                 value: original.value,
             };
-            copies.push((row, stored::encode(&copy), crate::state::files::references(&copy)?));
+            let chunks = crate::state::files::references(&copy)?;
+            let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
+            copies.push((row, stored::encode_record(copy, stamp), chunks));
         }
         drop(originals);
         layer.stored.versions += copies.len() as u64;
@@ -278,7 +282,12 @@ fn is_last_range_equal(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bo
     let mut originals = records(&below)?;
     loop {
         let copy = copies.next()?;
-        if copy != originals.next()? {
+        let mut original = originals.next()?;
+        if let (Next::Record(copy), Next::Record(original)) = (&copy, &mut original) {
+            // An adoption or a take-over makes these differ.
+            original.published = copy.published;
+        }
+        if copy != original {
             return Ok(false);
         }
         if copy == Next::End {

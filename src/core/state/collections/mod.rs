@@ -28,12 +28,12 @@ use crate::types::{
 
 use super::apply::Execution;
 use super::catalog;
-use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
 use super::key::{Expiring, Key};
 use super::read::range_deletions::RangeDeletion;
 use super::rows;
+use super::visibility::require_idle;
 
 pub use disposal::Disposal;
 pub use materialize::next_step;
@@ -155,6 +155,7 @@ impl Execution<'_> {
             ..self.descriptor(entry.collection_id)?
         };
         self.transaction.put(&Key::Collection(to.clone()), entry);
+        self.put_arrival(entry.layer)?;
         self.mark_rearranged(to)?;
         self.put_descriptor(entry.collection_id, &descriptor)
     }
@@ -218,6 +219,7 @@ impl Execution<'_> {
             return Err(gone().into());
         }
         row.closed_at = None;
+        self.put_arrival(descriptor.layer)?;
         self.mark_rearranged(name)?;
         self.transaction.put(&Key::Layer(descriptor.layer), &row);
         self.transaction.delete(&Key::Dropped { name: name.clone(), collection_id: id });

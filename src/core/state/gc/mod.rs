@@ -22,7 +22,6 @@ use super::apply::Execution;
 use super::catalog::{descriptor_at, name_in};
 use super::change_log::{self, GroupSummary, change_bytes};
 use super::commits::{last_commit, last_of_age};
-use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy, version_row, versions_of};
 use super::links::Holds;
@@ -32,7 +31,7 @@ use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
-use super::staging;
+use super::visibility::{self, DeletedRows, next_cut, oldest_readable, published_at};
 use super::write::earliest;
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
@@ -78,6 +77,7 @@ impl Execution<'_> {
             self.collect_key(oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
         }
         self.delete_pending(&mut removed);
+        self.leave_publications(purge.layer, &removed.of_publications)?;
         let has_ended = purge.to.is_empty()
             && !(pass.everything
                 && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());
@@ -125,7 +125,7 @@ impl Execution<'_> {
             retained: retained_commits(&self.transaction, id)?,
             closed_at: layer.closed_at,
             copies_to: layer.copies_to(),
-            windows: staging::windows(&self.transaction, id, layer)?,
+            windows: visibility::windows(&self.transaction, id, layer)?,
         };
         let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
         let mut lookup = Lookup::new(&self.transaction);
@@ -210,6 +210,7 @@ impl Execution<'_> {
                     let file_bytes =
                         self.count_references(Some(layer.collection_id), &version.chunks, -1)?;
                     removed.add(version.bytes);
+                    removed.of_publications.add(version.index, version.stamp);
                     let type_charge = self.type_charge(version.index, version.type_bytes)?;
                     layer.type_bytes.0 = layer.type_bytes.0.saturating_sub(type_charge);
                     let stored = &mut layer.stored;
@@ -323,12 +324,7 @@ impl Execution<'_> {
             self.transaction.delete(&Key::Retention { layer: id, index, owner });
         }
         self.transaction.delete(&Key::Layer(id));
-        for window in staging::windows(&self.transaction, id, layer)? {
-            self.transaction.delete(&Key::Window { layer: id, end: window.end });
-        }
-        if layer.changes.first_cut > 0 {
-            self.transaction.delete(&Key::Cut { layer: id, index: layer.changes.first_cut });
-        }
+        self.remove_visibility(id, layer)?;
 
         // The newest descriptor of a dropped collection records the drop, and stays until its last
         // layer is removed.
@@ -378,7 +374,7 @@ impl Execution<'_> {
             change_log::oldest_groups(&self.transaction, id, versions, TRIMMED_CHANGES_MAX)?;
         if let Some(&GroupSummary { version: index, .. }) = groups.last() {
             let published = published_at(&self.transaction, id, &layer, index)?;
-            let window = staging::window_at(&self.transaction, id, &layer, index)?;
+            let window = visibility::window_at(&self.transaction, id, &layer, index)?;
             layer.changes.trimmed_to =
                 window.map_or(published.unwrap_or(index), |window| window.end);
             self.mark_lost_slots(&slots, &layer)?;
@@ -457,6 +453,7 @@ struct Removed {
     bytes: u64,
     /// The rows of versions that are counted, and wait to be deleted together.
     pending: Vec<Vec<u8>>,
+    of_publications: DeletedRows,
 }
 
 impl Removed {

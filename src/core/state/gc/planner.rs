@@ -41,7 +41,6 @@ use crate::proto::internal::v1::{AdvanceLayer, AdvanceMerge, Expire, TrimChanges
 use crate::state::change_log;
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
-use crate::state::cuts::cut_at;
 use crate::state::deadlines;
 use crate::state::error::StateError;
 use crate::state::key::Key;
@@ -54,6 +53,7 @@ use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows::{self, KeyRange};
 use crate::state::slots::Slots;
+use crate::state::visibility::cut_at;
 
 /// Clients wait for a merge or a rollback, so it gets this many steps in a row.
 const ADVANCES_PER_TURN: u32 = 50;

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::stored::{Commit, Record, RunningTime};
+use crate::codec::stored::{Commit, Record, RunningTime, Stamp};
 use crate::kv::View;
 use crate::limits::REFERENCE_COST_BYTES;
 use crate::types::Index;
@@ -22,7 +22,7 @@ use ratoon_api::files::ChunkRef;
 use crate::state::error::StateError;
 use crate::state::key::{record_key, split_version};
 use crate::state::rows::{self, KeyRange};
-use crate::state::staging::Window;
+use crate::state::visibility::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GcDecision {
@@ -45,6 +45,7 @@ pub struct Version {
     pub expires: Option<RunningTime>,
     /// What it names if it is a file.
     pub chunks: Vec<ChunkRef>,
+    pub stamp: Option<Stamp>,
 }
 
 /// Versions of one key: all of them, or those in one step.
@@ -95,7 +96,7 @@ fn version_row(
     key: Bytes,
     index: Index,
 ) -> Result<VersionRow, StateError> {
-    let record = rows::decode_record(value)?;
+    let (record, stamp) = rows::decode_stamped(value)?;
     let chunks = crate::state::files::references(&record)?;
     let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
     let (value_bytes, is_tombstone, expires) = match record {
@@ -104,7 +105,7 @@ fn version_row(
     };
     let bytes = (key.len() + value_bytes) as u64;
     let type_bytes = record.type_bytes();
-    let version = Version { index, bytes, type_bytes, is_tombstone, expires, chunks };
+    let version = Version { index, bytes, type_bytes, is_tombstone, expires, chunks, stamp };
     Ok(VersionRow { key, version, row_bytes })
 }
 

@@ -15,8 +15,8 @@ use crate::types::Scope;
 use super::collections_of;
 use crate::state::apply::Execution;
 use crate::state::catalog;
-use crate::state::cuts::require_idle;
 use crate::state::error::{RequestError, StateError};
+use crate::state::visibility::require_idle;
 
 impl Execution<'_> {
     /// Freezes the collections of a scope, and makes them the members of its link. Creates the
@@ -38,7 +38,7 @@ impl Execution<'_> {
         for (name, entry) in collections_of(&self.transaction, scope)? {
             let mut layer = self.layer(entry.layer)?;
             require_idle(&name, &layer)?;
-            self.cut(entry.layer, &mut layer, link.freeze_reason(), self.time());
+            self.cut(entry.layer, &mut layer, link.freeze_reason(), self.time())?;
             self.put_layer(entry.layer, &layer)?;
             // A collection that was a member before keeps what is known about its source.
             let old_member = old_members.iter().find(|member| member.layer == entry.layer);
@@ -80,7 +80,7 @@ impl Execution<'_> {
             layer.closed_at = Some(self.index());
             layer.settings.history_ms = 0;
         } else {
-            self.discard_staged(member.layer, &mut layer);
+            self.discard_staged(member.layer, &mut layer)?;
         }
         self.put_layer(member.layer, &layer)
     }

@@ -42,10 +42,10 @@ impl Execution<'_> {
             let is_changed = has_staged_rows(&layer) || member.is_hidden || has_new_settings;
             has_changes |= is_changed;
             if !phase.is_mirror() {
-                self.thaw(member.layer, &mut layer);
+                self.thaw(member.layer, &mut layer)?;
             } else if is_changed || may_expire(&layer) {
                 let time = self.not_before_cut(&layer, time);
-                self.cut(member.layer, &mut layer, phase.freeze_reason(), time);
+                self.cut(member.layer, &mut layer, phase.freeze_reason(), time)?;
             } else {
                 continue;
             }

@@ -109,8 +109,12 @@ impl Execution<'_> {
             }
             let expires = row.expires.map(|expires| offset.to_local(expires));
             let content_type = row.content_type.clone();
-            let value =
-                row.value.clone().map(|bytes| Value { version: 0, expires, content_type, bytes });
+            let value = row.value.clone().map(|bytes| Value {
+                expires,
+                content_type,
+                bytes,
+                ..Value::default()
+            });
             let layer = layers.get(&row.collection_id).ok_or_else(malformed)?;
             values.entry(*layer).or_default().insert(row.key.clone(), value);
         }

@@ -2,7 +2,7 @@
 //! number of records at once, and the records need no second place.
 //!
 //! Each run is staged by the entry that contains it. Once the client ends the load, it is a merge with
-//! nothing left to stage: it takes back the keys that other clients have written, and is published.
+//! nothing left to stage: it is published unless other clients have written its keys.
 //!
 //! A load gives its client no power beyond `write`, except that the collection is busy meanwhile. Each run
 //! counts for the quota, and a load without runs ends at a deadline.
@@ -204,6 +204,7 @@ impl Execution<'_> {
             let message = format!("an earlier run has the {}", part.shown(key));
             return Err(Failure::new(Code::DuplicateKey, message).into());
         }
+        self.refuse_written_keys(part, &layer, &records)?;
         let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
         part.changed += self.stage(id, &mut layer, records, work_bytes_max)?;
         Ok(self.put_layer(id, &layer)?)

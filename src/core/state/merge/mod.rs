@@ -16,12 +16,16 @@
 //! | file | does |
 //! |---|---|
 //! | this one | checks a command, and writes a small difference in the entry of that command |
+//! | `reset.rs` | finds the content to which a reset returns |
+//! | `conflicts.rs` | decides about the keys that clients write meanwhile |
 //! | `steps.rs` | stages a larger difference in many entries, beside the writers of the target |
 //! | `load.rs` | a variant in which a client sends the records to stage |
 //! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
 
+mod conflicts;
 mod load;
 mod publish;
+mod reset;
 mod steps;
 
 use bytes::Bytes;
@@ -38,7 +42,6 @@ use crate::types::{
 };
 
 use super::apply::Execution;
-use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
 use super::quotas::FULL_OVERDRAFT;
@@ -47,6 +50,7 @@ use super::read::diff::{Comparison, Difference, Resolver};
 use super::read::lookup::Value;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{ReadView, require_applied};
+use super::visibility::require_idle;
 use super::write::{Values, shown_key};
 use super::{epochs, namesakes, rows};
 
@@ -287,7 +291,7 @@ impl Execution<'_> {
         note: Note,
         step_rows: u32,
     ) -> Result<Reply, RequestError> {
-        let (_, theirs) = self.own_moment(name, moment)?;
+        let theirs = self.content_to_restore(name, moment)?;
         let part = MergePart::new(name, self.writable_layer(name)?, name, &theirs);
         self.retain_side(&theirs)?;
         let merge = self.new_merge(

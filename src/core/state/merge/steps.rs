@@ -1,11 +1,11 @@
 //! The entries of a merge that is too large for one. The leader proposes them, and clients go on writing the
 //! target in between.
 //!
-//! 1. Steps *stage* the difference, in key order, where readers do not see it: see `staging.rs`.
+//! 1. Steps *stage* the difference, in key order, where readers do not see it: see `visibility`.
 //! 2. Steps *catch up*: they compare again each key that a client has written since the merge began, and take
 //!    its staged row back. If the merge must still write the key, it is *deferred* to the last entry.
 //! 3. The step that catches up with the log publishes the merge. So it has the result of a merge that runs
-//!    entirely in that entry. Only resets and loads differ: they leave those keys as the clients have written them.
+//!    entirely in that entry. A load fails instead of deferring a key: see `conflicts.rs`.
 //!
 //! | phase | event | next |
 //! |---|---|---|
@@ -26,7 +26,6 @@ use crate::codec::stored::Layer;
 use crate::limits::BATCH_READ_BYTES_MAX;
 use crate::proto::failure_to_proto;
 use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
-use crate::proto::v1::log_entry::Kind;
 use crate::types::{Code, Failure, Index};
 
 use super::{merge_after, target_has_changed};
@@ -254,9 +253,9 @@ impl Execution<'_> {
         layer: &Layer,
         budget: &mut ScanBudget,
     ) -> Result<(Vec<Written>, bool), RequestError> {
-        let keeps_written = matches!(merge.kind(), Kind::Reset | Kind::Import);
-        let comparison =
-            (!keeps_written).then(|| self.comparison(merge, part, layer)).transpose()?;
+        let compares = self.compares_written_keys(merge);
+        let comparison = compares.then(|| self.comparison(merge, part, layer)).transpose()?;
+        let bounds = merge.bounds_from(&Bytes::new());
         let mut comparing = comparison
             .as_ref()
             .map(|comparison| (comparison, comparison.lookup(&self.transaction)));
@@ -275,11 +274,16 @@ impl Execution<'_> {
             }
             let work_bytes = Cell::new(0);
             let difference = match &mut comparing {
-                Some((comparison, lookup)) => comparison.at(lookup, &key, &work_bytes)?,
-                None => None,
+                Some((comparison, lookup)) if bounds.contains(&key) => {
+                    comparison.at(lookup, &key, &work_bytes)?
+                }
+                _ => None,
             };
             let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
             let staged = self.staged_row(part.target_layer, layer, &key)?;
+            if staged.is_some() {
+                self.refuse_loaded_key(merge, part, &key)?;
+            }
             let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
             *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
             written.push((key, value.map(|_| work_bytes.get())));

@@ -15,7 +15,7 @@ use super::read_view::{ReadView, read_view_at};
 use crate::state::error::{RequestError, StateError};
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::key::Key;
-use crate::state::{catalog, rows, staging};
+use crate::state::{catalog, rows, visibility};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
@@ -281,7 +281,7 @@ pub fn is_changed_since(
     let then = catalog::descriptor_at(view, id, index)?;
     Ok(then.is_none_or(|then| then.layer != layer_id)
         || layer.changes.trimmed_to > index
-        || staging::next_change(view, layer_id, &layer, index + 1)?.is_some())
+        || visibility::next_change(view, layer_id, &layer, index + 1)?.is_some())
 }
 
 #[cfg(test)]

@@ -98,13 +98,13 @@ fn merge_documents(
         return Err(Conflict);
     }
     Ok(Value {
-        version: 0,
         expires: choose(sides.map(|value| value.expires), side, Option::eq)?,
         content_type: choose(sides.map(|value| &value.content_type), side, |one, other| {
             one == other
         })?
         .clone(),
         bytes: merge_fields(sides.map(|value| &value.bytes[..]), side, work_bytes)?.into(),
+        ..Value::default()
     })
 }
 

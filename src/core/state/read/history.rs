@@ -26,10 +26,10 @@ use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use crate::state::catalog;
 use crate::state::commits::{oldest_timed_index, time_of};
-use crate::state::cuts::oldest_readable;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, split_version, version_row, versions_of};
 use crate::state::rows;
+use crate::state::visibility::{Publications, oldest_readable};
 use crate::types::validate_key;
 
 /// What an entry did to the key.
@@ -42,8 +42,8 @@ enum Change {
 }
 
 /// The layers of a collection between two truncations.
-struct LayerSpan {
-    layers: Vec<LayerRef>,
+pub(super) struct LayerSpan {
+    pub layers: Vec<LayerRef>,
     truncated_at: Option<Index>,
 }
 
@@ -140,7 +140,7 @@ fn collected(collection: &CollectionName, below: Index) -> Failure {
 
 /// The layers of a collection at the index of a read view, and before each truncation, newest
 /// first.
-fn layer_spans(
+pub(super) fn layer_spans(
     view: &dyn View,
     collection_id: CollectionId,
     read_view: ReadView,
@@ -200,8 +200,8 @@ impl HistoryReader<'_> {
         if let Some(index) = span.truncated_at.filter(|index| *index < self.below) {
             self.range_deleted_at = Some(index);
         }
-        for (layer, copies_to) in span.layers_with_copies() {
-            for (version, change) in self.changes(layer, copies_to)? {
+        for (depth, (layer, copies_to)) in span.layers_with_copies().enumerate() {
+            for (version, change) in self.changes(&span.layers[..depth], layer, copies_to)? {
                 let record = match change {
                     // Of consecutive range deletions, only the oldest removed a value.
                     Change::RangeDeleted => {
@@ -252,9 +252,17 @@ impl HistoryReader<'_> {
         }
     }
 
+    /// The index of the oldest change so far, on this page or an earlier one.
+    fn reached_index(&self) -> Index {
+        let last_added = self.page.versions.last().map(|last| last.version);
+        self.range_deleted_at.or(last_added).unwrap_or(self.below)
+    }
+
     /// The changes in one layer that earlier pages did not return: all, or more than fit this page.
+    /// Of the rows that one entry has published, readers have only ever seen the newest.
     fn changes(
         &self,
+        nearer: &[LayerRef],
         layer: &LayerRef,
         copies_to: Index,
     ) -> Result<Vec<(Index, Change)>, StateError> {
@@ -269,12 +277,18 @@ impl HistoryReader<'_> {
         cursor.seek(&version_row(&versions, highest));
         let mut changes: Vec<(Index, Change)> = Vec::new();
         let mut bytes = self.bytes;
+        let mut publications = Publications::new(self.view);
+        let adoption = publications.adoption_among(nearer.iter().map(|nearer| nearer.layer))?;
         // One more than fits, because the last may be a range deletion that is not returned. The
         // caller takes a shorter list for the end of the layer: to see that a page is full, it needs
         // two versions, however large.
         while changes.len() + self.page.versions.len() <= self.versions_max() + 1
             && (bytes <= SCAN_PAGE_BYTES_MAX || changes.len() <= 2)
         {
+            let reached = changes.last().map_or(self.reached_index(), |(index, _)| *index);
+            if adoption.is_some_and(|adoption| reached <= adoption.index) {
+                break;
+            }
             let mut next = None;
             if let Some((row, value)) = cursor.entry().filter(|(row, _)| row.starts_with(&versions))
             {
@@ -290,9 +304,15 @@ impl HistoryReader<'_> {
                 Some(index) => (index, Change::RangeDeleted),
                 None => {
                     let Some((version, value)) = next else { break };
-                    let change = self.change(layer, version, value)?;
+                    let (record, stamp) = rows::decode_stamped(value)?;
+                    let published = publications.of_row([], layer.layer, version, stamp)?;
+                    let index = adoption.unwrap_or(published).index;
+                    let change = self.change(layer, index, record);
                     cursor.next();
-                    (version, change)
+                    if index >= reached {
+                        continue;
+                    }
+                    (index, change)
                 }
             };
             match &change {
@@ -385,11 +405,11 @@ impl HistoryReader<'_> {
         }
     }
 
-    fn change(&self, layer: &LayerRef, version: Index, row: &[u8]) -> Result<Change, StateError> {
-        let Row::Value { expires, content_type, value } = rows::decode_record(row)? else {
-            return Ok(Change::Deleted);
+    fn change(&self, layer: &LayerRef, version: Index, row: Row<'_>) -> Change {
+        let Row::Value { expires, content_type, value } = row else {
+            return Change::Deleted;
         };
-        Ok(Change::Put(Record {
+        Change::Put(Record {
             key: self.options.key.clone(),
             value: match self.options.keys_only {
                 true => Bytes::new(),
@@ -398,6 +418,6 @@ impl HistoryReader<'_> {
             version,
             content_type: content_type.to_owned(),
             expires_unix_ms: layer.shifted(expires).map(|deadline| deadline.unix_at(self.time)),
-        }))
+        })
     }
 }

@@ -14,12 +14,15 @@ use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
 use crate::state::error::StateError;
 use crate::state::key::{split_version, version_row, versions_of};
-use crate::state::rows::decode_record;
+use crate::state::rows::decode_stamped;
+use crate::state::visibility::{Publications, Published};
 
 /// The value of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found<T> {
+    /// As it is stored. Clients see `published.index`.
     pub version: Index,
+    pub published: Published,
     /// As the read view sees it.
     pub expires: Option<RunningTime>,
     pub is_expired: bool,
@@ -31,15 +34,17 @@ pub struct Found<T> {
 
 impl<T> Found<T> {
     pub fn map<U>(&self, take: impl FnOnce(&T) -> U) -> Found<U> {
-        let Found { version, expires, is_expired, depth, .. } = *self;
-        Found { version, expires, is_expired, depth, taken: take(&self.taken) }
+        let Found { version, published, expires, is_expired, depth, .. } = *self;
+        Found { version, published, expires, is_expired, depth, taken: take(&self.taken) }
     }
 }
 
 /// A record without its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Value {
+    /// As it is stored. Clients see `published.index`.
     pub version: Index,
+    pub published: Published,
     pub expires: Option<RunningTime>,
     pub content_type: String,
     pub bytes: Bytes,
@@ -51,18 +56,18 @@ impl Value {
     }
 
     pub fn into_record(self, key: Bytes, now: CommitTime) -> Record {
-        let Value { version, expires, content_type, bytes: value } = self;
+        let Value { published, expires, content_type, bytes: value, .. } = self;
         let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now));
-        Record { key, value, version, content_type, expires_unix_ms }
+        Record { key, value, version: published.index, content_type, expires_unix_ms }
     }
 }
 
 impl From<&VisibleRecord<'_>> for Value {
     fn from(record: &VisibleRecord<'_>) -> Value {
-        let VisibleRecord { version, expires, content_type, value, .. } = *record;
+        let VisibleRecord { version, published, expires, content_type, value, .. } = *record;
         let content_type = content_type.to_owned();
         let bytes = Bytes::copy_from_slice(value);
-        Value { version, expires, content_type, bytes }
+        Value { version, published, expires, content_type, bytes }
     }
 }
 
@@ -72,6 +77,7 @@ pub struct Lookup<'a> {
     /// The layers use them in turns, from the lowest up.
     cursors: Vec<VersionCursor<'a>>,
     deletions: BTreeMap<LayerId, RangeDeletionMap<'a>>,
+    pub publications: Publications<'a>,
     /// The layers whose range deletions are never evicted.
     pinned: Vec<LayerId>,
     /// The cost of the maps in `deletions`.
@@ -142,6 +148,7 @@ impl<'a> Lookup<'a> {
             view,
             cursors,
             deletions: BTreeMap::new(),
+            publications: Publications::new(view),
             pinned,
             cached_bytes: 0,
             range_bytes: 0,
@@ -190,13 +197,16 @@ impl<'a> Lookup<'a> {
             if deleted_at.is_some_and(|index| index > version) {
                 return Ok(None);
             }
-            let Row::Value { expires, content_type, value } = decode_record(value)? else {
+            let (Row::Value { expires, content_type, value }, stamp) = decode_stamped(value)?
+            else {
                 return Ok(None);
             };
+            let nearer = read_view.layers[..depth].iter().map(|nearer| nearer.layer);
+            let published = self.publications.of_row(nearer, layer.layer, version, stamp)?;
             let expires = layer.shifted(expires);
             let is_expired = expires.is_some_and(|deadline| deadline.has_passed(read_view.time));
             let taken = take(content_type, value);
-            return Ok(Some(Found { version, expires, is_expired, depth, taken }));
+            return Ok(Some(Found { version, published, expires, is_expired, depth, taken }));
         }
         Ok(None)
     }
@@ -205,12 +215,15 @@ impl<'a> Lookup<'a> {
     pub fn value(&mut self, read_view: &ReadView, key: &[u8]) -> Result<Option<Value>, StateError> {
         let take = |kind: &str, value: &[u8]| (kind.to_owned(), Bytes::copy_from_slice(value));
         let found = self.find(read_view, key, take)?.filter(|found| !found.is_expired);
-        Ok(found.map(|Found { version, expires, taken: (content_type, bytes), .. }| Value {
-            version,
-            expires,
-            content_type,
-            bytes,
-        }))
+        Ok(found.map(
+            |Found { version, published, expires, taken: (content_type, bytes), .. }| Value {
+                version,
+                published,
+                expires,
+                content_type,
+                bytes,
+            },
+        ))
     }
 
     /// The newest version of a key in the first layer, which may be a tombstone, and its size.

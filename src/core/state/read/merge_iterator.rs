@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::codec::stored::{CommitTime, LayerRef, Record as Row, RunningTime};
 use crate::kv::{Cursor, Family, VERSION_BYTES, View};
 use crate::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
+use crate::state::visibility::{Publications, Published};
 use crate::types::{Index, LayerId};
 
 use super::range_deletions::RangeDeletionMap;
@@ -97,7 +98,9 @@ impl Keys {
 #[derive(PartialEq, Eq, Debug)]
 pub struct VisibleRecord<'a> {
     pub key: Bytes,
+    /// As it is stored. Clients see `published.index`.
     pub version: Index,
+    pub published: Published,
     /// As the read view sees it.
     pub expires: Option<RunningTime>,
     /// MIME type; may be empty.
@@ -121,6 +124,7 @@ pub enum Next<'a> {
 
 pub struct MergeIterator<'a> {
     layers: Vec<LayerIterator<'a>>,
+    publications: Publications<'a>,
     time: CommitTime,
     backward: bool,
     /// The layer of the record that was returned last.
@@ -150,6 +154,7 @@ impl<'a> MergeIterator<'a> {
         let layers = layers.map(|layer| LayerIterator::new(view, *layer, keys, backward));
         Ok(MergeIterator {
             layers: layers.collect::<Result<_, StateError>>()?,
+            publications: Publications::new(view),
             time: read_view.time,
             backward,
             current: None,
@@ -174,9 +179,24 @@ impl<'a> MergeIterator<'a> {
             Position::Paused => Ok(Next::Paused(self.resume_key()?)),
             Position::Visible(layer) => {
                 self.current = Some(layer);
-                Ok(Next::Record(self.layers[layer].record()?))
+                Ok(Next::Record(self.record(layer)?))
             }
         }
+    }
+
+    /// The current version of a layer, which must be a value.
+    fn record(&mut self, depth: usize) -> Result<VisibleRecord<'_>, StateError> {
+        let current = &self.layers[depth];
+        let (row, value) = current.entry()?;
+        let (key, version) = record_key(row)?;
+        let (Row::Value { expires, content_type, value }, stamp) = rows::decode_stamped(value)?
+        else {
+            return Err(StateError::corrupt("a value became a tombstone"));
+        };
+        let expires = current.layer.shifted(expires);
+        let nearer = self.layers[..depth].iter().map(|nearer| nearer.layer.layer);
+        let published = self.publications.of_row(nearer, current.layer.layer, version, stamp)?;
+        Ok(VisibleRecord { key, version, published, expires, content_type, value })
     }
 
     /// Moves to the first visible record at or after the current key.
@@ -341,17 +361,6 @@ impl<'a> LayerIterator<'a> {
 
     fn entry(&self) -> Result<(&[u8], &[u8]), StateError> {
         self.cursor.entry().ok_or_else(|| StateError::corrupt("a cursor lost its row"))
-    }
-
-    /// The current version, which must be a value.
-    fn record(&self) -> Result<VisibleRecord<'_>, StateError> {
-        let (row, value) = self.entry()?;
-        let (key, version) = record_key(row)?;
-        let Row::Value { expires, content_type, value } = rows::decode_record(value)? else {
-            return Err(StateError::corrupt("a value became a tombstone"));
-        };
-        let expires = self.layer.shifted(expires);
-        Ok(VisibleRecord { key, version, expires, content_type, value })
     }
 
     fn check_end(&mut self) -> Result<(), StateError> {

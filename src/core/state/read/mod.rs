@@ -13,6 +13,7 @@ mod history;
 mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
+mod modified;
 pub(super) mod page_cursor;
 pub(super) mod range_deletions;
 pub(super) mod read_view;
@@ -46,7 +47,6 @@ use read_view::{ReadView, resolve};
 
 pub use super::access_tokens::access_tokens;
 pub use super::catalog::{require_namespace, scope_id};
-pub use super::commits::known_time_of;
 pub use super::merge::{describe_merge, describe_merge_for};
 pub use super::quotas::{
     UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack, require_swept, wait_for_sweep,
@@ -63,6 +63,7 @@ pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
 pub use log::log;
 pub use merge_iterator::ScanBudget;
+pub use modified::{modified_unix_ms, published_unix_ms};
 pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
 pub use space::space;
@@ -233,7 +234,7 @@ fn get_in(
     Ok(found.filter(|found| !found.is_expired).map(|found| Record {
         key: Bytes::copy_from_slice(key),
         value: found.taken.1,
-        version: found.version,
+        version: found.published.index,
         content_type: found.taken.0,
         expires_unix_ms: found.expires.map(|deadline| deadline.unix_at(read_view.time)),
     }))
@@ -283,7 +284,7 @@ fn record_of(visible: VisibleRecord<'_>, time: CommitTime, without_value: bool) 
             true => Bytes::new(),
             false => Bytes::copy_from_slice(visible.value),
         },
-        version: visible.version,
+        version: visible.published.index,
         content_type: visible.content_type.to_owned(),
         expires_unix_ms: visible.expires.map(|deadline| deadline.unix_at(time)),
     }

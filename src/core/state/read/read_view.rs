@@ -20,8 +20,8 @@ use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descri
 use crate::state::commits::{index_at, oldest_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::staging::window_at;
-use crate::state::{cuts, epochs, links, rows};
+use crate::state::visibility::{self, window_at};
+use crate::state::{epochs, links, rows};
 
 /// At time 0 nothing has expired: a read sees records until garbage collection removes them.
 pub const BEFORE_EXPIRY: CommitTime = CommitTime { monotonic_ms: 0, assumed_ms: 0, unix_ms: 0 };
@@ -98,7 +98,7 @@ pub fn resolve(
         catalog::collection(view, name)?;
     if let (Moment::Time(unix_ms), Some(_)) = (moment, cut)
         && let Some(index) =
-            cuts::cut_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
+            visibility::cut_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
     {
         return resolve(view, name, &Moment::Index(index));
     }
@@ -285,10 +285,10 @@ pub fn readable_at(
     if layer.is_being_removed() {
         return Ok(None);
     }
-    let cut = cuts::cut_at(view, id, layer, index)?;
+    let cut = visibility::cut_at(view, id, layer, index)?;
     let index = cut.map_or(index, |cut| cut.index);
     let time = match cut {
-        _ if index < cuts::oldest_readable(view, id, layer)?.index => {
+        _ if index < visibility::oldest_readable(view, id, layer)?.index => {
             rows::retentions_at(id, index).first(view)?.map(|(_, retention)| retention.time)
         }
         Some(cut) => Some(cut.time),

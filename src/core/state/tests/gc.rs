@@ -251,7 +251,7 @@ proptest! {
             index += gap;
             let expires = if *is_value { *expires } else { None };
             let expires = expires.map(|ms| RunningTime { ms, assumed_ahead_ms: 0 });
-            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new() }
+            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new(), stamp: None }
         }).collect();
         versions.reverse();
         let taken: Vec<u64> = versions.iter().map(|version| version.index).collect();

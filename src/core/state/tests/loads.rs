@@ -12,7 +12,12 @@ const IDLE_MS: u64 = 10_000;
 
 /// The collection `c` with `a=1 b=1`, and the writers `app` and `other`.
 fn with_writers() -> Replica {
-    let mut replica = Replica::with_history(60_000);
+    with_writers_at(Release::THIS.levels.highest)
+}
+
+fn with_writers_at(level: FeatureLevel) -> Replica {
+    let mut replica = Replica::at_level(level);
+    replica.run(create_with_history("c", 60_000)).unwrap();
     replica.edit("c", "a=1 b=1");
     for client in ["app", "other"] {
         let grants = Grants::parse(&["default=write"]).unwrap();
@@ -119,8 +124,8 @@ fn a_load_into_a_clone_sees_the_records_of_its_source() {
 }
 
 #[test]
-fn a_key_that_another_client_writes_meanwhile_keeps_its_value() {
-    let mut replica = with_writers();
+fn at_level_2_a_key_that_another_client_writes_meanwhile_keeps_its_value() {
+    let mut replica = with_writers_at(2);
     let load = Load::begin(&mut replica, "c").unwrap();
     replica.edit("c", "a=3 c=3");
     load.send(&mut replica, "a=2 b=2 c- d=2 e=2").unwrap();
@@ -148,7 +153,7 @@ fn a_load_into_a_collection_with_inexact_counts_can_be_undone() {
 fn the_catch_up_takes_back_limited_bytes_in_steps_that_a_writer_cannot_shorten() {
     // `Load::begin` asks for steps of two rows.
     let entries_to_publish = |value_bytes: usize| {
-        let mut replica = with_writers();
+        let mut replica = with_writers_at(2);
         let load = Load::begin(&mut replica, "c").unwrap();
         let keys = GARBAGE_STEP_BYTES_MAX / MIB as u64 + 1;
         for key in 0..keys {
@@ -160,6 +165,28 @@ fn the_catch_up_takes_back_limited_bytes_in_steps_that_a_writer_cannot_shorten()
         read::describe_merge(&replica.view(), &name("default"), load.0).unwrap().index - before
     };
     assert_eq!([1, MIB].map(entries_to_publish), [1, 2]);
+}
+
+#[test]
+fn a_load_fails_if_another_client_writes_one_of_its_keys() {
+    // The last two change nothing when they arrive.
+    for run in ["a=2", "a-", "n=2", "a=1", "n-"] {
+        for is_run_first in [true, false] {
+            let mut replica = with_writers();
+            let load = Load::begin(&mut replica, "c").unwrap();
+            if is_run_first {
+                load.send(&mut replica, run).unwrap();
+            }
+            replica.run(patch_in("c", &run[..1], r#"{"seen":true}"#)).unwrap();
+            let patched = replica.shown("c");
+            if is_run_first {
+                assert_refused(load.publish(&mut replica, 1), Code::MergeConflict);
+            } else {
+                assert_refused(load.send(&mut replica, run), Code::MergeConflict);
+            }
+            replica.assert_shows("c", &patched);
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Large merges beside the writers of their target.
 
 use crate::kv::Family;
+use crate::state::read;
 use crate::state::testing::*;
 
 const MERGED: &str = "a=2 b=2 c=2 d=2";
@@ -83,14 +84,17 @@ fn a_clone_and_a_tag_from_the_time_of_a_merge_never_get_its_rows() {
 }
 
 #[test]
-fn a_write_during_a_reset_is_kept() {
+fn a_write_during_a_reset_comes_before_it_and_the_log_can_bring_it_back() {
     let mut replica = changed_clone(60_000);
     let before = Moment::Index(replica.state.applied());
     replica.edit("c", MERGED);
     let began = half_merge(&mut replica, Command::reset(collection("c"), before, 1));
     replica.edit("c", "a=3 d=3 x=3");
     replica.finish_merge(began).unwrap();
-    replica.assert_shows("c", "a=3 b=1 c=1 d=3 x=3");
+    replica.assert_shows("c", "a=1 b=1 c=1 d=1");
+    let log = read::log(&replica.view(), &(&collection("c")).into(), Index::MAX).unwrap();
+    let replaced = replica.shown_at("c", Moment::Index(log.entries[0].undo_index.unwrap()));
+    assert_eq!(replaced.unwrap(), "a=3 b=2 c=2 d=3 x=3");
 }
 
 #[test]

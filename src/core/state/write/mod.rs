@@ -14,7 +14,7 @@ use ratoon_api::files::{chunks_of, content_bytes};
 
 use super::quotas::VERSION_OVERHEAD_BYTES;
 use crate::codec::stored::{
-    self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings,
+    self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings, Visible,
 };
 use crate::kv::Family;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
@@ -182,6 +182,7 @@ impl Execution<'_> {
                 *layer,
                 row,
                 self.index(),
+                Visible::AtOnce,
                 NewVersion { key: &write.key, record, old },
             )?;
             self.transaction.insert(put);
@@ -255,7 +256,7 @@ impl Execution<'_> {
         let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
         self.work_bytes.update(|bytes| bytes + old.as_ref().map_or(0, |old| old.taken.bytes));
         let live = old.as_ref().filter(|old| !old.is_expired);
-        check_condition(write, live.map(|old| old.version))?;
+        check_condition(write, live.map(|old| old.published.index))?;
         let settings = &target.row.settings;
         let mut sum = None;
         let effect = match &write.action {
@@ -392,7 +393,8 @@ impl Execution<'_> {
             frozen.published_counts.get_or_insert(layer.counts);
         }
         let version = layer.staging.map_or(self.index(), |staging| staging.version);
-        self.store_sorted(id, layer, version, checked)?;
+        let visible = self.join_publication(id, layer, version, checked.len())?;
+        self.store_sorted(id, layer, version, visible, checked)?;
         Ok(WrittenRecords { rows: written.rows, bytes: written.bytes, obsolete_bytes })
     }
 
@@ -431,13 +433,13 @@ impl Execution<'_> {
         let newest = ReadView::of_layer(id, layer, self.index(), self.time());
         let take = |content_type: &str, value: &[u8]| (content_type.to_owned(), value.to_vec());
         let old = Lookup::new(&self.transaction).find(&newest, key, take)?;
-        let Some(old) = old.filter(|old| old.version > after && !old.is_expired) else {
+        let Some(old) = old.filter(|old| old.published.index > after && !old.is_expired) else {
             return Ok(());
         };
         let (content_type, value) = &old.taken;
         let record = Record::Value { expires: old.expires, content_type, value };
         let renewed = NewVersion { key, record, old: Some(old.map(|_| value.len())) };
-        self.store_sorted(id, layer, self.index(), vec![renewed])
+        self.store_sorted(id, layer, self.index(), Visible::AtOnce, vec![renewed])
     }
 
     /// Stores versions whose keys ascend, and their changes.
@@ -446,13 +448,14 @@ impl Execution<'_> {
         id: LayerId,
         layer: &mut Layer,
         index: Index,
+        visible: Visible,
         versions: Vec<NewVersion<'_>>,
     ) -> Result<(), StateError> {
         let mut changes = Vec::with_capacity(versions.len());
         let mut puts = Vec::with_capacity(versions.len());
         for new in versions {
             let key = new.key;
-            let (change, put) = self.prepare(id, layer, index, new)?;
+            let (change, put) = self.prepare(id, layer, index, visible, new)?;
             changes.push((key, change));
             puts.push(put);
         }
@@ -466,8 +469,10 @@ impl Execution<'_> {
         layer: LayerId,
         row: &mut Layer,
         index: Index,
+        visible: Visible,
         NewVersion { key, record, old }: NewVersion<'_>,
     ) -> Result<(Change, ChainedPut), StateError> {
+        let stamp = self.stamp(layer, visible, old.as_ref().map(|old| old.published))?;
         let key_bytes = key.len() as u64;
         let removed = old.as_ref().map(|old| key_bytes + old.taken as u64);
         let (change, added) = match record {
@@ -507,7 +512,8 @@ impl Execution<'_> {
             Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
         self.note_legacy_growth(row.collection_id, growth);
         let version = record_row(layer, key, index);
-        Ok((change, self.transaction.chain_put(Family::Records, version, stored::encode(&record))))
+        let encoded = stored::encode_record(record, stamp);
+        Ok((change, self.transaction.chain_put(Family::Records, version, encoded)))
     }
 }
 

@@ -10,14 +10,8 @@
 //!    does;
 //! 3. otherwise, the writes that became visible at that index.
 //!
-//! The *version* of a write is the log index at which it was stored. The feed reports it at the index at
-//! which readers first saw it, which can be later:
-//!
-//! | writer | stores versions | visible and reported at |
-//! |---|---|---|
-//! | a client | 11 | 11 |
-//! | a merge that runs from 11 to 15 | 11, for all its rows | 15 |
-//! | a mirror whose readers saw index 10 until it published at 15 | 11 to 15 | 15 |
+//! A write is reported at the index that has published it, which can be above the *version* under which it
+//! is stored: see `visibility`.
 //!
 //! The cursor is `(index, collection_id, version, key)`. The reader moves it to each event *before* it
 //! tries to add that event to the page. So wherever a page ends, the cursor names the next event.
@@ -43,7 +37,7 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
-use crate::state::{catalog, cuts, read, rows, staging};
+use crate::state::{catalog, read, rows, visibility};
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;
@@ -221,7 +215,8 @@ impl Reader<'_> {
         from: Index,
     ) -> Result<Option<Index>, StateError> {
         let Some(layer) = layer else { return Ok(None) };
-        Ok(staging::next_change(self.view, span.layer, layer, from)?.filter(|at| *at < span.until))
+        Ok(visibility::next_change(self.view, span.layer, layer, from)?
+            .filter(|at| *at < span.until))
     }
 
     /// Reads what happened to a collection at the index of the cursor.
@@ -248,26 +243,13 @@ impl Reader<'_> {
 
     /// Reads the changes that became visible at the index of the cursor.
     fn read_changes(&mut self, span: &Span, layer: &Layer) -> Result<Progress, RequestError> {
-        for versions in self.versions_published_at(span, layer, self.cursor.index)? {
+        let index = self.cursor.index;
+        for versions in visibility::versions_published_at(self.view, span.layer, layer, index)? {
             if self.read_versions(span, layer, versions)? == Progress::PageFull {
                 return Ok(Progress::PageFull);
             }
         }
         Ok(Progress::Finished)
-    }
-
-    /// The versions that readers first saw at an index, in ascending order. See the table at the top.
-    fn versions_published_at(
-        &self,
-        span: &Span,
-        layer: &Layer,
-        index: Index,
-    ) -> Result<Vec<RangeInclusive<Index>>, StateError> {
-        let next_merge = staging::next_window(self.view, span.layer, layer, index)?;
-        let ending_merge = next_merge.filter(|merge| merge.end == index);
-        let of_merge = ending_merge.map(|merge| merge.start..=merge.start);
-        let newest_seen_before = cuts::version_at(self.view, span.layer, layer, index - 1)?;
-        Ok(of_merge.into_iter().chain([newest_seen_before + 1..=index]).collect())
     }
 
     fn read_versions(
@@ -313,6 +295,13 @@ impl Reader<'_> {
             return Ok(None);
         }
         let index = self.cursor.index;
+        if !self.is_latest && version < index && layer.changes.first_cut > 0 {
+            // A link can stage a key several times. No reader has seen the earlier values.
+            let published = ReadView::of_layer(span.layer, layer, index, self.applied.time);
+            if self.is_overwritten(&published, &key, version)? {
+                return Ok(None);
+            }
+        }
         let value = match change {
             Change::DeleteRange { end } => {
                 let end = end.unwrap_or_default().into();
@@ -378,7 +367,7 @@ impl Reader<'_> {
 
     /// The value that the put at `version` has written.
     fn written_value(
-        &self,
+        &mut self,
         span: &Span,
         layer: &Layer,
         key: &Bytes,
@@ -387,12 +376,14 @@ impl Reader<'_> {
         let row = Key::Record { layer: span.layer, key: key.clone(), index: version };
         let row = self.view.get(Family::Records, &row.encode())?;
         let row = row.ok_or_else(|| self.gap(layer.gc_horizon.index))?;
-        let Row::Value { expires, content_type, value } = rows::decode_record(&row)? else {
+        let (Row::Value { expires, content_type, value }, stamp) = rows::decode_stamped(&row)?
+        else {
             return Err(StateError::corrupt("a put has written a tombstone").into());
         };
         let content_type = content_type.to_owned();
         let bytes = row.slice_ref(value);
-        Ok(Value { version, expires, content_type, bytes })
+        let published = self.lookup.publications.of_row([], span.layer, version, stamp)?;
+        Ok(Value { version, published, expires, content_type, bytes })
     }
 
     /// Reports every record of a collection that enters the feed, from the key of the cursor on.

@@ -1,5 +1,5 @@
 //! Makes the writes of many log entries visible at once, for a copy from another cluster. A merge
-//! must not stop the writers of its target, and uses `staging.rs` instead.
+//! must not stop the writers of its target, and uses `windows.rs` instead.
 //!
 //! A *layer* stores the records of a collection, each with its *version*: the log index of its
 //! write. A *frozen* layer refuses the writes of clients, and readers see it as it was at one
@@ -20,18 +20,19 @@
 
 use bytes::Bytes;
 
+use super::DeletedRows;
 use crate::codec::stored::{Commit, CommitTime, Cut, FreezeReason, Frozen, Layer};
 use crate::kv::{Family, View};
 use crate::limits::GARBAGE_STEP_BYTES_MAX;
 use crate::proto::internal::v1::AdvanceLayer;
 use crate::types::{Code, CollectionName, Failure, Index, LayerId};
 
-use super::apply::Execution;
-use super::change_log::{Changed, changes_from};
-use super::error::StateError;
-use super::key::Key;
-use super::read::merge_iterator::ScanBudget;
-use super::rows;
+use crate::state::apply::Execution;
+use crate::state::change_log::{Changed, changes_from};
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::rows;
 
 /// The last cut or thaw of a layer at or before an index. `first_cut` is 0 if there has been none.
 fn last_cut(
@@ -79,17 +80,6 @@ pub fn version_at(
 /// collection keeps this and everything newer.
 pub fn oldest_readable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Commit, StateError> {
     Ok(cut_at(view, id, layer, layer.gc_horizon.index)?.unwrap_or(layer.gc_horizon))
-}
-
-/// The index from which on readers see a version; None: it is still staged.
-pub fn published_at(
-    view: &dyn View,
-    id: LayerId,
-    layer: &Layer,
-    version: Index,
-) -> Result<Option<Index>, StateError> {
-    let was_staged = version_at(view, id, layer, version)? < version;
-    if was_staged { next_cut(view, id, version) } else { Ok(Some(version)) }
 }
 
 /// The index of a mirror's newest cut whose time is at most `unix_ms`. The cuts of a mirror carry
@@ -148,25 +138,36 @@ pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure>
 /// The methods that get a layer's row change it in memory. The caller stores it with `put_layer`.
 impl Execution<'_> {
     /// Makes this entry the cut of a layer. `time` decides what has expired there.
-    pub fn cut(&mut self, id: LayerId, layer: &mut Layer, reason: FreezeReason, time: CommitTime) {
+    pub fn cut(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        reason: FreezeReason,
+        time: CommitTime,
+    ) -> Result<(), StateError> {
+        self.complete_publication(id, layer)?;
         let cut = Commit { index: self.index(), time };
         layer.frozen = Some(Frozen { reason, cut, published_counts: None });
         self.put_cut(id, layer, Some(time));
+        Ok(())
     }
 
     /// Publishes the staged rows, and accepts writes again.
-    pub fn thaw(&mut self, id: LayerId, layer: &mut Layer) {
+    pub fn thaw(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
+        self.complete_publication(id, layer)?;
         layer.frozen = None;
         self.put_cut(id, layer, None);
+        Ok(())
     }
 
     /// Abandons the staged rows. Without any, the layer thaws at once. Otherwise it is marked, so
     /// that the leader proposes steps of `roll_back`.
-    pub fn discard_staged(&mut self, id: LayerId, layer: &mut Layer) {
+    pub fn discard_staged(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
         match &mut layer.frozen {
             // `published_counts` is set when the first row is staged.
             Some(Frozen { reason, cut, published_counts: Some(_) }) => {
                 *reason = FreezeReason::Rollback(cut.index + 1);
+                Ok(())
             }
             _ => self.thaw(id, layer),
         }
@@ -214,8 +215,7 @@ impl Execution<'_> {
         // A running pass of garbage collection may have counted a staged version as the newest of
         // its key.
         layer.counts.inexact |= layer.pass.is_some() && layer.stored.has_expiry;
-        self.thaw(id, layer);
-        Ok(())
+        self.thaw(id, layer)
     }
 
     /// Deletes one staged version and its change. Returns the bytes of its key and value.
@@ -229,8 +229,11 @@ impl Execution<'_> {
         let row = Key::Record { layer: id, key: key.clone(), index }.encode();
         let stored = self.transaction.get(Family::Records, &row)?;
         let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
-        let record = rows::decode_record(&stored)?;
-        let chunks = super::files::references(&record)?;
+        let (record, stamp) = rows::decode_stamped(&stored)?;
+        let mut deleted = DeletedRows::default();
+        deleted.add(index, stamp);
+        self.leave_publications(id, &deleted)?;
+        let chunks = crate::state::files::references(&record)?;
         let file_bytes = self.count_references(Some(layer.collection_id), &chunks, -1)?;
         layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(file_bytes);
         let bytes = (key.len() + record.value_bytes()) as u64;

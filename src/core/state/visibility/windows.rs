@@ -1,6 +1,6 @@
 //! Lets a merge write to a layer for many log entries, while clients go on writing to it.
 //!
-//! All rows of the merge have one *version*: the index at which the staging began. That entry writes
+//! All rows of the merge have one stored version: the index at which the staging began. That entry writes
 //! nothing else. Until an entry *publishes* the rows, readers skip this version. The indexes in between are
 //! the *window* of the merge, and a later read of such an index still skips it. For example:
 //!
@@ -23,15 +23,15 @@ use crate::codec::stored::{AtIndex, Layer, Record, Staging};
 use crate::kv::{Family, View};
 use crate::types::{Index, LayerId};
 
-use super::apply::Execution;
-use super::change_log::{Changed, changes_from, first_version, version_floor};
-use super::error::{RequestError, StateError};
-use super::key::{Key, RetainedBy, record_row};
-use super::read::lookup::Lookup;
-use super::read::merge_iterator::ScanBudget;
-use super::read::read_view::{BEFORE_EXPIRY, ReadView};
-use super::write::SortedRecords;
-use super::{cuts, rows};
+use crate::state::apply::Execution;
+use crate::state::change_log::{Changed, changes_from, first_version, version_floor};
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Key, RetainedBy, record_row};
+use crate::state::read::lookup::Lookup;
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::state::rows;
+use crate::state::write::SortedRecords;
 
 /// From the staged version to the index that has published it. That of a running merge has no end.
 pub type Window = Range<Index>;
@@ -85,26 +85,6 @@ pub fn windows(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Vec<Window
     rows::windows(id).rows(view).map(|row| row.map(|(end, start)| start.index..end)).collect()
 }
 
-/// The first index from `from` on at which stored changes of a layer became visible.
-pub fn next_change(
-    view: &dyn View,
-    id: LayerId,
-    layer: &Layer,
-    from: Index,
-) -> Result<Option<Index>, StateError> {
-    let mut version = first_version(view, id, cuts::version_at(view, id, layer, from - 1)? + 1)?;
-    if let Some(staged) = version
-        && window_at(view, id, layer, staged)?.is_some_and(|window| window.start == staged)
-    {
-        // If the next version is a staged one, too, the end of this window comes before it.
-        version = first_version(view, id, staged + 1)?;
-    }
-    let written =
-        version.map(|version| cuts::published_at(view, id, layer, version)).transpose()?;
-    let merged = next_window(view, id, layer, from)?.map(|window| window.end);
-    Ok(written.flatten().into_iter().chain(merged).min())
-}
-
 fn staging_of(layer: &mut Layer) -> Result<&mut Staging, StateError> {
     layer
         .staging
@@ -128,17 +108,8 @@ impl Execution<'_> {
         mut records: SortedRecords<'_>,
         read_bytes_max: u64,
     ) -> Result<u64, RequestError> {
-        let version = staging_of(layer)?.version;
-        let newest = ReadView::of_layer(id, layer, self.index(), self.time());
-        let has_writers = first_version(&self.transaction, id, version + 1)?.is_some();
-        if has_writers {
-            let mut lookup = Lookup::new(&self.transaction);
-            for (key, record) in std::mem::take(&mut records) {
-                if lookup.own_version(&newest, key)?.is_none_or(|(own, _)| own <= version) {
-                    records.push((key, record));
-                }
-            }
-        }
+        let written_by_clients = self.written_in_window(id, layer, &records)?;
+        records.retain(|(key, _)| written_by_clients.binary_search(key).is_err());
         let published = layer.counts;
         let written = self.write_records(id, layer, records, read_bytes_max)?;
         let merged = std::mem::replace(&mut layer.counts, published);
@@ -146,6 +117,28 @@ impl Execution<'_> {
         staging.records += merged.records.cast_signed() - published.records.cast_signed();
         staging.bytes += merged.bytes.cast_signed() - published.bytes.cast_signed();
         Ok(written.rows as u64)
+    }
+
+    /// Those of these keys that a client has written since the staging began.
+    pub fn written_in_window<'v>(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        records: &SortedRecords<'v>,
+    ) -> Result<Vec<&'v [u8]>, StateError> {
+        let mut written = Vec::new();
+        let Some(Staging { version, .. }) = layer.staging else { return Ok(written) };
+        if first_version(&self.transaction, id, version + 1)?.is_none() {
+            return Ok(written);
+        }
+        let newest = ReadView::of_layer(id, layer, self.index(), self.time());
+        let mut lookup = Lookup::new(&self.transaction);
+        for (key, _) in records {
+            if lookup.own_version(&newest, key)?.is_some_and(|(own, _)| own > version) {
+                written.push(*key);
+            }
+        }
+        Ok(written)
     }
 
     /// The first of these keys that has a staged row.
@@ -241,9 +234,11 @@ impl Execution<'_> {
 
     /// Makes the staged rows visible from this entry on.
     pub fn publish_staged(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
-        let Some(Staging { version, records, bytes, .. }) = layer.staging.take() else {
+        let Some(Staging { version, records, bytes, .. }) = layer.staging else {
             return Ok(());
         };
+        self.complete_publication(id, layer)?;
+        layer.staging = None;
         layer.counts.records = layer.counts.records.saturating_add_signed(records);
         layer.counts.bytes = layer.counts.bytes.saturating_add_signed(bytes);
         if first_version(&self.transaction, id, version)? == Some(version) {
@@ -280,6 +275,7 @@ mod tests {
     use super::*;
     use crate::state::catalog;
     use crate::state::testing::*;
+    use crate::state::visibility::next_change;
 
     /// A merge has staged one of its three rows in `c`. Also returns the index at which it began.
     fn with_running_merge() -> (Replica, Index) {

@@ -1,0 +1,64 @@
+//! Rows that say when records became visible. Since feature level 3. See `state/visibility`.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{DecodeError, Record, Row, decode, encode};
+
+/// The stamp comes first, so that a row of either format ends with its value.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct StampedRecord<'a> {
+    pub stamp: Stamp,
+    pub record: Record<'a>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Stamp {
+    pub visible: Visible,
+    /// The modification time. That of a staged row is only a lower bound.
+    pub unix_ms: u64,
+}
+
+/// From which index on readers see a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub enum Visible {
+    /// The version under which it is stored.
+    AtOnce,
+    /// That of its layer's `Publication` with this id. Without one, like `AtOnce`.
+    With(u64),
+    From(u64),
+}
+
+/// The rows that one large write has staged; layer and id are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Publication {
+    /// The lowest version under which one is stored.
+    pub first_version: u64,
+    /// How many still exist.
+    pub rows: u64,
+    /// The entry that has published them, and its time. None: they are still staged.
+    pub index: Option<u64>,
+    pub unix_ms: u64,
+}
+
+/// The entry that has given a collection with records its name; the layer is the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Arrival {
+    pub index: u64,
+    pub unix_ms: u64,
+}
+
+/// Encodes a row of the family `Records`. Without a stamp, it has the format of the levels 1 and 2.
+pub fn encode_record(record: Record<'_>, stamp: Option<Stamp>) -> Vec<u8> {
+    match stamp {
+        Some(stamp) => encode(&StampedRecord { stamp, record }),
+        None => encode(&record),
+    }
+}
+
+pub fn decode_record(bytes: &[u8]) -> Result<(Record<'_>, Option<Stamp>), DecodeError> {
+    if bytes.first() != Some(&StampedRecord::FORMAT) {
+        return Ok((decode(bytes)?, None));
+    }
+    let StampedRecord { stamp, record } = decode(bytes)?;
+    Ok((record, Some(stamp)))
+}

@@ -1,0 +1,67 @@
+//! What happens to a key that a client writes while a large write is staged.
+//!
+//! The client has not seen the staged rows, so in the serial order its write comes first. Keeping its value
+//! instead of the staged one would fit no order: a patch or an increment has built on the old value.
+//!
+//! | large write | does |
+//! |---|---|
+//! | merge, update, reset | compares the key again, as if it ran entirely in its last entry |
+//! | load | fails with `merge_conflict` if the key is one of its own |
+//!
+//! A load cannot do as the others. Its last entry can write only a few keys again, and beyond those it would
+//! have to restart, for which only its client has the records.
+
+use crate::codec::stored::Layer;
+use crate::proto::internal::v1::{Merge, MergePart};
+use crate::proto::v1::log_entry::Kind;
+use crate::types::{Code, Failure};
+
+use crate::state::apply::Execution;
+use crate::state::error::RequestError;
+use crate::state::write::SortedRecords;
+
+fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {
+    let message = format!("{} was written during the import", part.shown(key));
+    let hint = "import again while nobody writes these keys, or import into a clone and merge that";
+    Failure::new(Code::MergeConflict, message).hint(hint).into()
+}
+
+impl Execution<'_> {
+    /// Below `SERIAL_LARGE_WRITES`, resets and loads leave such keys as the clients have written them.
+    pub(super) fn compares_written_keys(&self, merge: &Merge) -> bool {
+        match merge.kind() {
+            Kind::Import => false,
+            Kind::Reset => self.has_serial_large_writes(),
+            _ => true,
+        }
+    }
+
+    /// Fails if a client has written a key of this run since the load began.
+    pub(super) fn refuse_written_keys(
+        &self,
+        part: &MergePart,
+        layer: &Layer,
+        run: &SortedRecords<'_>,
+    ) -> Result<(), RequestError> {
+        if !self.has_serial_large_writes() {
+            return Ok(());
+        }
+        match self.written_in_window(part.target_layer, layer, run)?.first() {
+            Some(key) => Err(written_during_load(part, key)),
+            None => Ok(()),
+        }
+    }
+
+    /// For a key with a staged row that a client has written. Fails if the row is from a load.
+    pub(super) fn refuse_loaded_key(
+        &self,
+        merge: &Merge,
+        part: &MergePart,
+        key: &[u8],
+    ) -> Result<(), RequestError> {
+        if merge.is_load() && self.has_serial_large_writes() {
+            return Err(written_during_load(part, key));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! The times of a record that another read has returned. `visibility/times.rs` has the rules.
+
+use crate::codec::stored::LayerRef;
+use crate::kv::View;
+use crate::types::{CollectionName, Moment, Record};
+
+use super::history::layer_spans;
+use super::lookup::Lookup;
+use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
+use crate::state::catalog;
+use crate::state::commits::known_time_of;
+use crate::state::error::{RequestError, StateError};
+use crate::state::visibility::arrival_unix_ms;
+
+/// The modification time of a key that has this record at a moment.
+pub fn modified_unix_ms(
+    view: &dyn View,
+    collection: &CollectionName,
+    moment: &Moment,
+    record: &Record,
+) -> Result<u64, RequestError> {
+    let layer = catalog::collection(view, collection)?.layer;
+    let arrived_ms = arrival_unix_ms(view, layer, record.version)?;
+    Ok(published_unix_ms(view, collection, moment, record)?.max(arrived_ms))
+}
+
+/// When a record in the history up to a moment was published, whichever name its collection had then.
+pub fn published_unix_ms(
+    view: &dyn View,
+    collection: &CollectionName,
+    moment: &Moment,
+    record: &Record,
+) -> Result<u64, RequestError> {
+    let (collection_id, read_view) = resolve(view, collection, moment)?;
+    let mut stamped_ms = stamped_unix_ms(view, read_view.layers.iter(), record)?;
+    if stamped_ms.is_none() {
+        // The collection was truncated since.
+        let spans = layer_spans(view, collection_id, read_view)?;
+        stamped_ms = stamped_unix_ms(view, spans.iter().flat_map(|span| &span.layers), record)?;
+    }
+    if let Some(unix_ms @ 1..) = stamped_ms {
+        return Ok(unix_ms);
+    }
+    // The row is from a feature level without stamps.
+    if let Some(uploaded_ms @ 1..) = record.file().map(|file| file.modified_unix_ms) {
+        return Ok(uploaded_ms);
+    }
+    match known_time_of(view, record.version)? {
+        Some(committed) => Ok(committed.unix_ms),
+        None => Ok(catalog::newest_descriptor(view, collection_id)?.created.time.unix_ms),
+    }
+}
+
+/// None: these layers do not have the record.
+fn stamped_unix_ms<'a>(
+    view: &dyn View,
+    layers: impl Iterator<Item = &'a LayerRef>,
+    record: &Record,
+) -> Result<Option<u64>, StateError> {
+    // No range deletion hides a record at its own version, so none needs to be loaded.
+    let up_to_record = |layer: &LayerRef| LayerRef {
+        max_version: layer.max_version.min(record.version),
+        ranges: false,
+        ..*layer
+    };
+    let layers = layers.map(up_to_record).collect();
+    let read_view = ReadView { index: record.version, time: BEFORE_EXPIRY, layers };
+    let found = Lookup::new(view).find(&read_view, &record.key, |_, _| ())?;
+    Ok(found.map(|found| found.published.unix_ms))
+}

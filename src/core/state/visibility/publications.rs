@@ -1,0 +1,230 @@
+//! The version that clients see for a row: the index that has published it.
+//!
+//! That index is unknown while the row is staged, and the last entry cannot rewrite a million rows. So the
+//! *stamp* of a staged row names a `Publication`, which the last entry completes. Cuts and windows end with
+//! the history, but a record keeps its version for life. A publication therefore counts its rows, and is
+//! deleted with the last of them.
+//!
+//! | row | clients see the version |
+//! |---|---|
+//! | written by one entry | under which it is stored |
+//! | staged | of its publication |
+//! | copied by a materialization | of its original, which the stamp repeats |
+//! | below an *adopted* layer: that of a collection which a merge has added | of that merge |
+//! | from before `SERIAL_LARGE_WRITES`, without a stamp | under which it is stored |
+
+use std::collections::BTreeMap;
+
+use crate::codec::stored::{Layer, Publication, Stamp, Visible};
+use crate::kv::View;
+use crate::types::{Index, LayerId};
+
+use crate::state::apply::Execution;
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::rows;
+
+/// The id of the publication for everything below an adopted layer. No staging begins at this index.
+const ADOPTION: Index = 0;
+
+/// When readers first saw a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Published {
+    pub index: Index,
+    /// 0: the row has no stamp.
+    pub unix_ms: u64,
+}
+
+/// Finds out when rows were published. Reads each publication once.
+pub struct Publications<'a> {
+    view: &'a dyn View,
+    known: BTreeMap<(LayerId, Index), Option<Publication>>,
+}
+
+/// Counts deleted rows of one layer by publication and stored version.
+#[derive(Default)]
+pub struct DeletedRows(BTreeMap<(Index, Index), u64>);
+
+impl Published {
+    /// The stamp for a copy of the row in another layer, where it is stored under `version`.
+    pub fn stamp_of_copy(self, version: Index) -> Option<Stamp> {
+        if self.unix_ms == 0 {
+            return None;
+        }
+        let visible =
+            if self.index == version { Visible::AtOnce } else { Visible::From(self.index) };
+        Some(Stamp { visible, unix_ms: self.unix_ms })
+    }
+}
+
+impl Publication {
+    /// None: its rows are still staged.
+    fn published(self) -> Option<Published> {
+        self.index.map(|index| Published { index, unix_ms: self.unix_ms })
+    }
+
+    /// An entry can freeze a layer, write rows and publish them. The next staging then has the same id.
+    fn includes(self, version: Index) -> bool {
+        version >= self.first_version
+    }
+}
+
+impl<'a> Publications<'a> {
+    pub fn new(view: &'a dyn View) -> Self {
+        Publications { view, known: BTreeMap::new() }
+    }
+
+    /// For a row of `layer` that is read through the `nearer` layers.
+    pub fn of_row(
+        &mut self,
+        nearer: impl IntoIterator<Item = LayerId>,
+        layer: LayerId,
+        version: Index,
+        stamp: Option<Stamp>,
+    ) -> Result<Published, StateError> {
+        if let Some(adopted) = self.adoption_among(nearer)? {
+            return Ok(adopted);
+        }
+        let Some(Stamp { visible, unix_ms }) = stamp else {
+            return Ok(Published { index: version, unix_ms: 0 });
+        };
+        let as_stored = Published { index: version, unix_ms };
+        match visible {
+            Visible::AtOnce => Ok(as_stored),
+            Visible::From(index) => Ok(Published { index, unix_ms }),
+            Visible::With(id) => {
+                let publication = self.find(layer, id)?.filter(|found| found.includes(version));
+                let published = publication.and_then(Publication::published).unwrap_or(as_stored);
+                Ok(Published { unix_ms: published.unix_ms.max(unix_ms), ..published })
+            }
+        }
+    }
+
+    /// When the first adopted one of these layers was adopted.
+    pub fn adoption_among(
+        &mut self,
+        layers: impl IntoIterator<Item = LayerId>,
+    ) -> Result<Option<Published>, StateError> {
+        for layer in layers {
+            if let Some(adoption) = self.find(layer, ADOPTION)? {
+                return Ok(adoption.published());
+            }
+        }
+        Ok(None)
+    }
+
+    fn find(&mut self, layer: LayerId, id: Index) -> Result<Option<Publication>, StateError> {
+        if let Some(known) = self.known.get(&(layer, id)) {
+            return Ok(*known);
+        }
+        let found = rows::find(self.view, &Key::Publication { layer, id })?;
+        self.known.insert((layer, id), found);
+        Ok(found)
+    }
+}
+
+impl DeletedRows {
+    pub fn add(&mut self, version: Index, stamp: Option<Stamp>) {
+        if let Some(Stamp { visible: Visible::With(id), .. }) = stamp {
+            *self.0.entry((id, version)).or_default() += 1;
+        }
+    }
+}
+
+/// When everything below a layer was published, if the layer is adopted.
+pub fn adoption(view: &dyn View, layer: LayerId) -> Result<Option<Published>, StateError> {
+    Publications::new(view).adoption_among([layer])
+}
+
+pub(super) fn adoption_key(layer: LayerId) -> Key {
+    Key::Publication { layer, id: ADOPTION }
+}
+
+/// The id of the publication for the rows that a layer stages now: the start of its window, or its cut.
+fn open_id(layer: &Layer) -> Option<Index> {
+    let window = layer.staging.map(|staging| staging.version);
+    window.or(layer.frozen.map(|frozen| frozen.cut.index))
+}
+
+impl Execution<'_> {
+    /// Adds rows with this stored version to the layer's open publication, if it stages them.
+    pub fn join_publication(
+        &mut self,
+        layer_id: LayerId,
+        layer: &Layer,
+        version: Index,
+        rows: usize,
+    ) -> Result<Visible, StateError> {
+        let Some(id) = open_id(layer) else { return Ok(Visible::AtOnce) };
+        if rows > 0 && self.has_serial_large_writes() {
+            let key = Key::Publication { layer: layer_id, id };
+            let empty = Publication { first_version: version, ..Publication::default() };
+            let mut publication = self.find(&key)?.unwrap_or(empty);
+            publication.rows += rows as u64;
+            self.transaction.put(&key, &publication);
+        }
+        Ok(Visible::With(id))
+    }
+
+    /// Gives the staged rows the index and the time of this entry. Call it before the window or the cut ends.
+    pub(super) fn complete_publication(
+        &mut self,
+        layer_id: LayerId,
+        layer: &Layer,
+    ) -> Result<(), StateError> {
+        let Some(id) = open_id(layer) else { return Ok(()) };
+        let key = Key::Publication { layer: layer_id, id };
+        let Some(mut publication) = self.find::<Publication>(&key)? else { return Ok(()) };
+        if publication.first_version == self.index() {
+            // The rows have both already. A mirror would otherwise keep a row for each small page.
+            self.transaction.delete(&key);
+            return Ok(());
+        }
+        publication.index = Some(self.index());
+        publication.unix_ms = self.time().unix_ms;
+        self.transaction.put(&key, &publication);
+        Ok(())
+    }
+
+    pub fn leave_publications(
+        &mut self,
+        layer: LayerId,
+        deleted: &DeletedRows,
+    ) -> Result<(), StateError> {
+        for (&(id, version), &count) in &deleted.0 {
+            let key = Key::Publication { layer, id };
+            let found = self.find::<Publication>(&key)?.filter(|found| found.includes(version));
+            let Some(publication) = found else { continue };
+            match publication.rows.checked_sub(count) {
+                Some(0) => self.transaction.delete(&key),
+                Some(rows) => self.transaction.put(&key, &Publication { rows, ..publication }),
+                None => return Err(StateError::corrupt("a publication has uncounted rows")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Everything below this layer counts as published then.
+    pub fn put_adoption(&mut self, layer: LayerId, Published { index, unix_ms }: Published) {
+        if self.has_serial_large_writes() {
+            let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
+            self.transaction.put(&adoption_key(layer), &adoption);
+        }
+    }
+
+    /// After a take-over, the old cluster may have given an index above `committed` to other values.
+    pub fn renew_publications(&mut self, committed: Index) -> Result<(), StateError> {
+        let mut uncertain = Vec::new();
+        for row in rows::publications().rows(&self.transaction) {
+            let (key, publication) = row?;
+            if publication.index.is_some_and(|index| index > committed) {
+                uncertain.push((key, publication));
+            }
+        }
+        let index = Some(self.index());
+        for (key, publication) in uncertain {
+            self.transaction.put(&key, &Publication { index, ..publication });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! The modification time of a key, which never goes back while the key exists. Caches and `sync` tools skip
+//! content that does not look newer than theirs.
+//!
+//! It is the latest of three times:
+//!
+//! 1. The publication of the row. So old content that a merge, a reset or a mirror writes is new.
+//! 2. The *arrival* of its collection under its name, by a clone, a rename or an undrop. Another collection
+//!    may have had that name before.
+//! 3. The time of the row that it has replaced, in case the clock was set back.
+//!
+//! The third is kept for each key. One floor for the whole cluster would let a clock that was once years
+//! ahead spoil the times of all later keys.
+
+use crate::codec::stored::{Arrival, Stamp, Visible};
+use crate::kv::View;
+use crate::types::{Index, LayerId};
+
+use super::Published;
+use crate::state::apply::Execution;
+use crate::state::commits::last_commit;
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::rows;
+
+/// The resolution of dates in HTTP.
+const SECOND_MS: u64 = 1_000;
+/// A time that is ahead of the clock gains at most a second in each such period. So caches still see
+/// changes, and the clock catches up however often the key is written.
+const SLEW_PERIOD_MS: u64 = 2 * SECOND_MS;
+
+/// When a record with this published version arrived under its present name. 0: it was written there.
+pub fn arrival_unix_ms(view: &dyn View, layer: LayerId, version: Index) -> Result<u64, StateError> {
+    match rows::find::<Arrival>(view, &Key::Arrival(layer))? {
+        Some(arrival) if version <= arrival.index => Ok(arrival.unix_ms),
+        _ => Ok(0),
+    }
+}
+
+impl Execution<'_> {
+    /// The stamp of a row that this entry stores. None below `SERIAL_LARGE_WRITES`.
+    pub fn stamp(
+        &self,
+        layer: LayerId,
+        visible: Visible,
+        replaced: Option<Published>,
+    ) -> Result<Option<Stamp>, StateError> {
+        if !self.has_serial_large_writes() {
+            return Ok(None);
+        }
+        let unix_ms = match replaced {
+            Some(replaced) => self.time_after(layer, replaced)?,
+            None => self.time().unix_ms,
+        };
+        Ok(Some(Stamp { visible, unix_ms }))
+    }
+
+    fn time_after(&self, layer: LayerId, replaced: Published) -> Result<u64, StateError> {
+        let now = self.time();
+        let arrived_ms = arrival_unix_ms(&self.transaction, layer, replaced.index)?;
+        let shown_ms = replaced.unix_ms.max(arrived_ms);
+        if shown_ms <= now.unix_ms {
+            return Ok(now.unix_ms);
+        }
+        let period_began_ms = now.monotonic_ms - now.monotonic_ms % SLEW_PERIOD_MS;
+        let before_period = last_commit(&self.transaction, period_began_ms.saturating_sub(1))?;
+        let is_first_in_period = before_period.is_some_and(|last| replaced.index <= last.index);
+        Ok(if is_first_in_period { shown_ms.saturating_add(SECOND_MS) } else { shown_ms })
+    }
+
+    /// The records of a layer appear under another name in this entry.
+    pub fn put_arrival(&mut self, layer: LayerId) -> Result<(), StateError> {
+        if !self.has_serial_large_writes() {
+            return Ok(());
+        }
+        let key = Key::Arrival(layer);
+        let last_ms = self.find::<Arrival>(&key)?.map_or(0, |last| last.unix_ms);
+        let arrival = Arrival { index: self.index(), unix_ms: self.time().unix_ms.max(last_ms) };
+        self.transaction.put(&key, &arrival);
+        Ok(())
+    }
+}
