@@ -41,7 +41,7 @@ fn add_pack(replica: &mut Replica, pack: NewPack) -> Result<Reply, Failure> {
 }
 
 /// Every upload gets another deadline, and so another pack.
-fn upload(replica: &mut Replica, chunks: &[&Chunk]) -> PackId {
+pub(super) fn upload(replica: &mut Replica, chunks: &[&Chunk]) -> PackId {
     let (id, pack) = new_pack(replica.clock_ms + replica.state.applied(), chunks);
     add_pack(replica, pack).unwrap();
     id

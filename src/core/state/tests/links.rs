@@ -23,7 +23,7 @@ fn scope(name: &str) -> Scope {
 }
 
 /// Copies `c` once.
-fn fetch(target: &str, overwrite: u64) -> Command {
+pub(super) fn fetch(target: &str, overwrite: u64) -> Command {
     let source = scope("c").to_string();
     let scope = scope(target).to_string();
     let options =
@@ -31,7 +31,7 @@ fn fetch(target: &str, overwrite: u64) -> Command {
     options.into()
 }
 
-fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
+pub(super) fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
     let source = scope(source).to_string();
     let scope = scope(target).to_string();
     let options = v1::StartLinkRequest {
@@ -63,13 +63,13 @@ impl Replica {
         replica
     }
 
-    fn link(&self, name: &str) -> (v1::Link, Option<PageRequest>) {
+    pub(super) fn link(&self, name: &str) -> (v1::Link, Option<PageRequest>) {
         let (link, request) =
             links::next_request(&self.view(), &scope(name), self.state.time()).unwrap();
         (link, request.map(|it| PageRequest { page_bytes: 1 << 20, total_bytes: 1 << 20, ..it }))
     }
 
-    fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
+    pub(super) fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
         let step = self.link(name).1.unwrap().step;
         let page = Bytes::copy_from_slice(page);
         self.run(ReceivePage {
@@ -82,7 +82,7 @@ impl Replica {
     }
 
     /// Runs a few exchanges. Returns the number of rows that were sent.
-    fn follow(&mut self, name: &str) -> Result<usize, Failure> {
+    pub(super) fn follow(&mut self, name: &str) -> Result<usize, Failure> {
         let mut rows = 0;
         for _ in 0..6 {
             let Some(request) = self.link(name).1 else { break };
