@@ -37,7 +37,7 @@ impl RowReader {
         let input = Bounded {
             input,
             left: RECORD_LINE_BYTES_MAX,
-            quotes: 0,
+            quotes: Quotes::new(delimiter),
             has_crlf: false,
             has_ended: false,
         };
@@ -60,12 +60,12 @@ impl RowReader {
     pub fn next_row(&mut self) -> io::Result<Option<Line<'_>>> {
         self.rows.get_mut().left = RECORD_LINE_BYTES_MAX;
         self.number = self.line();
-        match self.rows.read_byte_record(&mut self.row) {
+        let read = self.rows.read_byte_record(&mut self.row);
+        if let Some(problem) = self.take_quote_problem() {
+            return Ok(Some(Line::Broken(problem.into())));
+        }
+        match read {
             Ok(false) => return Ok(None),
-            _ if self.is_open_at_end() => {
-                let problem = "starts a row without an end; perhaps it lacks a closing quote";
-                return Ok(Some(Line::Broken(problem.into())));
-            }
             Ok(true) => {}
             Err(error) => {
                 return match error.into_kind() {
@@ -99,15 +99,66 @@ impl RowReader {
         self.rows.position().line() + u64::from(self.rows.get_ref().has_crlf)
     }
 
-    /// A row that lacks a closing quote contains all rows after it.
-    fn is_open_at_end(&self) -> bool {
-        let Bounded { quotes, has_ended, .. } = self.rows.get_ref();
-        *has_ended && quotes % 2 == 1 && self.line() > self.number
+    /// A field that lacks its closing quote swallows rows: up to the end, or up to the next quote.
+    fn take_quote_problem(&mut self) -> Option<&'static str> {
+        let row_end = self.rows.position().byte();
+        let Bounded { quotes, has_ended, .. } = self.rows.get_mut();
+        if quotes.first_stray.is_some_and(|offset| offset < row_end) {
+            quotes.first_stray = None;
+            return Some("has text after a quoted field; perhaps it lacks a closing quote");
+        }
+        if *has_ended && quotes.place == Place::Quoted {
+            quotes.place = Place::FieldStart;
+            return Some("starts a row without an end; perhaps it lacks a closing quote");
+        }
+        None
     }
 }
 
 fn json_text(text: &str) -> String {
     serde_json::Value::from(text).to_string()
+}
+
+/// Follows the quoting of RFC 4180, because the CSV parser accepts every input.
+struct Quotes {
+    delimiter: u8,
+    place: Place,
+    offset: u64,
+    /// The offset of the first byte between a closing quote and the end of its field.
+    first_stray: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    FieldStart,
+    /// In a field that does not begin with a quote. There, a quote is text, as in `27" monitor`.
+    Unquoted,
+    Quoted,
+    /// After a quote that closes its field, unless a second one follows.
+    AfterQuote,
+}
+
+impl Quotes {
+    fn new(delimiter: u8) -> Quotes {
+        Quotes { delimiter, place: Place::FieldStart, offset: 0, first_stray: None }
+    }
+
+    fn follow(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            let ends_field = byte == self.delimiter || byte == b'\r' || byte == b'\n';
+            self.place = match (self.place, byte) {
+                (Place::Quoted, b'"') => Place::AfterQuote,
+                (Place::Quoted, _) | (Place::FieldStart | Place::AfterQuote, b'"') => Place::Quoted,
+                _ if ends_field => Place::FieldStart,
+                (Place::FieldStart | Place::Unquoted, _) => Place::Unquoted,
+                (Place::AfterQuote, _) => {
+                    self.first_stray.get_or_insert(self.offset);
+                    Place::Unquoted
+                }
+            };
+            self.offset += 1;
+        }
+    }
 }
 
 /// Fails if a row is too long. Otherwise, a missing quote would read the rest of the file into
@@ -116,8 +167,7 @@ struct Bounded {
     input: Input,
     /// Bytes that the current row may still read.
     left: usize,
-    /// Number of `"` so far.
-    quotes: u64,
+    quotes: Quotes,
     /// Lines end with CRLF.
     has_crlf: bool,
     has_ended: bool,
@@ -131,7 +181,7 @@ impl Read for Bounded {
         let length = buffer.len().min(self.left);
         let read = self.input.read(&mut buffer[..length])?;
         self.left -= read;
-        self.quotes += buffer[..read].iter().filter(|&&byte| byte == b'"').count() as u64;
+        self.quotes.follow(&buffer[..read]);
         self.has_crlf |= buffer[..read].windows(2).any(|pair| pair == b"\r\n");
         self.has_ended = read == 0;
         Ok(read)
@@ -198,6 +248,21 @@ mod tests {
         }
         let rows = read("a,b\n1,5\" pipe\n2,\"x\ny\"\n3,z", b',');
         assert_eq!(rows.len(), 3, "{rows:?}");
+    }
+
+    #[test]
+    fn an_inch_mark_neither_hides_nor_feigns_a_missing_quote() {
+        for rows in [
+            "1,27\" monitor\n2,\"cable\n3,mouse\n",
+            "1,desk\n2,\"cable\n3,27\" monitor\n",
+            "1,desk\n2,\"cable\n3,\"mouse\"\n",
+            "1,desk\n2,\"cab",
+        ] {
+            let read = read(&format!("id,name\n{rows}"), b',');
+            assert!(read[1].1.contains("closing quote"), "{read:?}");
+        }
+        let read = read("id,name\r\n1,27\" monitor\r\n2,cable", b',');
+        assert_eq!(read[1].1, r#"{"id":"2","name":"cable"}"#);
     }
 
     #[test]
