@@ -5,9 +5,6 @@ include!("../../proto/compile.rs");
 /// A message with a field of this type is a `WriteRequest`.
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
-/// The number of fields that our own `LoadRequest` has.
-const LOAD_FIELDS: usize = 5;
-
 /// Messages that the command line prints as JSON, and fields that are printed differently.
 const JSON: [(&str, &[(&str, &str)]); 46] = [
     ("AccessToken", &[]),
@@ -95,12 +92,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let descriptors = descriptors("ratoon/v1")?;
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
-    config.extern_path(".ratoon.v1.LoadRequest", "crate::v1::LoadRequest");
-    let load_request = messages.clone().find(|message| message.name() == "LoadRequest");
-    let load_request = load_request.ok_or("the schema has no LoadRequest")?;
-    if load_request.field.len() != LOAD_FIELDS {
-        return Err("LoadRequest is written by hand: update src/api/proto/loads/request.rs".into());
-    }
     let write_requests: String = messages
         .filter(|message| message.field.iter().any(|field| field.type_name() == SESSION_TYPE))
         .map(|message| write_request(message.name()))

@@ -17,7 +17,5 @@ pub mod types;
 /// Messages of the public API, generated from `proto/ratoon/v1`.
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {
-    pub use crate::proto::loads::request::{LoadRequest, LoadedRecords};
-
     include!(concat!(env!("OUT_DIR"), "/ratoon.v1.rs"));
 }

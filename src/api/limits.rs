@@ -292,9 +292,8 @@ pub const IMPORT_BATCH_BYTES: usize = MIB;
 pub const IMPORT_BATCH_RECORDS: usize = 1_000;
 /// Records in one run of a load into an empty collection. A run occupies the applier as a step of a merge does.
 pub const IMPORT_RUN_RECORDS: usize = 5_000;
-/// Keys and values of the largest input that is loaded into an empty collection. A larger one is written
-/// in steps, because an interrupted load must begin again.
-pub const IMPORT_LOADED_BYTES_MAX: u64 = 1 << 30;
+/// Keys and values of the largest input that `ratoon import` sorts in a temporary file. Sorting only saves time.
+pub const IMPORT_SORTED_BYTES_MAX: u64 = 1 << 30;
 pub const IMPORT_BATCHES_IN_FLIGHT: usize = 8;
 /// Lines that `import --skip-bad-lines` skips because they have the key of an earlier line.
 pub const IMPORT_DUPLICATES_SKIPPED_MAX: usize = 1_000_000;

@@ -227,6 +227,9 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::NamespaceNotEmpty
         | Code::BelowGcHorizon
         | Code::IndexLost
+        | Code::TooManyRemoved
+        | Code::EmptyInput
+        | Code::Cancelled
         | Code::DepthExceeded
         | Code::HasDependants
         | Code::LinkRefused

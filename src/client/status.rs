@@ -101,6 +101,9 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         Code::AlreadyExists => tonic::Code::AlreadyExists,
         Code::NamespaceNotEmpty
         | Code::ConditionFailed
+        | Code::TooManyRemoved
+        | Code::EmptyInput
+        | Code::Cancelled
         | Code::DepthExceeded
         | Code::HasDependants
         | Code::LinkRefused

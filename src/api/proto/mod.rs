@@ -4,7 +4,7 @@ mod common;
 mod error;
 mod failure;
 pub(crate) mod json;
-pub(crate) mod loads;
+mod loads;
 mod reads;
 mod records;
 mod requests;
@@ -16,6 +16,6 @@ pub use common::{
 };
 pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};
-pub use loads::{LoadedAction, Run, ValidRun, loaded_from, loaded_to};
+pub use loads::{LoadedAction, Removals, Run, ValidRun, loaded_from, loaded_to};
 pub use records::{bounds_from, keys_from};
 pub use requests::WriteRequest;

@@ -71,6 +71,12 @@ codes! {
     LeaseExpired = "lease_expired", Never;
     /// The condition of a write is not met. Nothing was written.
     ConditionFailed = "condition_failed", Never;
+    /// A replacing import would remove more records than its limit permits.
+    TooManyRemoved = "too_many_removed", Never;
+    /// The input of a replacing import has no records.
+    EmptyInput = "empty_input", Never;
+    /// A client has cancelled the merge, reset or import.
+    Cancelled = "cancelled", Never;
     /// A patch, or the value that it changes, is not JSON.
     NotJson = "not_json", Never;
     /// The value of an increment, or its result, is not an integer of 64 bits.
@@ -209,6 +215,11 @@ impl Code {
             }
             Code::LeaseExpired => "open a new lease; the moment may no longer be readable",
             Code::ConditionFailed => "read the record again, and retry with its new version",
+            Code::TooManyRemoved => "check that the input is complete, or raise the limit",
+            Code::EmptyInput => {
+                "check the input; `ratoon delete NS/NAME --prefix PREFIX` removes records"
+            }
+            Code::Cancelled => "`ratoon audit` shows who has cancelled it",
             Code::NotJson | Code::NotInteger => "`ratoon put` replaces the whole value",
             Code::CursorInvalid => "scan again from the start, without a cursor",
             Code::SessionExpired => "read back what was written, then open a new session",

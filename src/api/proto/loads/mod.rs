@@ -1,12 +1,15 @@
 //! Converts the runs of a load to messages and back.
 
-pub(crate) mod request;
+mod packed;
+mod replacement;
+mod run;
 
 use bytes::Bytes;
 
-use self::request::{Item, LoadedRecords, PlainPut};
+pub use self::replacement::Removals;
+pub use self::run::Run;
 use super::common::invalid;
-use super::records::{expiry_from, expiry_to};
+use super::records::expiry_from;
 use super::{DecodeError, v1};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
 use crate::types::{
@@ -14,72 +17,15 @@ use crate::types::{
     validate_value,
 };
 
-/// Puts and deletions that a load sends in one call. Add them in ascending order of their keys, and within the
-/// limits of a batch: 10,000 records and 8 MiB. Otherwise the cluster refuses the run.
-#[derive(Clone, Debug, Default)]
-pub struct Run {
-    records: LoadedRecords,
-    /// The content type that the puts omit, because all have it. Empty if they differ; None before the first.
-    shared_type: Option<String>,
-}
-
-impl Run {
-    /// Adds a put. An empty content type stands for that of the collection.
-    pub fn put(&mut self, key: &[u8], value: &[u8], content_type: &str, expiry: Expiry) {
-        let own_type = if self.share_type(content_type) { "" } else { content_type };
-        if let (Some(put), "", Expiry::Never) = (PlainPut::new(key, value), own_type, expiry) {
-            return self.records.push_plain(put);
-        }
-        let value = Bytes::copy_from_slice(value);
-        let content_type = own_type.to_owned();
-        let put = v1::PutAction { value, content_type, expiry: expiry_to(expiry) };
-        self.push(key, v1::loaded_record::Action::Put(put));
+impl v1::LoadRequest {
+    /// What the run adds to the count of `EndLoadRequest`.
+    pub fn record_count(&self) -> usize {
+        let packed: usize = self.keys.iter().chain(&self.kept_keys).map(v1::PackedBytes::len).sum();
+        self.records.len() + packed
     }
 
-    /// Adds a deletion. The key need not exist.
-    pub fn delete(&mut self, key: &[u8]) {
-        self.push(key, v1::loaded_record::Action::Delete(v1::DeleteAction {}));
-    }
-
-    /// The first and the second half, for a run that was refused as too large. None: it has at most one record.
-    pub fn halves(&self) -> Option<[Run; 2]> {
-        let count = self.records.len();
-        let mut messages = self.records.messages();
-        let half = |length| Run {
-            records: messages.by_ref().take(length).collect(),
-            shared_type: self.shared_type.clone(),
-        };
-        (count > 1).then(|| [count / 2, count.div_ceil(2)].map(half))
-    }
-
-    fn push(&mut self, key: &[u8], action: v1::loaded_record::Action) {
-        let key = Bytes::copy_from_slice(key);
-        self.records.push(v1::LoadedRecord { key, action: Some(action) });
-    }
-
-    /// Whether a put may omit this type. If not, the earlier puts no longer omit theirs either.
-    fn share_type(&mut self, content_type: &str) -> bool {
-        let shared = self.shared_type.get_or_insert_with(|| content_type.to_owned());
-        let is_shared = shared == content_type;
-        if !is_shared && !shared.is_empty() {
-            let named = self.records.messages().map(|mut record| {
-                if let Some(v1::loaded_record::Action::Put(put)) = &mut record.action {
-                    put.content_type.clone_from(shared);
-                }
-                record
-            });
-            self.records = named.collect();
-            shared.clear();
-        }
-        is_shared
-    }
-}
-
-/// The caller names the load.
-impl From<Run> for v1::LoadRequest {
-    fn from(Run { records, shared_type }: Run) -> Self {
-        let content_type = shared_type.unwrap_or_default();
-        v1::LoadRequest { records, content_type, ..v1::LoadRequest::default() }
+    pub fn is_packed(&self) -> bool {
+        self.keys.is_some() || self.values.is_some() || self.kept_keys.is_some()
     }
 }
 
@@ -88,8 +34,7 @@ impl From<Run> for v1::LoadRequest {
 /// # Errors
 ///
 /// [`Code::InvalidArgument`] for an action that is neither a put nor a deletion.
-pub fn loaded_to(mut writes: Vec<(Bytes, Action)>) -> Result<v1::LoadRequest, Failure> {
-    writes.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+pub fn loaded_to(writes: Vec<(Bytes, Action)>) -> Result<v1::LoadRequest, Failure> {
     let mut run = Run::default();
     for (key, action) in &writes {
         match action {
@@ -102,12 +47,18 @@ pub fn loaded_to(mut writes: Vec<(Bytes, Action)>) -> Result<v1::LoadRequest, Fa
             }
         }
     }
-    Ok(run.into())
+    Ok(run.into_request())
 }
 
 /// Records that [`loaded_from`] has accepted.
 #[derive(Debug)]
-pub struct ValidRun(LoadedRecords);
+pub struct ValidRun {
+    /// Empty if there are `keys`.
+    records: Vec<v1::LoadedRecord>,
+    keys: v1::PackedBytes,
+    values: v1::PackedBytes,
+    kept_keys: v1::PackedBytes,
+}
 
 /// What a run writes to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,51 +68,103 @@ pub enum LoadedAction<'a> {
 }
 
 impl ValidRun {
+    /// Includes the kept keys.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.records.len() + self.keys.len() + self.kept_keys.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.len() == 0
     }
 
     /// The keys ascend.
     pub fn writes(&self) -> impl Iterator<Item = (&[u8], LoadedAction<'_>)> {
-        self.0.items().map(|item| write_of(item).expect("the run was validated"))
+        let records = self
+            .records
+            .iter()
+            .map(|record| (&record.key[..], action_of(record).expect("the run was validated")));
+        records.chain(self.packed_writes())
+    }
+
+    /// They ascend.
+    pub fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.records.iter().map(|record| &record.key[..]).chain(self.keys.iter())
+    }
+
+    /// They ascend.
+    pub fn kept_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.kept_keys.iter()
+    }
+
+    fn packed_writes(&self) -> impl Iterator<Item = (&[u8], LoadedAction<'_>)> {
+        let put = |value| LoadedAction::Put { value, content_type: "", expiry: Expiry::Never };
+        self.keys.iter().zip(self.values.iter().map(put))
+    }
+
+    fn validate_packing(&self) -> Result<(), Failure> {
+        for list in [&self.keys, &self.values, &self.kept_keys] {
+            list.validate()?;
+        }
+        if self.keys.len() != self.values.len() {
+            return Err(invalid("a packed run needs a value for each key"));
+        }
+        if !self.keys.is_empty() && !self.records.is_empty() {
+            return Err(invalid("a run has either `records` or `keys`"));
+        }
+        Ok(())
+    }
+
+    /// Returns the size of the run.
+    fn validate_records(&self) -> Result<usize, DecodeError> {
+        let mut bytes = self.keys.data.len() + self.values.data.len() + self.kept_keys.data.len();
+        for record in &self.records {
+            validate_key(&record.key)?;
+            bytes += record.key.len();
+            if let LoadedAction::Put { value, content_type, .. } = action_of(record)? {
+                validate_value("value", value)?;
+                validate_content_type(content_type)?;
+                bytes += value.len() + content_type.len();
+            }
+        }
+        for key in self.keys.iter().chain(self.kept_keys()) {
+            validate_key(key)?;
+        }
+        for value in self.values.iter() {
+            validate_value("value", value)?;
+        }
+        Ok(bytes)
     }
 }
 
-/// Fails unless the keys of the records ascend, and they are within the limits of a batch.
-pub fn loaded_from(records: LoadedRecords) -> Result<ValidRun, DecodeError> {
-    if records.len() > BATCH_WRITES_MAX {
-        let count = records.len();
+/// Fails unless the keys of the run ascend, and it is within the limits of a batch.
+pub fn loaded_from(request: v1::LoadRequest) -> Result<ValidRun, DecodeError> {
+    let run = ValidRun {
+        records: request.records,
+        keys: request.keys.unwrap_or_default(),
+        values: request.values.unwrap_or_default(),
+        kept_keys: request.kept_keys.unwrap_or_default(),
+    };
+    let count = run.len();
+    if count > BATCH_WRITES_MAX {
         let message = format!("the run has {count} records, the limit is {BATCH_WRITES_MAX}");
         return Err(batch_too_large(message).into());
     }
-    require_ascending(&records)?;
-    let mut bytes = 0;
-    for item in records.items() {
-        validate_key(item.key())?;
-        let (key, action) = write_of(item)?;
-        bytes += key.len();
-        if let LoadedAction::Put { value, content_type, .. } = action {
-            validate_value("value", value)?;
-            validate_content_type(content_type)?;
-            bytes += value.len() + content_type.len();
-        }
-    }
+    run.validate_packing()?;
+    require_ascending(run.written_keys())?;
+    require_ascending(run.kept_keys())?;
+    let bytes = run.validate_records()?;
     if bytes > BATCH_BYTES_MAX {
         let message =
             format!("the run has {bytes} bytes of keys and values, the limit is {BATCH_BYTES_MAX}");
         return Err(batch_too_large(message).into());
     }
-    Ok(ValidRun(records))
+    Ok(run)
 }
 
-fn require_ascending(records: &LoadedRecords) -> Result<(), Failure> {
+fn require_ascending<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Result<(), Failure> {
     let mut previous = None;
-    for (position, item) in records.items().enumerate() {
-        let key = Some(item.key());
+    for (position, key) in keys.enumerate() {
+        let key = Some(key);
         if key <= previous {
             let code = if key == previous { Code::DuplicateKey } else { Code::InvalidArgument };
             let message = format!("the key of record {position} is not above the one before");
@@ -170,16 +173,6 @@ fn require_ascending(records: &LoadedRecords) -> Result<(), Failure> {
         previous = key;
     }
     Ok(())
-}
-
-#[inline]
-fn write_of(item: Item<'_>) -> Result<(&[u8], LoadedAction<'_>), DecodeError> {
-    match item {
-        Item::Plain(PlainPut { key, value }) => {
-            Ok((key, LoadedAction::Put { value, content_type: "", expiry: Expiry::Never }))
-        }
-        Item::Other(record) => Ok((&record.key, action_of(record)?)),
-    }
 }
 
 fn action_of(record: &v1::LoadedRecord) -> Result<LoadedAction<'_>, DecodeError> {
@@ -204,8 +197,8 @@ mod tests {
         (key.to_owned().into(), Action::Put { value, content_type, expiry: Expiry::AfterMs(5) })
     }
 
-    fn received(records: LoadedRecords) -> Vec<(Bytes, Action)> {
-        let run = loaded_from(records).unwrap();
+    fn received(request: v1::LoadRequest) -> Vec<(Bytes, Action)> {
+        let run = loaded_from(request).unwrap();
         let owned = |action: LoadedAction<'_>| match action {
             LoadedAction::Put { value, content_type, expiry } => Action::Put {
                 value: value.to_vec().into(),
@@ -217,8 +210,8 @@ mod tests {
         run.writes().map(|(key, action)| (key.to_vec().into(), owned(action))).collect()
     }
 
-    fn refusal(records: LoadedRecords) -> Code {
-        Failure::from(loaded_from(records).unwrap_err()).code
+    fn refusal(request: v1::LoadRequest) -> Code {
+        Failure::from(loaded_from(request).unwrap_err()).code
     }
 
     #[test]
@@ -227,7 +220,47 @@ mod tests {
         let run =
             loaded_to(vec![put("c", "1", "t"), deletion.clone(), put("a", "2", "t")]).unwrap();
         assert_eq!(run.content_type, "t");
-        assert_eq!(received(run.records), [put("a", "2", ""), deletion, put("c", "1", "")]);
+        assert_eq!(received(run.clone()), [put("a", "2", ""), deletion, put("c", "1", "")]);
+    }
+
+    fn plain_run() -> Run {
+        let mut run = Run::default();
+        run.put(b"b", b"", "t", Expiry::Never);
+        run.put(b"a", b"1", "t", Expiry::Never);
+        run.keep(b"c");
+        run
+    }
+
+    #[test]
+    fn a_packed_run_has_the_same_writes_as_a_list_of_records() {
+        let packed = plain_run().into_packed_request();
+        assert!(packed.records.is_empty());
+        assert_eq!(packed.content_type, "t");
+        assert_eq!(packed.record_count(), 3);
+        assert_eq!(received(packed), received(plain_run().into_request()));
+    }
+
+    #[test]
+    fn the_halves_of_a_run_have_all_its_keys() {
+        let halves = plain_run().halves().unwrap();
+        assert_eq!(halves.each_ref().map(Run::len), [2, 1]);
+        assert!(halves[0].halves().is_none());
+    }
+
+    #[test]
+    fn a_packed_run_whose_lists_do_not_fit_together_is_refused() {
+        let corruptions: [fn(&mut v1::LoadRequest); 5] = [
+            |run| run.keys.as_mut().unwrap().lengths[1] = u32::MAX,
+            |run| run.values.as_mut().unwrap().lengths[0] = 0,
+            |run| run.kept_keys.as_mut().unwrap().lengths.clear(),
+            |run| run.values = None,
+            |run| run.records = plain_run().into_request().records,
+        ];
+        for corrupt in corruptions {
+            let mut run = plain_run().into_packed_request();
+            corrupt(&mut run);
+            assert_eq!(refusal(run), Code::InvalidArgument);
+        }
     }
 
     #[test]
@@ -237,17 +270,16 @@ mod tests {
             let writes =
                 Vec::from_iter(writes.map(|(key, its)| (key.into(), Action::put("1", its))));
             let run = loaded_to(writes.clone()).unwrap();
-            assert_eq!((&*run.content_type, received(run.records)), ("", writes));
+            assert_eq!((&*run.content_type, received(run.clone())), ("", writes));
         }
     }
 
     #[test]
     fn a_run_is_refused_unless_its_keys_ascend_and_it_fits_a_batch() {
-        let records = |writes| loaded_to(writes).unwrap().records;
-        let mut descending = Run::default();
-        descending.delete(b"b");
-        descending.delete(b"a");
-        assert_eq!(refusal(descending.records), Code::InvalidArgument);
+        let records = |writes| loaded_to(writes).unwrap();
+        let mut descending = records(vec![put("a", "", ""), put("b", "", "")]);
+        descending.records.reverse();
+        assert_eq!(refusal(descending), Code::InvalidArgument);
         assert_eq!(refusal(records(vec![put("a", "", ""), put("a", "", "")])), Code::DuplicateKey);
         assert_eq!(refusal(records(vec![put("", "", "")])), Code::KeyEmpty);
         let large = ["a", "b", "c"].map(|key| put(key, vec![0; VALUE_BYTES_MAX], ""));

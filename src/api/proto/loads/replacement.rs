@@ -1,0 +1,66 @@
+//! The limits of a replacing import. The cluster checks them for a load. A client checks them for plain batches
+//! and for a dry run.
+
+use crate::proto::invalid;
+use crate::types::{Code, Failure, validate_key};
+use crate::v1::Replacement;
+use crate::v1::replacement::RemovedMax;
+
+const MILLION: u32 = 1_000_000;
+
+/// What a replacement does to the records with its prefix.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Removals {
+    /// The records before it.
+    pub existing: u64,
+    pub removed: u64,
+}
+
+impl Replacement {
+    pub fn validate(&self) -> Result<(), Failure> {
+        if !self.prefix.is_empty() {
+            validate_key(&self.prefix)?;
+        }
+        match self.removed_max {
+            Some(RemovedMax::PartsPerMillion(parts)) if parts > MILLION => {
+                Err(invalid("the limit of removals is above 100%"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails for a key outside the prefix.
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Failure> {
+        if !key.starts_with(&self.prefix) {
+            return Err(invalid("the input has a key without the prefix that it replaces"));
+        }
+        Ok(())
+    }
+
+    /// Fails with [`Code::EmptyInput`] if an input with this many records must not replace anything.
+    pub fn check_input(&self, records: u64) -> Result<(), Failure> {
+        if records == 0 && !self.allow_empty {
+            let message =
+                "the input has no records, so it would remove everything that it replaces";
+            return Err(Failure::new(Code::EmptyInput, message));
+        }
+        Ok(())
+    }
+
+    /// Fails with [`Code::TooManyRemoved`] beyond the limit.
+    pub fn check_removals(&self, Removals { existing, removed }: Removals) -> Result<(), Failure> {
+        let limit = match self.removed_max {
+            None => return Ok(()),
+            Some(RemovedMax::Records(records)) => records,
+            Some(RemovedMax::PartsPerMillion(parts)) => {
+                existing.saturating_mul(parts.into()) / u64::from(MILLION)
+            }
+        };
+        if removed > limit {
+            let message =
+                format!("{removed} of {existing} records would be removed, the limit is {limit}");
+            return Err(Failure::new(Code::TooManyRemoved, message));
+        }
+        Ok(())
+    }
+}
