@@ -111,6 +111,7 @@ const CHANGES: &[Row] = &[
     ("BeginLoad", Client, Administration),
     ("Load", Client, Data),
     ("EndLoad", Client, Administration),
+    ("CancelMerge", Client, Administration),
     ("Merge", Client, Administration),
     ("Reset", Client, Administration),
     ("ResetRange", Client, Administration),

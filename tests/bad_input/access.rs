@@ -78,6 +78,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
             BeginLoad(Write): BeginLoadRequest { collection: of("none"), idle_ms: 1, ..Default::default() };
             Load(Write): LoadRequest { namespace: text.clone(), ..Default::default() };
+            CancelMerge(Write): CancelMergeRequest { namespace: text.clone(), which: Some(cancel_merge_request::Which::BeganIndex(1)), session: None };
             EndLoad(Write): EndLoadRequest { namespace: text.clone(), ..Default::default() };
             Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };

@@ -17,18 +17,6 @@ impl<'a> Fields<'a> {
         Fields { rest: bytes }
     }
 
-    /// Reads a length-delimited field whose tag and length have one byte each, like most in a list of records.
-    #[inline]
-    fn read_short(&mut self) -> Option<(u32, &'a [u8])> {
-        let [tag @ 0x08..0x80, length @ ..0x80, rest @ ..] = self.rest else { return None };
-        if tag & 0b111 != WireType::LengthDelimited as u8 {
-            return None;
-        }
-        let (content, rest) = rest.split_at_checked(usize::from(*length))?;
-        self.rest = rest;
-        Some((u32::from(tag >> 3), content))
-    }
-
     fn read(&mut self) -> Result<(u32, &'a [u8]), String> {
         let text = |error: prost::DecodeError| error.to_string();
         let (number, wire_type) = decode_key(&mut self.rest).map_err(text)?;
@@ -61,9 +49,6 @@ impl<'a> Iterator for Fields<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(field) = self.read_short() {
-            return Some(Ok(field));
-        }
         if !self.rest.has_remaining() {
             return None;
         }
@@ -108,19 +93,6 @@ mod tests {
 
     use super::*;
     use crate::proto::{internal, v1};
-
-    #[test]
-    fn the_shortcut_for_short_fields_changes_no_result() {
-        for start in 0..=u16::MAX {
-            let bytes = [&start.to_be_bytes()[..], &[1; 100]].concat();
-            let mut short = Fields::of(&bytes);
-            let mut general = Fields::of(&bytes);
-            if let Some(field) = short.read_short() {
-                assert_eq!(general.read(), Ok(field));
-            }
-            assert_eq!(short.rest, general.rest);
-        }
-    }
 
     #[test]
     fn writes_are_counted_in_all_occurrences_of_a_message_field() {

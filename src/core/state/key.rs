@@ -82,6 +82,7 @@ pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
 pub const MERGE_BASE: u8 = 0x54;
 pub const MERGE_OUTCOME: u8 = 0x55;
+pub const KEPT_KEYS: u8 = 0x59;
 pub const ACCOUNT: u8 = 0x60;
 pub const PREFIX_LENGTHS: u8 = 0x61;
 pub const INCOMING: u8 = 0x62;
@@ -165,6 +166,8 @@ pub enum Key {
     Merge(Index),
     /// Such a merge after its end.
     MergeOutcome(Index),
+    /// A group of the kept keys of a load, by the last of them.
+    KeptKeys(Index, Bytes),
     /// By the id of a clone.
     MergeBase(CollectionId),
     /// A merge, reset or import in the log of a collection. The newest comes first.
@@ -395,6 +398,7 @@ impl Key {
             Key::Slot(name) => tagged(SLOT, &[&full_name(name)]),
             Key::Merge(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Key::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
+            Key::KeptKeys(load, last) => tagged(KEPT_KEYS, &[&load.to_be_bytes(), last]),
             Key::MergeBase(clone) => tagged(MERGE_BASE, &[&clone.to_be_bytes()]),
             Key::Log { collection_id, index } => numbered(LOG, *collection_id, !index),
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
@@ -632,6 +636,10 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         SLOT => collection_name(rest).map(Key::Slot),
         MERGE => number(rest).map(Key::Merge),
         MERGE_OUTCOME => number(rest).map(Key::MergeOutcome),
+        KEPT_KEYS => {
+            let (load, last) = rest.split_first_chunk::<8>()?;
+            Some(Key::KeptKeys(u64::from_be_bytes(*load), Bytes::copy_from_slice(last)))
+        }
         MERGE_BASE => number(rest).map(Key::MergeBase),
         LOG => two_numbers(rest)
             .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),

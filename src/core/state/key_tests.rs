@@ -84,6 +84,7 @@ fn any_key() -> impl Strategy<Value = Key> {
         (any::<[u8; 32]>(), number())
             .prop_map(|(digest, id)| Key::ChunkUse(digest.to_vec().into(), id)),
         number().prop_map(Key::MergeOutcome),
+        number().prop_map(|load| Key::KeptKeys(load, "last".into())),
         number().prop_map(|index| Key::Deadline(Expiring::MergeOutcome(index))),
         number().prop_map(|index| Key::Deadline(Expiring::Load(index))),
         number().prop_map(Key::Session),

@@ -268,6 +268,12 @@ pub fn merges() -> Table<Index, stored::Encoded> {
     Table::new(Family::Meta, vec![key::MERGE], fields!(Key::Merge(index) => index))
 }
 
+/// The groups of the kept keys of a load, by their last keys.
+pub fn kept_keys(load: Index) -> Table<Bytes, stored::Encoded> {
+    let prefix = tagged(key::KEPT_KEYS, &[&load.to_be_bytes()]);
+    Table::new(Family::Meta, prefix, fields!(Key::KeptKeys(_, last) => last))
+}
+
 pub fn events() -> Table<(Index, CollectionId), stored::CollectionEvent> {
     let take = fields!(Key::Event { index, collection_id } => (index, collection_id));
     Table::new(Family::Meta, vec![key::EVENT], take)

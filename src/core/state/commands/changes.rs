@@ -4,6 +4,7 @@ use super::records::shown_range;
 use super::{Plan, Rules};
 use crate::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
 use crate::proto::internal::v1 as internal;
+use crate::proto::v1::cancel_merge_request::Which;
 use crate::proto::v1::log_entry::Kind;
 use crate::proto::{
     DecodeError, bounds_from, collection_from, invalid, loaded_from, moment_from, namespace_from,
@@ -12,7 +13,8 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::read::branch::Direction;
 use crate::types::{
-    CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot, validate_content_type,
+    CHECKED_LOADS, Code, CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot,
+    validate_content_type,
 };
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
@@ -40,23 +42,31 @@ pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
 pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
     let collection = collection_from(request.collection)?;
     let note = note_from(request.note)?;
-    let v1::BeginLoadRequest { idle_ms, step_rows, .. } = request;
+    let v1::BeginLoadRequest { idle_ms, step_rows, replace, .. } = request;
     if !(1..=LOAD_IDLE_MS_MAX).contains(&idle_ms) {
         return Err(invalid(format!("idle_ms must be from 1 to {LOAD_IDLE_MS_MAX}")).into());
     }
-    Ok(Rules::needs(Right::Write, &collection.namespace)
-        .stores_data()
-        .metered()
-        .audit(Audit::data("begin load", &collection))
-        .call(move |execution| execution.begin_load(&collection, note, idle_ms, step_rows)))
+    let mut rules = Rules::needs(Right::Write, &collection.namespace);
+    if let Some(replacement) = &replace {
+        replacement.validate()?;
+        rules = rules.since(CHECKED_LOADS, Code::Incompatible);
+    }
+    Ok(rules.stores_data().metered().audit(Audit::data("begin load", &collection)).call(
+        move |execution| execution.begin_load(&collection, note, replace, idle_ms, step_rows),
+    ))
 }
 
 pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
-    let v1::LoadRequest { namespace, began_index, records, content_type, session: _ } = request;
-    let namespace = namespace_from(&namespace)?;
-    let run = loaded_from(records)?;
+    let namespace = namespace_from(&request.namespace)?;
+    let began_index = request.began_index;
+    let content_type = request.content_type.clone();
+    let mut rules = Rules::needs(Right::Write, &namespace);
+    if request.is_packed() {
+        rules = rules.since(CHECKED_LOADS, Code::Incompatible);
+    }
+    let run = loaded_from(request)?;
     validate_content_type(&content_type)?;
-    Ok(Rules::needs(Right::Write, &namespace)
+    Ok(rules
         .stores_data_if(!run.is_empty())
         .metered()
         .call(move |execution| execution.load(&namespace, began_index, &run, &content_type)))
@@ -69,6 +79,21 @@ pub fn end_load(request: v1::EndLoadRequest) -> Result<Plan, DecodeError> {
         true => execution.cancel_load(&namespace, began_index),
         false => execution.publish_load(&namespace, began_index, records),
     }))
+}
+
+/// The effect checks the right to cancel the merge of another client.
+pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError> {
+    let namespace = namespace_from(&request.namespace)?;
+    let which = request.which.ok_or_else(|| invalid("name an index or a target"))?;
+    let subject = match &which {
+        Which::BeganIndex(index) => format!("{namespace}@{index}"),
+        Which::Target(name) => CollectionName::parse(namespace.as_str(), name)?.to_string(),
+    };
+    Ok(Rules::needs(Right::Write, &namespace)
+        .since(CHECKED_LOADS, Code::Incompatible)
+        .metered()
+        .audit(Audit::data("cancel merge", subject))
+        .call(move |execution| execution.cancel_merge(&namespace, &which)))
 }
 
 pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {

@@ -80,6 +80,7 @@ commands! {
     BeginLoad(v1::BeginLoadRequest) => changes::begin_load;
     Load(v1::LoadRequest) => changes::load;
     EndLoad(v1::EndLoadRequest) => changes::end_load;
+    CancelMerge(v1::CancelMergeRequest) => changes::cancel_merge;
     LogImport(v1::LogImportRequest) => changes::log_import;
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
@@ -165,7 +166,7 @@ pub fn stores_data(command: &Command) -> bool {
     match command {
         // Writes are too frequent to copy and parse them for this question.
         Command::Write(batch) => records::stores_values(batch),
-        Command::Load(run) => !run.records.is_empty(),
+        Command::Load(run) => run.record_count() > 0,
         other => Plan::of(other.clone()).is_ok_and(|plan| plan.stores_data()),
     }
 }

@@ -110,6 +110,7 @@ fn changes_and_links() -> Vec<Row> {
         (v1::LoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write, metered"),
         (v1::LoadRequest { namespace: "a".into(), ..crate::proto::loaded_to(vec![("k".into(), crate::types::Action::Delete)]).unwrap() }.into(), "a=write, stores, metered"),
         (v1::EndLoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write"),
+        (v1::CancelMergeRequest { namespace: "a".into(), which: Some(v1::cancel_merge_request::Which::Target("c".into())), session: None }.into(), "a=write, metered, Data of clients: cancel merge <a/c>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
         (v1::LogImportRequest { collection: Some((&named("a/c")).into()), ..Default::default() }.into(), "a=write, stores, metered"),
         (MergeOptions { update: true, ..Default::default() }.request(&"a".parse().unwrap()).into(), "a=own, stores, metered, Data of clients: update clone <a>"),

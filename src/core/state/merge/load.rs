@@ -9,11 +9,14 @@
 
 use crate::codec::stored::Record;
 use crate::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
-use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
-use crate::proto::v1::log_entry::Kind;
+use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, Replacing, merge::Phase};
+use crate::proto::v1::{Replacement, log_entry::Kind};
 use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
-use crate::types::{Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration};
+use crate::types::{
+    CHECKED_LOADS, Code, CollectionName, Failure, Index, Name, Note, Reply, Right, ShownDuration,
+};
 
+use super::kept_keys::is_kept;
 use super::{ROW_COST_BYTES, describe_merge, merge_after};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
@@ -32,6 +35,7 @@ impl Execution<'_> {
         &mut self,
         name: &CollectionName,
         note: Note,
+        replace: Option<Replacement>,
         idle_ms: u64,
         step_rows: u32,
     ) -> Result<Reply, RequestError> {
@@ -45,6 +49,8 @@ impl Execution<'_> {
         let entry = self.log_entry(Kind::Import, note);
         let mut load = Merge {
             parts: vec![part],
+            replacing: replace
+                .map(|intent| Replacing { intent: Some(intent), ..Replacing::default() }),
             idle_ms,
             step_rows,
             ..self.new_merge(&name.namespace, &name.into(), 0, entry)
@@ -64,19 +70,28 @@ impl Execution<'_> {
         content_type: &str,
     ) -> Result<Reply, RequestError> {
         let mut load = self.receiving_load(namespace, began_index)?;
+        load.check_replacing_run(run)?;
         load.received += run.len() as u64;
         // An empty run must keep the load alive even while writers have to wait for a mirror.
         if !run.is_empty()
             && let Some(part) = load.parts.first_mut()
         {
+            let staged_before = part.changed;
             self.stage_run(part, run, content_type)?;
+            let staged = part.changed - staged_before;
+            let collection_bytes = self.layer(part.target_layer)?.counts.bytes;
+            load.kept_bytes += self.keep_unstaged_keys(began_index, run, staged)?;
+            // Keys that the collection has are paid for. Others must fit the quota, or a client could fill the disk.
+            if load.kept_bytes > collection_bytes {
+                self.require_quota(namespace, load.kept_bytes - collection_bytes)?;
+            }
         }
         self.await_run(&load)?;
         Ok(Reply::Done)
     }
 
-    /// Publishes a load that has received this many records: in this entry, unless other clients have
-    /// written much to its collection.
+    /// Publishes a load that has received this many records: in this entry, unless it replaces many records, or
+    /// other clients have written much to its collection.
     pub fn publish_load(
         &mut self,
         namespace: &Name,
@@ -90,7 +105,9 @@ impl Execution<'_> {
             return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
         }
         load.set_phase(Phase::Staging);
-        load.parts.iter_mut().for_each(|part| part.next_key = None);
+        if load.replacing.is_none() {
+            load.parts.iter_mut().for_each(|part| part.next_key = None);
+        }
         self.stop_receiving(&load)?;
         self.advance_merge(&AdvanceMerge { began_index, is_disk_full: false })?;
         Ok(Reply::Done)
@@ -133,6 +150,61 @@ impl Execution<'_> {
         self.stop_receiving(&load)
     }
 
+    /// Remembers the keys of a run, unless staged rows show them. Returns their size.
+    fn keep_unstaged_keys(
+        &mut self,
+        began_index: Index,
+        run: &ValidRun,
+        staged: u64,
+    ) -> Result<u64, StateError> {
+        if self.state.feature_level() < CHECKED_LOADS {
+            return Ok(0);
+        }
+        let mut keys = Vec::from_iter(run.kept_keys());
+        let writes = run.len() - keys.len();
+        if staged < writes as u64 {
+            // Some writes change nothing. Keeping all keys is cheaper than finding these, and has the same effect.
+            keys.extend(run.written_keys());
+            keys.sort();
+            keys.dedup();
+        }
+        self.add_kept_keys(began_index, &keys)?;
+        Ok(keys.iter().map(|key| key.len() as u64).sum())
+    }
+
+    /// For a key that another client has written. Fails if the load keeps that key, or replaces its prefix.
+    pub(super) fn refuse_reserved_key(
+        &self,
+        load: &Merge,
+        part: &MergePart,
+        key: &[u8],
+    ) -> Result<(), RequestError> {
+        let is_replaced =
+            load.replacement().is_some_and(|replacement| key.starts_with(&replacement.prefix));
+        let is_kept = load.kept_bytes > 0 && is_kept(&self.transaction, load.began_index(), key)?;
+        if is_replaced || is_kept {
+            let message =
+                format!("another client has written the {} during the import", part.shown(key));
+            let hint = "nothing was changed; import again";
+            return Err(Failure::new(Code::MergeConflict, message).hint(hint).into());
+        }
+        Ok(())
+    }
+
+    /// Deletes kept keys of a load that has ended. Its row exists for as long as some are left.
+    pub(super) fn clear_step(&mut self, mut load: Merge) -> Result<(), StateError> {
+        let row = Key::Merge(load.began_index());
+        match self.clear_kept_keys(load.began_index(), load.start_key.clone(), load.budget())? {
+            Some(next_key) => {
+                load.set_phase(Phase::Clearing);
+                load.start_key = next_key;
+                self.transaction.put_message(&row, &load);
+            }
+            None => self.transaction.delete(&row),
+        }
+        Ok(())
+    }
+
     /// Stores a load, and sets the deadline for its next run.
     fn await_run(&mut self, load: &Merge) -> Result<(), StateError> {
         self.transaction.put_message(&Key::Merge(load.began_index()), load);
@@ -140,7 +212,7 @@ impl Execution<'_> {
     }
 
     /// Stores a load, and removes its deadline.
-    fn stop_receiving(&mut self, load: &Merge) -> Result<(), StateError> {
+    pub(super) fn stop_receiving(&mut self, load: &Merge) -> Result<(), StateError> {
         self.transaction.put_message(&Key::Merge(load.began_index()), load);
         self.set_deadline(Expiring::Load(load.began_index()), None)
     }
@@ -158,7 +230,8 @@ impl Execution<'_> {
             Err(RequestError::State(error)) => return Err(error.into()),
             Err(_unknown) => None,
         };
-        let has_failed_as_load = |failure: &Failure| failure.code == Code::LeaseExpired;
+        let has_failed_as_load =
+            |failure: &Failure| matches!(failure.code, Code::LeaseExpired | Code::Cancelled);
         let failure = failure.filter(has_failed_as_load).unwrap_or_else(|| {
             let message = format!("this client has no open load {began_index} in {namespace}");
             Failure::new(Code::InvalidArgument, message)

@@ -18,10 +18,15 @@
 //! | this one | checks a command, and writes a small difference in the entry of that command |
 //! | `steps.rs` | stages a larger difference in many entries, beside the writers of the target |
 //! | `load.rs` | a variant in which a client sends the records to stage |
+//! | `kept_keys.rs`, `replace.rs` | what a load names without changing it, and what it removes |
+//! | `cancel.rs` | ends any of them early |
 //! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
 
+mod cancel;
+mod kept_keys;
 mod load;
 mod publish;
+mod replace;
 mod steps;
 
 use bytes::Bytes;

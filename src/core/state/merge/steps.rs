@@ -9,14 +9,16 @@
 //!
 //! | phase | event | next |
 //! |---|---|---|
-//! | receiving (only a load) | its client ends it | staging, with nothing left to stage |
+//! | receiving (only a load) | its client ends it | staging, with only the removals left to stage |
 //! | receiving | it is cancelled, or its client is silent | failing |
 //! | staging | it has caught up | the merge is published |
 //! | staging | the catch-up takes too many steps | staging, and writers wait |
 //! | staging | the deferred keys exceed one entry | restarting |
 //! | staging | a refusal, such as a conflict or a full quota | failing |
+//! | staging, restarting | it is cancelled | failing |
 //! | restarting | no staged row is left | staging from the start, and writers wait |
 //! | failing | no staged row is left | the merge has failed |
+//! | clearing (a load that has ended) | no kept key is left | its row is deleted |
 
 use std::cell::Cell;
 
@@ -104,6 +106,7 @@ impl Execution<'_> {
         };
         let progress = match merge.phase() {
             Phase::Receiving => return Ok(()),
+            Phase::Clearing => return self.clear_step(merge),
             Phase::Staging => self.stage_or_fail(&mut merge, step.is_disk_full)?,
             Phase::Restarting | Phase::Failing => self.discard_step(&mut merge)?,
         };
@@ -116,6 +119,9 @@ impl Execution<'_> {
             Merge { namespace: merge.namespace, status: merge.status, ..Merge::default() };
         self.transaction.delete(&key);
         self.transaction.put_message(&Key::MergeOutcome(step.began_index), &outcome);
+        if merge.kept_bytes > 0 {
+            self.clear_step(Merge { step_rows: merge.step_rows, ..outcome })?;
+        }
         self.set_deadline(Expiring::MergeOutcome(step.began_index), Some(OUTCOME_KEPT_MS))
     }
 
@@ -156,6 +162,7 @@ impl Execution<'_> {
                 self.require_unchanged(&merge.status_mut().target.parse()?, since)?;
             }
             if let Some(deferred) = self.deferred_values(merge)? {
+                merge.confirm_removals()?;
                 self.publish_merge(merge, deferred)?;
                 progress = Progress::Ended;
             } else {
@@ -179,7 +186,12 @@ impl Execution<'_> {
             if budget.is_spent() {
                 return Ok(false);
             }
-            let (values, next_key) = self.compare_page(merge, part, from, budget)?;
+            let (values, next_key) = if merge.is_load() {
+                let from = from.clone();
+                self.removal_page(merge, from, budget)?
+            } else {
+                self.compare_page(merge, part, from, budget)?
+            };
             let part = &mut merge.parts[number];
             let mut layer = self.layer(part.target_layer)?;
             part.changed +=
@@ -265,6 +277,7 @@ impl Execution<'_> {
         let from_key = part.unseen_key.clone();
         for row in changes_from(&self.transaction, part.target_layer, from, from_key) {
             let Changed { version: index, key, .. } = row?;
+            self.refuse_reserved_key(merge, part, &key)?;
             if merge.unchanged_since.is_some() {
                 return Err(target_has_changed(part.shown(&key)).into());
             }

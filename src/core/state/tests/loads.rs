@@ -12,7 +12,12 @@ const IDLE_MS: u64 = 10_000;
 
 /// The collection `c` with `a=1 b=1`, and the writers `app` and `other`.
 fn with_writers() -> Replica {
-    let mut replica = Replica::with_history(60_000);
+    with_writers_at(Release::THIS.levels.highest)
+}
+
+fn with_writers_at(level: FeatureLevel) -> Replica {
+    let mut replica = Replica::at_level(level);
+    replica.run(create_with_history("c", 60_000)).unwrap();
     replica.edit("c", "a=1 b=1");
     for client in ["app", "other"] {
         let grants = Grants::parse(&["default=write"]).unwrap();
@@ -119,8 +124,8 @@ fn a_load_into_a_clone_sees_the_records_of_its_source() {
 }
 
 #[test]
-fn a_key_that_another_client_writes_meanwhile_keeps_its_value() {
-    let mut replica = with_writers();
+fn at_level_2_a_key_that_another_client_writes_meanwhile_keeps_its_value() {
+    let mut replica = with_writers_at(2);
     let load = Load::begin(&mut replica, "c").unwrap();
     replica.edit("c", "a=3 c=3");
     load.send(&mut replica, "a=2 b=2 c- d=2 e=2").unwrap();

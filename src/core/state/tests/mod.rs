@@ -38,6 +38,7 @@ mod namesakes;
 mod planner;
 mod quotas;
 mod records;
+mod replacements;
 mod scans;
 mod sessions;
 mod sharing;

@@ -1,0 +1,132 @@
+//! The keys that a load names without staging a row for them.
+//!
+//! A record that the collection already has gets no new version. The load must still remember its key: a
+//! replacement must not remove it, and a concurrent write to it is a conflict.
+//!
+//! A nightly import keeps nearly all of its keys, so a row for each would cost as much as writing them. Instead,
+//! sorted *groups* share the row of their last key, like the leaves of a B-tree. Groups never overlap, so one seek
+//! finds the only group that can have a key:
+//!
+//! ```text
+//! groups            [a c f] [m p]
+//! after adding d x  [a c d f] [m p] [x]
+//! ```
+
+use bytes::Bytes;
+
+use crate::kv::View;
+use crate::limits::KIB;
+use crate::proto::v1::PackedBytes;
+use crate::types::Index;
+
+use crate::state::apply::Execution;
+use crate::state::error::StateError;
+use crate::state::key::Key;
+use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::rows;
+
+/// A run of scattered keys rewrites a group for each of them, so groups are small.
+const GROUP_BYTES: usize = KIB;
+
+struct Group {
+    last: Bytes,
+    keys: PackedBytes,
+}
+
+/// The only group that can have a key.
+fn group_for(view: &dyn View, load: Index, key: &[u8]) -> Result<Option<Group>, StateError> {
+    let from = Key::KeptKeys(load, Bytes::copy_from_slice(key));
+    let Some((last, row)) = rows::kept_keys(load).starting_at(&from).first(view)? else {
+        return Ok(None);
+    };
+    Ok(Some(Group { last, keys: rows::decode_message(row)? }))
+}
+
+/// Those of the ascending `keys` that the load does not keep.
+pub fn without_kept(
+    view: &dyn View,
+    load: Index,
+    keys: Vec<Bytes>,
+) -> Result<Vec<Bytes>, StateError> {
+    let mut others = Vec::new();
+    let mut keys = keys.into_iter().peekable();
+    while let Some(first) = keys.peek() {
+        let Some(group) = group_for(view, load, first)? else { break };
+        let kept = Vec::from_iter(group.keys.iter());
+        while let Some(key) = keys.next_if(|key| *key <= group.last) {
+            if kept.binary_search(&&key[..]).is_err() {
+                others.push(key);
+            }
+        }
+    }
+    others.extend(keys);
+    Ok(others)
+}
+
+pub fn is_kept(view: &dyn View, load: Index, key: &[u8]) -> Result<bool, StateError> {
+    let group = group_for(view, load, key)?;
+    Ok(group.is_some_and(|group| group.keys.iter().any(|kept| kept == key)))
+}
+
+impl Execution<'_> {
+    /// The keys must ascend.
+    pub(super) fn add_kept_keys(
+        &mut self,
+        load: Index,
+        mut keys: &[&[u8]],
+    ) -> Result<(), StateError> {
+        while let Some(first) = keys.first() {
+            let Some(group) = group_for(&self.transaction, load, first)? else { break };
+            self.count_metadata(GROUP_BYTES.max(group.keys.data.len()) as u64);
+            let (within, later) = keys.split_at(keys.partition_point(|key| **key <= *group.last));
+            let mut united = Vec::from_iter(group.keys.iter());
+            united.extend(within);
+            united.sort();
+            united.dedup();
+            // The last of the new groups replaces the row of the old one.
+            self.store_kept_keys(load, &united);
+            keys = later;
+        }
+        self.store_kept_keys(load, keys);
+        Ok(())
+    }
+
+    fn store_kept_keys(&mut self, load: Index, keys: &[&[u8]]) {
+        let Some(last) = keys.last() else { return };
+        let bytes: usize = keys.iter().map(|key| key.len() + size_of::<u32>()).sum();
+        if bytes > GROUP_BYTES && keys.len() > 1 {
+            let (lower, upper) = keys.split_at(keys.len() / 2);
+            self.store_kept_keys(load, lower);
+            self.store_kept_keys(load, upper);
+            return;
+        }
+        let row = Key::KeptKeys(load, Bytes::copy_from_slice(last));
+        self.transaction.put_message(&row, &PackedBytes::from_iter(keys.iter().copied()));
+    }
+
+    /// Deletes the groups from a key on, as far as the budget reaches. Returns the key at which to continue.
+    pub(super) fn clear_kept_keys(
+        &mut self,
+        load: Index,
+        from: Bytes,
+        mut budget: ScanBudget,
+    ) -> Result<Option<Bytes>, StateError> {
+        let mut cleared = Vec::new();
+        let mut next = None;
+        for group in
+            rows::kept_keys(load).starting_at(&Key::KeptKeys(load, from)).rows(&self.transaction)
+        {
+            let (last, row) = group?;
+            if budget.is_spent() {
+                next = Some(last);
+                break;
+            }
+            budget = budget.minus(ScanBudget { rows: 1, bytes: row.0.len() as u64 });
+            cleared.push(last);
+        }
+        for last in cleared {
+            self.transaction.delete(&Key::KeptKeys(load, last));
+        }
+        Ok(next)
+    }
+}
