@@ -292,7 +292,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn await_merge(
+    pub(super) async fn poll_merge(
         &self,
         namespace: &Name,
         mut status: v1::MergeResponse,

@@ -195,12 +195,14 @@
 
 mod administration;
 mod call;
+mod cancel;
 mod changes;
 mod chunks;
 mod collections;
 mod discovery;
 mod endpoints;
 mod files;
+pub mod import;
 mod links;
 mod load;
 mod lock;
@@ -238,6 +240,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
 
 use self::endpoints::Endpoints;
 use self::put_groups::PutGroups;
@@ -317,6 +321,8 @@ pub struct Client {
     /// See `data_age`; `u64::MAX`: unknown.
     data_age_ms: Arc<AtomicU64>,
     on_wait: Option<Arc<Report>>,
+    /// Cancels the merges, resets and imports of this client.
+    cancellation: Option<CancellationToken>,
 }
 
 /// Takes the reason why a call has not ended yet.
@@ -355,6 +361,7 @@ impl Client {
             consistency: Consistency::Linearizable,
             data_age_ms: Arc::new(AtomicU64::new(u64::MAX)),
             on_wait: None,
+            cancellation: None,
         })
     }
 

@@ -1,5 +1,6 @@
 //! Loads: more changes than fit a batch, which readers see all at once.
 
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,15 +10,16 @@ use ratoon_api::types::{Action, CollectionName, Failure, Index, Name, Note, Retr
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Client;
+use super::cancel::CancelOnDrop;
 use super::rpc;
 
-/// A load stays alive if this many signs of life in a row get lost, less one.
-const SIGNS_OF_LIFE: u32 = 6;
+/// Heartbeats per idle timeout.
+const HEARTBEATS: u32 = 6;
 
 /// Any number of puts and deletions in one collection, which readers see all at once or not at all.
 ///
-/// Other clients can write keys meanwhile, and such a key keeps their value. Other changes of the collection
-/// wait. A load that is dropped is cancelled by the cluster, after its idle time.
+/// Other clients can write other keys meanwhile. Other changes of the collection wait. A load that is dropped
+/// is cancelled. [`Client::import`] divides an input into runs, and can also replace records.
 ///
 /// ```no_run
 /// # async fn example(client: ratoon_client::Client) -> Result<(), ratoon_client::Failure> {
@@ -31,12 +33,19 @@ const SIGNS_OF_LIFE: u32 = 6;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
 pub struct Load {
     target: Target,
+    accepts_packed: bool,
+    guard: CancelOnDrop,
     /// The records of all runs that the cluster has accepted.
     records: AtomicU64,
     _keeping_alive: AbortOnDropHandle<()>,
+}
+
+impl fmt::Debug for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Load").field("target", &self.target).finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -60,18 +69,32 @@ impl Client {
         note: Note,
         idle: Duration,
     ) -> Result<Load, Failure> {
+        self.begin_load_with(collection, note, idle, None).await
+    }
+
+    pub(super) async fn begin_load_with(
+        &self,
+        collection: &CollectionName,
+        note: Note,
+        idle: Duration,
+        replace: Option<v1::Replacement>,
+    ) -> Result<Load, Failure> {
         let request = v1::BeginLoadRequest {
+            replace,
             collection: Some(collection.into()),
             note: Some(note),
             idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
             ..v1::BeginLoadRequest::default()
         };
-        let began_index = self.write_in_session(request, rpc::changes::begin_load).await?.index;
+        let v1::BeginLoadResponse { index: began_index, accepts_packed } =
+            self.write_in_session(request, rpc::changes::begin_load).await?;
         let namespace = collection.namespace.clone();
         let target = Target { client: self.clone(), namespace, began_index };
-        let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / SIGNS_OF_LIFE));
+        let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / HEARTBEATS));
         let _keeping_alive = AbortOnDropHandle::new(keeping_alive);
-        Ok(Load { target, records: AtomicU64::new(0), _keeping_alive })
+        let abandoned = target.clone();
+        let guard = CancelOnDrop::new(move || abandoned.cancel());
+        Ok(Load { target, accepts_packed, guard, records: AtomicU64::new(0), _keeping_alive })
     }
 }
 
@@ -88,21 +111,30 @@ impl Load {
         self.send(loaded_to(writes)?).await
     }
 
-    /// Like [`Load::write`], for records that are already sorted. It needs less processor time for small ones.
+    /// Like [`Load::write`], with much less CPU time for small records.
     ///
     /// # Errors
     ///
-    /// Those of [`Load::write`]. [`Code::InvalidArgument`](crate::Code::InvalidArgument) if a key is below the one
-    /// before.
+    /// Those of [`Load::write`].
     pub async fn write_run(&self, run: Run) -> Result<(), Failure> {
-        self.send(run.into()).await
+        let request =
+            if self.accepts_packed { run.into_packed_request() } else { run.into_request() };
+        if request.record_count() == 0 {
+            return Ok(());
+        }
+        self.send(request).await
     }
 
     async fn send(&self, run: v1::LoadRequest) -> Result<(), Failure> {
-        let count = run.records.len() as u64;
+        let count = run.record_count() as u64;
         self.target.send(run).await?;
         self.records.fetch_add(count, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Whether a concurrent write to one of its keys fails it. Below feature level 3, that write stays instead.
+    pub(super) fn is_checked(&self) -> bool {
+        self.accepts_packed
     }
 
     /// Shows all runs to readers, and adds an import to the log of the collection.
@@ -114,6 +146,7 @@ impl Load {
     pub async fn publish(self) -> Result<v1::MergeResponse, Failure> {
         let records = self.records.into_inner();
         self.target.end(v1::EndLoadRequest { records, ..v1::EndLoadRequest::default() }).await?;
+        self.guard.disarm();
         let Target { client, namespace, began_index } = self.target;
         let status = v1::MergeResponse { began_index, ..v1::MergeResponse::default() };
         client.await_merge(&namespace, status).await
@@ -121,7 +154,9 @@ impl Load {
 
     /// Discards all runs. The collection is busy until the cluster has deleted them.
     pub async fn cancel(self) -> Result<(), Failure> {
-        self.target.end(v1::EndLoadRequest { cancel: true, ..v1::EndLoadRequest::default() }).await
+        let cancelled = self.target.cancel().await;
+        self.guard.disarm();
+        cancelled
     }
 }
 
@@ -138,6 +173,10 @@ impl Target {
         let began_index = self.began_index;
         let request = v1::EndLoadRequest { namespace, began_index, ..end };
         self.client.write_in_session(request, rpc::changes::end_load).await.map(drop)
+    }
+
+    async fn cancel(self) -> Result<(), Failure> {
+        self.end(v1::EndLoadRequest { cancel: true, ..v1::EndLoadRequest::default() }).await
     }
 
     /// Sends empty runs until the load has ended.

@@ -9,10 +9,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::thread::JoinHandle;
 
-use bytes::{Buf, BufMut, Bytes};
-use ratoon_api::types::Record;
+use bytes::{Buf, BufMut};
 
-use super::documents::JSON;
+use super::RecordRef;
+
+const JSON: &str = "application/json";
 
 /// One run is collected while the one before is sorted and written.
 const RUN_BYTES: usize = 32 << 20;
@@ -21,28 +22,10 @@ const READ_BYTES: usize = 256 << 10;
 /// are an expiry time, of which 0 means none, and a content type. A JSON document that never expires omits them.
 const HEADER_BYTES: usize = 2 + 4 + 2;
 
-/// A record in a buffer of the sorter.
-#[derive(Clone, Copy)]
-pub struct RecordRef<'a> {
-    pub key: &'a [u8],
-    pub value: &'a [u8],
-    pub content_type: &'a str,
-    pub expires_unix_ms: Option<u64>,
-}
-
-impl From<RecordRef<'_>> for Record {
-    fn from(RecordRef { key, value, content_type, expires_unix_ms }: RecordRef<'_>) -> Record {
-        let mut both = Bytes::from([key, value].concat());
-        let key = both.split_to(key.len());
-        Record { key, value: both, version: 0, content_type: content_type.into(), expires_unix_ms }
-    }
-}
-
-/// Collects records. Of several with the same key, only the first is returned.
+/// Sorts any number of records by key. Beyond 32 MiB, it uses a temporary file.
 pub struct Sorter {
     run: Unsorted,
     run_bytes: usize,
-    has_only_documents: bool,
     /// The thread that writes the run before. It returns all runs so far, and its emptied memory.
     spilling: Option<JoinHandle<io::Result<(Spilled, Unsorted)>>>,
 }
@@ -51,7 +34,6 @@ pub struct Sorter {
 pub struct Sorted {
     spilled: Option<Spilled>,
     last_run: Vec<u8>,
-    has_only_documents: bool,
 }
 
 struct Spilled {
@@ -66,18 +48,20 @@ struct Unsorted {
     records: Vec<((u64, u64), usize)>,
 }
 
-impl Sorter {
-    pub fn new() -> Sorter {
+impl Default for Sorter {
+    fn default() -> Sorter {
         Sorter::with_runs_of(RUN_BYTES)
     }
+}
 
+impl Sorter {
     fn with_runs_of(run_bytes: usize) -> Sorter {
-        Sorter { run: Unsorted::default(), run_bytes, has_only_documents: true, spilling: None }
+        Sorter { run: Unsorted::default(), run_bytes, spilling: None }
     }
 
-    /// The record must be within the limits of a write.
-    pub fn add(&mut self, record: &Record) -> io::Result<()> {
-        self.has_only_documents &= is_document(record);
+    /// Adds a record. Fails if it exceeds the limits of a write, or the temporary file cannot be written.
+    pub fn add(&mut self, record: RecordRef<'_>) -> io::Result<()> {
+        record.validate().map_err(io::Error::other)?;
         self.run.add(record);
         if self.run.bytes.len() + size_of_val(&self.run.records[..]) >= self.run_bytes {
             let (spilled, emptied) = self.spilled()?.unzip();
@@ -87,11 +71,12 @@ impl Sorter {
         Ok(())
     }
 
+    /// Ends the input.
     pub fn finish(mut self) -> io::Result<Sorted> {
         let mut last_run = Vec::with_capacity(self.run.bytes.len());
         self.run.drain_sorted(&mut last_run)?;
         let spilled = self.spilled()?.unzip().0;
-        Ok(Sorted { spilled, last_run, has_only_documents: self.has_only_documents })
+        Ok(Sorted { spilled, last_run })
     }
 
     fn spilled(&mut self) -> io::Result<Option<(Spilled, Unsorted)>> {
@@ -109,7 +94,7 @@ impl Drop for Sorter {
     }
 }
 
-fn is_document(record: &Record) -> bool {
+fn is_document(record: RecordRef<'_>) -> bool {
     record.content_type == JSON && record.expires_unix_ms.is_none()
 }
 
@@ -125,8 +110,8 @@ fn head(key: &[u8]) -> (u64, u64) {
 }
 
 impl Unsorted {
-    fn add(&mut self, record: &Record) {
-        let Record { key, value, content_type, expires_unix_ms, .. } = record;
+    fn add(&mut self, record: RecordRef<'_>) {
+        let RecordRef { key, value, content_type, expires_unix_ms } = record;
         let attribute_bytes =
             if is_document(record) { 0 } else { size_of::<u64>() + content_type.len() };
         self.records.push((head(key), self.bytes.len()));
@@ -254,24 +239,15 @@ impl Run<'_> {
 }
 
 impl Sorted {
-    /// Whether all records are JSON documents that never expire.
-    pub fn has_only_documents(&self) -> bool {
-        self.has_only_documents
-    }
-
-    /// Passes the records to `each` in the order of their keys, until it returns false.
+    /// Passes the records to `each` in the order of their keys, until it returns false. Those with the same key
+    /// come in the order in which they were added.
     pub fn read(&self, mut each: impl FnMut(RecordRef<'_>) -> bool) -> io::Result<()> {
         let mut merger = Merger { runs: self.runs(), order: Vec::new() };
         (0..merger.runs.len()).try_for_each(|number| merger.advance(number))?;
-        // No key is empty.
-        let mut last_key = Vec::new();
         while let Some(number) = merger.order.pop() {
-            let record = merger.runs[number].record()?;
-            if record.key != last_key {
-                record.key.clone_into(&mut last_key);
-                if !each(record) {
-                    break;
-                }
+            let wants_more = each(merger.runs[number].record()?);
+            if !wants_more {
+                break;
             }
             merger.advance(number)?;
         }
@@ -317,18 +293,23 @@ impl Merger<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
+    use ratoon_api::types::Record;
 
     use super::*;
 
     fn sorted(records: &[Record], run_bytes: usize) -> Vec<Record> {
         let mut sorter = Sorter::with_runs_of(run_bytes);
-        records.iter().for_each(|record| sorter.add(record).unwrap());
+        records.iter().for_each(|record| sorter.add(record.into()).unwrap());
         let mut read = Vec::new();
         let collect = |record: RecordRef<'_>| {
-            read.push(record.into());
+            read.push(Record {
+                key: record.key.to_vec().into(),
+                value: record.value.to_vec().into(),
+                content_type: record.content_type.into(),
+                expires_unix_ms: record.expires_unix_ms,
+                ..Record::default()
+            });
             true
         };
         sorter.finish().unwrap().read(collect).unwrap();
@@ -337,7 +318,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_record_of_each_key_is_returned_in_order(
+        fn the_sort_is_stable(
             keys in proptest::collection::vec("(sixteen-bytes-of)?[\\x00ab]{1,2}", 0..60),
             run_bytes in 1_usize..2_000,
         ) {
@@ -349,23 +330,10 @@ mod tests {
                 version: 0,
             });
             let records: Vec<_> = records.collect();
-            let first: BTreeMap<_, _> =
-                records.iter().rev().map(|record| (&record.key, record.clone())).collect();
-            prop_assert_eq!(sorted(&records, run_bytes), Vec::from_iter(first.into_values()));
+            let mut expected = records.clone();
+            expected.sort_by_key(|record| record.key.clone());
+            prop_assert_eq!(sorted(&records, run_bytes), expected);
         }
-    }
-
-    #[test]
-    fn one_record_with_another_type_or_an_expiry_is_noticed() {
-        let document = Record { key: "k".into(), content_type: JSON.into(), ..Record::default() };
-        let has_only_documents = |first: Record| {
-            let mut sorter = Sorter::new();
-            sorter.add(&first).and_then(|()| sorter.add(&document)).unwrap();
-            sorter.finish().unwrap().has_only_documents()
-        };
-        assert!(has_only_documents(document.clone()));
-        assert!(!has_only_documents(Record { expires_unix_ms: Some(1), ..document.clone() }));
-        assert!(!has_only_documents(Record { content_type: String::new(), ..document.clone() }));
     }
 
     #[test]

@@ -1,0 +1,112 @@
+//! Cancels merges, resets and imports, which outlast single calls.
+//!
+//! | the caller | learns whether it was in time |
+//! |---|---|
+//! | cancels the token of [`Client::cancelled_by`], and keeps waiting | from the result of the operation |
+//! | calls [`Client::cancel_merge`], in any process | from the result of that call |
+//! | drops the future of the operation, and a task cancels it | from the log of the collection |
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use ratoon_api::types::{Code, CollectionName, Failure, Index, Name};
+use ratoon_api::v1::{self, cancel_merge_request::Which};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+use super::{Client, rpc};
+
+/// Sends a cancellation in the background when it is dropped.
+pub(super) struct CancelOnDrop {
+    runtime: Handle,
+    cancellation: Option<Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send + Sync>>,
+}
+
+impl CancelOnDrop {
+    /// Nobody is left to learn the result of `cancel`.
+    pub fn new<Work: Future + Send + 'static>(
+        cancel: impl FnOnce() -> Work + Send + Sync + 'static,
+    ) -> Self {
+        let cancellation = Box::new(move || cancel().map(drop).boxed());
+        CancelOnDrop { runtime: Handle::current(), cancellation: Some(cancellation) }
+    }
+
+    pub fn disarm(mut self) {
+        self.cancellation = None;
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        if let Some(cancel) = self.cancellation.take() {
+            self.runtime.spawn(cancel());
+        }
+    }
+}
+
+impl Client {
+    /// A client whose merges, resets and imports stop when the token is cancelled. Each then fails with
+    /// [`Code::Cancelled`], or succeeds because it was published first.
+    pub fn cancelled_by(&self, token: CancellationToken) -> Client {
+        Client { cancellation: Some(token), ..self.clone() }
+    }
+
+    /// Cancels the merge, reset or load that is writing to a collection; it then changes nothing. Returns false
+    /// if there is none. That of another client needs the right `own`.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::Incompatible`] below feature level 3.
+    pub async fn cancel_merge(&self, target: &CollectionName) -> Result<bool, Failure> {
+        self.send_cancellation(&target.namespace, Which::Target(target.name.to_string())).await
+    }
+
+    async fn send_cancellation(&self, namespace: &Name, which: Which) -> Result<bool, Failure> {
+        let namespace = namespace.to_string();
+        let request = v1::CancelMergeRequest { namespace, which: Some(which), session: None };
+        Ok(self.write_in_session(request, rpc::changes::cancel_merge).await?.cancelled)
+    }
+
+    /// Drops `work` and returns None if the token of this client is cancelled first.
+    pub(super) async fn until_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        match &self.cancellation {
+            Some(token) => token.run_until_cancelled(work).await,
+            None => Some(work.await),
+        }
+    }
+
+    /// Waits for the end of a merge, or cancels it.
+    pub(super) async fn await_merge(
+        &self,
+        namespace: &Name,
+        status: v1::MergeResponse,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let began_index = status.began_index;
+        let is_running = status.index == 0;
+        let mut ending = Box::pin(self.poll_merge(namespace, status));
+        if !is_running {
+            return ending.await;
+        }
+        let guard = self.guard_merge(namespace.clone(), began_index);
+        let ended = match self.until_cancelled(&mut ending).await {
+            Some(ended) => ended,
+            None => match self.send_cancellation(namespace, Which::BeganIndex(began_index)).await {
+                Ok(true) => Err(cancelled()),
+                // It was published, or may still be. Only its end tells.
+                Ok(false) | Err(_) => ending.await,
+            },
+        };
+        guard.disarm();
+        ended
+    }
+
+    fn guard_merge(&self, namespace: Name, began_index: Index) -> CancelOnDrop {
+        let client = self.clone();
+        CancelOnDrop::new(move || async move {
+            client.send_cancellation(&namespace, Which::BeganIndex(began_index)).await
+        })
+    }
+}
+
+pub(super) fn cancelled() -> Failure {
+    Failure::new(Code::Cancelled, "it was cancelled; nothing was changed").hint("begin again")
+}

@@ -1,0 +1,203 @@
+//! The calls of one import, from its beginning to its entry in the log of the collection.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use ratoon_api::limits::IMPORT_BATCHES_IN_FLIGHT;
+use ratoon_api::proto::{LoadedAction, Run};
+use ratoon_api::types::{
+    Action, Code, CollectionName, Consistency, Failure, Moment, Record, Write,
+};
+use ratoon_api::v1;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::comparison::{Target, is_missing};
+use super::removals::{KeyHash, hashes_of};
+use super::{Counts, Mode, Options};
+use crate::{Client, Load};
+
+/// An abandoned load also ends by itself, so the caller need not wait long for its cancellation.
+const CANCELLATION_MAX: Duration = Duration::from_millis(1_500);
+
+pub struct Importer {
+    pub client: Client,
+    pub collection: CollectionName,
+    pub options: Options,
+    pub target: Target,
+    pub sink: Sink,
+    /// The keys of the input so far, if this client must find the removals.
+    pub named_keys: Option<Mutex<Vec<KeyHash>>>,
+}
+
+/// Where the differences go.
+pub enum Sink {
+    Load(Box<Load>),
+    Batches,
+    Nowhere,
+}
+
+impl Importer {
+    pub async fn begin(
+        client: &Client,
+        collection: &CollectionName,
+        options: Options,
+    ) -> Result<Importer, Failure> {
+        // A stale comparison could skip a record that differs.
+        let client = client.with_consistency(Consistency::Linearizable);
+        if let Some(replacement) = &options.replace {
+            replacement.validate()?;
+        }
+        let mut finds_removals = options.replace.is_some();
+        let sink = match options.mode {
+            Mode::DryRun => Sink::Nowhere,
+            Mode::Batches => Sink::Batches,
+            Mode::Atomic => {
+                let begin = |replace| {
+                    client.begin_load_with(
+                        collection,
+                        options.note.clone(),
+                        options.idle_timeout,
+                        replace,
+                    )
+                };
+                let load = match begin(options.replace.clone()).await {
+                    // Below feature level 3, the cluster leaves the removals to its client.
+                    Err(failure) if failure.code == Code::Incompatible => begin(None).await?,
+                    begun => {
+                        finds_removals = false;
+                        begun?
+                    }
+                };
+                Sink::Load(Box::new(load))
+            }
+        };
+        // Not earlier, because the load may have waited for another one.
+        let described = match client.describe_collection(collection).await {
+            Err(failure) if options.mode == Mode::DryRun && is_missing(&failure) => {
+                v1::DescribeCollectionResponse::default()
+            }
+            described => described?,
+        };
+        let target = Target::new(described);
+        let named_keys = (finds_removals && !target.is_empty).then(Mutex::default);
+        Ok(Importer { client, collection: collection.clone(), options, target, sink, named_keys })
+    }
+
+    /// Returns when the feed has ended, for whatever reason.
+    pub async fn send_all(&self, runs: mpsc::Receiver<Run>) -> Result<Counts, Failure> {
+        let sending = ReceiverStream::new(runs).map(|run| self.send(run));
+        let mut sent = sending.buffer_unordered(IMPORT_BATCHES_IN_FLIGHT);
+        let mut total = Counts::default();
+        while let Some(counts) = sent.try_next().await? {
+            total.add(&counts);
+            (self.options.on_progress)(&total);
+        }
+        Ok(total)
+    }
+
+    async fn send(&self, run: Run) -> Result<Counts, Failure> {
+        let mut total = Counts::default();
+        let mut waiting = vec![run];
+        while let Some(input) = waiting.pop() {
+            let existing = self.existing(&input).await?;
+            let (differences, counts) = self.target.compare(&input, &existing);
+            if let Some(named_keys) = &self.named_keys {
+                named_keys.lock().extend(hashes_of(&differences));
+            }
+            let Err(failure) = self.write(differences).await else {
+                total.add(&counts);
+                continue;
+            };
+            match failure.code {
+                // It replaces too much at once. Even an empty collection may still store expired values.
+                Code::BatchTooLarge => waiting.extend(input.halves().ok_or(failure)?),
+                // An outage has delayed it.
+                Code::InvalidArgument if self.target.has_more_expired(&input, &counts) => {
+                    waiting.push(input)
+                }
+                _ => return Err(failure),
+            }
+        }
+        Ok(total)
+    }
+
+    /// The present records of a run, with hashes instead of values.
+    async fn existing(&self, run: &Run) -> Result<Vec<Record>, Failure> {
+        if self.target.is_empty {
+            return Ok(Vec::new());
+        }
+        let keys: Vec<Bytes> = run.writes().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
+        self.client.multi_get_digests(&self.collection, keys, &Moment::Now).try_collect().await
+    }
+
+    async fn write(&self, run: Run) -> Result<(), Failure> {
+        match &self.sink {
+            Sink::Load(load) => load.write_run(run).await,
+            Sink::Nowhere => Ok(()),
+            Sink::Batches => {
+                let writes = self.batch_of(&run);
+                if !writes.is_empty() {
+                    self.client.write(writes).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn batch_of(&self, run: &Run) -> Vec<Write> {
+        let writes = run.writes().map(|(key, action)| {
+            let action = match action {
+                LoadedAction::Put { value, content_type, expiry } => Action::Put {
+                    value: Bytes::copy_from_slice(value),
+                    content_type: content_type.to_owned(),
+                    expiry,
+                },
+                LoadedAction::Delete => Action::Delete,
+            };
+            Write::new(&self.collection, Bytes::copy_from_slice(key), action)
+        });
+        writes.collect()
+    }
+
+    pub async fn publish(self, mut counts: Counts) -> Result<Counts, Failure> {
+        match self.sink {
+            Sink::Load(load) => {
+                let may_leave_out = !load.is_checked();
+                let published = load.publish().await?;
+                counts.removed_records += published.removed;
+                if may_leave_out {
+                    let sent = counts.written_records() + counts.removed_records;
+                    counts.superseded_records = sent.saturating_sub(published.changed);
+                }
+            }
+            Sink::Batches => self.log(&counts).await?,
+            Sink::Nowhere => {}
+        }
+        Ok(counts)
+    }
+
+    async fn log(&self, counts: &Counts) -> Result<(), Failure> {
+        let changed = counts.written_records() + counts.removed_records;
+        if changed == 0 {
+            return Ok(());
+        }
+        let undo_index = (changed > counts.new_records).then_some(self.target.index);
+        let note = self.options.note.clone();
+        let logged = self.client.log_import(&self.collection, note, changed, undo_index).await;
+        logged.map(drop).map_err(|failure| {
+            let message =
+                format!("the import is complete, but is not in the log: {}", failure.message);
+            Failure { message, ..failure }
+        })
+    }
+
+    pub async fn abandon(self) {
+        if let Sink::Load(load) = self.sink {
+            // If this fails, the cluster cancels the load after its idle timeout.
+            let _expires = tokio::time::timeout(CANCELLATION_MAX, load.cancel()).await;
+        }
+    }
+}
