@@ -40,7 +40,7 @@ const CALLING: &str = "
     namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
-    collection materialize a/b, collection drop a/b, collection undrop a/b
+    collection materialize a/b, collection cancel a/b, collection drop a/b, collection undrop a/b
     tag create a/b t, tag list a/b, tag drop a/b t
     lease open a/b, lease renew 7, lease close 7, lease list
     slot set a s, slot list, slot drop a/s
@@ -50,7 +50,7 @@ const CALLING: &str = "
     snapshot list, snapshot create, snapshot verify aabb
     transfer list, transfer cancel 2, transfer limit none";
 
-/// The commands whose job in the cluster goes on without them.
+/// The commands whose job in the cluster goes on without them, unless they can reach it to cancel that.
 const DETACHING: &str = "
     fetch far:a a, clone a/b a/c, merge a/b, update a/b, scrub
     mirror create far:a a, mirror create a far:a, mirror promote a, mirror verify a
@@ -124,6 +124,7 @@ const HARMLESS: &str = "
     client s3-key, client drop, client token create, client token list, client token revoke
     namespace create, namespace list, namespace quota
     collection create, collection list, collection describe, collection rename, collection undrop
+    collection cancel
     tag create, tag list, lease open, lease renew, lease list, slot set, slot list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
     snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit

@@ -19,6 +19,7 @@ mod faults;
 mod files;
 mod full_disk;
 mod guide;
+mod imports;
 mod keys;
 mod links;
 mod locks;

@@ -103,7 +103,7 @@ fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
     runtime.block_on(futures::future::try_join_all(writers)).expect("no write failed");
     assert_eq!(cluster.status_of(3)["ca_rotations"], 6);
     let exported = cluster.run(&["export", "default/t", "-", "--format", "jsonl"]);
-    assert_eq!(exported.stdout.lines().count() as u64, written.load(Relaxed));
+    assert_eq!(exported.stdout.matches(r#""key":"#).count() as u64, written.load(Relaxed));
     // A client that has missed all rotations renews its profile at the node that has missed them, too.
     cluster.ok(&[
         "put",

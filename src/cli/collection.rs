@@ -30,6 +30,8 @@ pub enum Verb {
     Truncate(Target),
     /// Give a collection, or a range of its keys, the records of an earlier moment, all at once.
     Reset(diff::merge::ResetArguments),
+    /// Cancel the merge, reset or import that is writing to a collection. It then changes nothing.
+    Cancel(Target),
     /// Copy into a clone all records that it reads through its source.
     Materialize(materialize::Arguments),
     /// Drop a collection with all its records.
@@ -224,6 +226,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             changed(context, &target, index, "truncated collection")
         }
         Verb::Reset(arguments) => diff::merge::reset(context, arguments).await,
+        Verb::Cancel(Target { target }) => cancel(context, &target).await,
         Verb::Materialize(arguments) => materialize::run(context, arguments).await,
         Verb::Drop(arguments) => drop_one(context, arguments).await,
         Verb::Undrop(UndropArguments { target, id }) => {
@@ -232,6 +235,20 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             changed(context, &target, index, "restored collection")
         }
     }
+}
+
+async fn cancel(context: &Context, target: &Address) -> Result<(), CliError> {
+    let name = &target.collection;
+    let was_running = context.client(target)?.cancel_merge(name).await?;
+    if !was_running {
+        return Err(CliError::negative(
+            "not_running",
+            format!("no merge, reset or import is writing to {name}"),
+            format!("`ratoon log {name}` shows those that have succeeded"),
+        ));
+    }
+    let document = json!({"collection": name.to_string(), "state": "cancelled"});
+    context.output.result(document, &format!("cancelled: {name} stays as it was"))
 }
 
 fn changed(context: &Context, target: &Address, index: u64, what: &str) -> Result<(), CliError> {

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use ratoon_api::limits::API_LONG_REQUEST_MS_MAX;
 use ratoon_api::types::{Code, Consistency, Failure, NodeId};
 use ratoon_client::{Client, ClientOptions, Profile};
+use tokio_util::sync::CancellationToken;
 
 use super::address::Address;
 use super::failure::CliError;
@@ -39,6 +40,8 @@ pub struct Context {
     pub output: Output,
     pub(crate) runner: Runner,
     pub(crate) began: Instant,
+    /// A signal cancels it, if the command can take back its work.
+    pub(crate) cancellation: CancellationToken,
     /// The client of a command with `--stale`.
     pub(crate) stale_client: Arc<OnceLock<Client>>,
 }
@@ -62,7 +65,14 @@ impl Context {
         let output = Output::new(global.json);
         let runner = node_commands::refuse;
         let began = Instant::now();
-        Context { global, output, runner, began, stale_client: Arc::default() }
+        Context {
+            global,
+            output,
+            runner,
+            began,
+            cancellation: CancellationToken::new(),
+            stale_client: Arc::default(),
+        }
     }
 
     pub(crate) async fn run(&self, command: NodeCommand) -> Result<(), CliError> {
@@ -219,7 +229,7 @@ impl Context {
 
     /// The same client, with a longer timeout for work that should survive an outage.
     pub fn patient(&self, client: &Client) -> Client {
-        client.with_timeout(self.patience())
+        client.with_timeout(self.patience()).cancelled_by(self.cancellation.clone())
     }
 
     /// How long a transfer may make no progress.

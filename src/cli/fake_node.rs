@@ -1,5 +1,5 @@
 //! An in-memory fake for tests: one collection behind the real API, so that commands are tested
-//! including the wire protocol.
+//! including the wire protocol. Its loads are those of feature level 2.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,6 +43,11 @@ pub struct Store {
     pub batches_left: Option<u64>,
     /// A file that is deleted at the next request for records.
     pub vanishing: Option<PathBuf>,
+    /// What the clock gains after each description of the collection.
+    pub clock_step_ms: u64,
+    clock_ahead_ms: u64,
+    /// The writes of the last load.
+    staged: Vec<v1::Write>,
     version: u64,
 }
 
@@ -241,13 +246,10 @@ impl Changes for FakeNode {
         list_slots: ListSlotsRequest => ListSlotsResponse;
         log: LogRequest => LogResponse;
         diff: DiffRequest => DiffResponse;
-        begin_load: BeginLoadRequest => BeginLoadResponse;
-        load: LoadRequest => LoadResponse;
-        end_load: EndLoadRequest => EndLoadResponse;
+        cancel_merge: CancelMergeRequest => CancelMergeResponse;
         merge: MergeRequest => MergeResponse;
         reset: ResetRequest => MergeResponse;
         reset_range: ResetRangeRequest => MergeResponse;
-        describe_merge: DescribeMergeRequest => MergeResponse;
     }
 
     async fn watch(
@@ -255,6 +257,59 @@ impl Changes for FakeNode {
         _: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         Err(Status::unimplemented("not part of this fake"))
+    }
+
+    async fn begin_load(
+        &self,
+        request: Request<v1::BeginLoadRequest>,
+    ) -> Result<Response<v1::BeginLoadResponse>, Status> {
+        if request.get_ref().replace.is_some() {
+            return Err(refusal(Code::Incompatible));
+        }
+        self.0.lock().unwrap().staged.clear();
+        Ok(Response::new(v1::BeginLoadResponse { index: 1, accepts_packed: false }))
+    }
+
+    async fn load(
+        &self,
+        request: Request<v1::LoadRequest>,
+    ) -> Result<Response<v1::LoadResponse>, Status> {
+        let run = request.into_inner();
+        assert!(!run.is_packed());
+        let mut store = self.0.lock().unwrap();
+        store.vanish();
+        for v1::LoadedRecord { key, action } in run.records {
+            let action = match action.unwrap() {
+                v1::loaded_record::Action::Put(mut put) => {
+                    if put.content_type.is_empty() {
+                        put.content_type.clone_from(&run.content_type);
+                    }
+                    v1::write::Action::Put(put)
+                }
+                v1::loaded_record::Action::Delete(delete) => v1::write::Action::Delete(delete),
+            };
+            store.staged.push(v1::Write { key, action: Some(action), ..Default::default() });
+        }
+        Ok(Response::new(v1::LoadResponse::default()))
+    }
+
+    async fn end_load(
+        &self,
+        request: Request<v1::EndLoadRequest>,
+    ) -> Result<Response<v1::EndLoadResponse>, Status> {
+        let writes = self.0.lock().unwrap().staged.clone();
+        if !request.get_ref().cancel && !writes.is_empty() {
+            self.batch(Request::new(v1::BatchRequest { writes, ..Default::default() })).await?;
+        }
+        Ok(Response::new(v1::EndLoadResponse::default()))
+    }
+
+    async fn describe_merge(
+        &self,
+        _: Request<v1::DescribeMergeRequest>,
+    ) -> Result<Response<v1::MergeResponse>, Status> {
+        let changed = self.0.lock().unwrap().staged.len() as u64;
+        Ok(Response::new(v1::MergeResponse { index: 1, changed, ..Default::default() }))
     }
 
     async fn log_import(
@@ -320,7 +375,9 @@ impl Collections for FakeNode {
         &self,
         _: Request<v1::DescribeCollectionRequest>,
     ) -> Result<Response<v1::DescribeCollectionResponse>, Status> {
-        let store = self.0.lock().unwrap();
+        let mut store = self.0.lock().unwrap();
+        let now_unix_ms = unix_ms() + store.clock_ahead_ms;
+        store.clock_ahead_ms += store.clock_step_ms;
         if !store.created {
             return Err(refusal(Code::CollectionNotFound));
         }
@@ -330,13 +387,13 @@ impl Collections for FakeNode {
         Ok(Response::new(v1::DescribeCollectionResponse {
             collection,
             index,
-            now_unix_ms: unix_ms(),
+            now_unix_ms,
             ..Default::default()
         }))
     }
 }
 
-fn unix_ms() -> u64 {
+pub fn unix_ms() -> u64 {
     super::parse::milliseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 

@@ -1,7 +1,52 @@
 //! What becomes of a command's job in the cluster when a signal ends the command.
 
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use ratoon_api::types::Code;
+
 use super::arguments::Verb;
+use super::context::Context;
+use super::end::interrupted;
+use super::failure::CliError;
 use super::{backup, collection, mirror};
+
+/// Below the time that `end.rs` grants, so that the command can still say what it knows.
+const CANCELLATION_MAX: Duration = Duration::from_millis(2_300);
+
+const UNCONFIRMED: &str = "the cancellation was not confirmed; if the change has started, it continues in the cluster; \
+    `ratoon collection cancel NS/NAME` cancels it, and `ratoon log` shows it once it has succeeded";
+
+/// Whether a signal cancels what the command has begun.
+pub fn cancels(verb: &Verb) -> bool {
+    matches!(
+        verb,
+        Verb::Import(_)
+            | Verb::Merge(_)
+            | Verb::Update(_)
+            | Verb::Collection(collection::Verb::Reset(_))
+    )
+}
+
+/// Runs a command that a signal [`cancels`], and then says whether that was in time.
+pub async fn run_or_cancel(
+    context: &Context,
+    mut command: LocalBoxFuture<'_, Result<(), CliError>>,
+) -> Result<(), CliError> {
+    let interruption = tokio::select! {
+        biased;
+        interruption = interrupted(UNCONFIRMED) => interruption,
+        ended = &mut command => return ended,
+    };
+    context.cancellation.cancel();
+    let hint = match tokio::time::timeout(CANCELLATION_MAX, command).await {
+        Ok(Ok(())) => "it was too late to cancel; the change is complete".to_owned(),
+        Ok(Err(error)) if error.code == Code::Cancelled.as_str() => error.message,
+        Ok(Err(error)) if error.retry == "never" => format!("it has failed: {error}"),
+        Ok(Err(_)) | Err(_) => return Err(interruption),
+    };
+    Err(CliError { hint, ..interruption })
+}
 
 /// The hint for an interrupted command. None: it starts no job, or it tidies up and explains that itself.
 pub fn hint(verb: &Verb) -> Option<String> {
@@ -19,7 +64,10 @@ pub fn hint(verb: &Verb) -> Option<String> {
         Verb::Fetch(_) => {
             ("fetch", "`ratoon mirror list` shows it, and `ratoon mirror drop` cancels it")
         }
-        Verb::Clone(_) => ("clone", "`ratoon mirror list` shows one that comes from a remote"),
+        Verb::Clone(_) => (
+            "clone",
+            "`ratoon mirror list` shows one from a remote, and `ratoon mirror drop` cancels it",
+        ),
         Verb::Mirror(mirror::Verb::Create { .. }) => {
             ("mirror", "`ratoon mirror list` shows it, and `ratoon mirror drop` ends it")
         }
@@ -29,15 +77,10 @@ pub fn hint(verb: &Verb) -> Option<String> {
         Verb::Mirror(mirror::Verb::Verify(_)) => {
             ("comparison", "`ratoon mirror list` shows what it has repaired")
         }
-        Verb::Merge(_) => ("merge", "`ratoon log` shows it once it has succeeded"),
-        Verb::Update(_) => ("update", "`ratoon log` shows it once it has succeeded"),
-        Verb::Collection(collection::Verb::Reset(_)) => {
-            ("reset", "`ratoon log` shows it once it has succeeded")
-        }
         Verb::Collection(collection::Verb::Materialize(arguments)) if !arguments.cancel => {
             ("copying", "`ratoon collection describe` shows it, and --cancel ends it")
         }
-        Verb::Scrub(_) => ("scrub", "`ratoon status` shows it"),
+        Verb::Scrub(_) => ("scrub", "it changes no records, and `ratoon status` shows it"),
         Verb::Backup(backup::Verb::Create(_) | backup::Verb::Schedule { .. }) => {
             ("backup", "`ratoon backup list` shows it")
         }

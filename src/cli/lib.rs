@@ -29,6 +29,7 @@ mod dry_run;
 mod du;
 pub mod end;
 mod export;
+mod export_marks;
 pub mod failure;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -282,6 +283,9 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 
 /// After a signal, a command that starts a job says what becomes of that.
 async fn run_until_interrupted(context: &Context, verb: Verb) -> Result<(), CliError> {
+    if !context.global.dry_run && interruption::cancels(&verb) {
+        return interruption::run_or_cancel(context, start(context, verb)).await;
+    }
     let hint = if context.global.dry_run { None } else { interruption::hint(&verb) };
     let running = start(context, verb);
     let Some(hint) = hint else { return running.await };

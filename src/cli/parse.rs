@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER_PERMISSIVE;
+use ratoon_client::import::RemovedMax;
 
 use super::failure::CliError;
 use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
@@ -124,27 +125,14 @@ pub fn byte_rate(text: &str) -> Result<u64, String> {
 }
 
 /// A number of records, absolute or in percent.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Share {
-    Records(u64),
-    Percent(f64),
-}
-
-impl Share {
-    pub fn of(self, total: u64) -> u64 {
-        match self {
-            Share::Records(records) => records,
-            Share::Percent(percent) => (total as f64 * percent / 100.0) as u64,
-        }
-    }
-}
-
-pub fn share(text: &str) -> Result<Share, String> {
+pub fn removed_max(text: &str) -> Result<RemovedMax, String> {
     let wrong = || format!("{text:?} is neither a number nor a percentage; write for example 5%");
     match text.strip_suffix('%') {
-        None => text.parse().map(Share::Records).map_err(|_| wrong()),
-        Some(percent) => match percent.trim().parse() {
-            Ok(percent @ 0.0..=100.0) => Ok(Share::Percent(percent)),
+        None => text.parse().map(RemovedMax::Records).map_err(|_| wrong()),
+        Some(percent) => match percent.trim().parse::<f64>() {
+            Ok(percent @ 0.0..=100.0) => {
+                Ok(RemovedMax::PartsPerMillion((percent * 10_000.0).round() as u32))
+            }
             _ => Err(wrong()),
         },
     }
@@ -215,10 +203,10 @@ mod tests {
 
     #[test]
     fn a_share_is_a_number_or_a_percentage() {
-        assert_eq!(share("7").unwrap().of(100), 7);
-        assert_eq!(share("2.5%").unwrap().of(1000), 25);
+        assert_eq!(removed_max("7"), Ok(RemovedMax::Records(7)));
+        assert_eq!(removed_max("2.5%"), Ok(RemovedMax::PartsPerMillion(25_000)));
         for text in ["", "%", "-1", "101%", "NaN%", "5 records"] {
-            assert!(share(text).is_err(), "{text}");
+            assert!(removed_max(text).is_err(), "{text}");
         }
     }
 

@@ -63,12 +63,6 @@ impl Progress {
     pub fn set_total(&self, total_bytes: u64) {
         self.0.set_length(total_bytes);
     }
-
-    /// Begins a pass over the same bytes.
-    pub fn restart(&self, what: &'static str) {
-        self.0.reset();
-        self.0.set_message(what);
-    }
 }
 
 impl Drop for Progress {
@@ -92,8 +86,7 @@ mod tests {
     fn progress_never_exceeds_its_total() {
         let progress = Progress::bytes(Output::new(true), "comparing", 10);
         let shown = || (progress.0.position(), progress.0.length());
-        progress.add(10);
-        progress.restart("importing");
+
         progress.add(4);
         assert_eq!(shown(), (4, Some(10)));
         progress.add(8);

@@ -105,12 +105,12 @@ async fn a_repeated_import_compares_whole_batches() {
     assert_eq!(stage.run("import {in} lab/c --create --key id").await, 0);
     assert_eq!(stage.run("import {in} lab/c --key id").await, 0);
     let store = stage.node.0.lock().unwrap();
-    assert_eq!((store.writes, store.batches), (2500, 3));
+    assert_eq!((store.writes, store.batches), (2500, 1));
     assert_eq!(store.gets, 3, "one call for each batch");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_writes_exactly_the_changes_in_one_batch() {
+async fn a_replacement_writes_exactly_the_changes_at_once() {
     let stage = Stage::new().await;
     write_tree(&stage.path("in"), 20);
     assert_eq!(stage.run("import {in} lab/tree --create --replace --prefix p/").await, 0);
@@ -137,29 +137,47 @@ async fn a_replacement_writes_exactly_the_changes_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all"]
-async fn a_replacement_over_the_limits_is_written_in_steps_only_with_a_flag() {
-    let stage = Stage::new().await;
+async fn the_client_keeps_the_limits_of_a_replacement_where_the_cluster_does_not() {
     let lines = |from: u32| -> String {
-        (from..from + 6000).map(|at| format!("{{\"id\":{at}}}\n")).collect()
+        (from..from + 10).map(|at| format!("{{\"id\":{at}}}\n")).collect()
     };
-    fs::write(stage.path("old"), lines(0)).unwrap();
-    fs::write(stage.path("new"), lines(100_000)).unwrap();
-    fs::write(stage.path("empty"), "").unwrap();
-    assert_eq!(stage.run("import {old} lab/c --create --key id").await, 0);
-    let before = stage.node.0.lock().unwrap().records.clone();
-    // The fake takes no loads.
-    assert_ne!(stage.run("import {new} lab/c --key id --replace").await, 0);
-    assert_eq!(stage.run("import {empty} lab/c --key id --replace").await, 3);
-    assert_eq!(stage.node.0.lock().unwrap().records, before);
-    assert_eq!(stage.run("import {new} lab/c --key id --replace --non-atomic").await, 0);
-    let records = &stage.node.0.lock().unwrap().records;
-    assert_eq!(records.len(), 6000);
-    assert!(records.keys().all(|key| key.starts_with(b"10")));
+    for flags in ["--key id --replace", "--key id --replace --non-atomic"] {
+        let stage = Stage::new().await;
+        fs::write(stage.path("old"), lines(10)).unwrap();
+        fs::write(stage.path("new"), lines(15)).unwrap();
+        fs::write(stage.path("empty"), "").unwrap();
+        assert_eq!(stage.run("import {old} lab/c --create --key id").await, 0);
+        let records = || stage.node.0.lock().unwrap().records.clone();
+        let before = records();
+        for refused in
+            ["{empty} lab/c", "{new} lab/c --max-removed 4", "{new} lab/c --max-removed 49%"]
+        {
+            assert_eq!(stage.run(&format!("import {refused} {flags}")).await, 3);
+            assert_eq!(records(), before);
+        }
+        assert_eq!(stage.run(&format!("import {{new}} lab/c --max-removed 50% {flags}")).await, 0);
+        assert!(records().into_keys().eq((15..25).map(|id| id.to_string().into_bytes())));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_vanishes_stops_neither_the_others_nor_removes_anything() {
+async fn a_record_that_expires_while_the_input_is_checked_is_skipped() {
+    const HOUR_MS: u64 = 3_600_000;
+    let stage = Stage::new().await;
+    assert_eq!(stage.run("collection create lab/c").await, 0);
+    let expires = super::fake_node::unix_ms() + HOUR_MS;
+    fs::write(
+        stage.path("in"),
+        format!(r#"{{"key":"k","value":"v","expires_unix_ms":{expires}}}"#),
+    )
+    .unwrap();
+    stage.node.0.lock().unwrap().clock_step_ms = 2 * HOUR_MS;
+    assert_eq!(stage.run("import {in} lab/c --format jsonl").await, 0);
+    assert_eq!(stage.node.0.lock().unwrap().writes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_vanishes_stops_only_a_replacement() {
     let stage = Stage::new().await;
     fs::create_dir(stage.path("in")).unwrap();
     // More than an import reads ahead, so that the last file vanishes before it is read.
@@ -176,7 +194,7 @@ async fn a_file_that_vanishes_stops_neither_the_others_nor_removes_anything() {
     assert_eq!(records(), 20);
     vanish();
     fs::remove_file(stage.path("in/10")).unwrap();
-    assert_eq!(stage.run("import {in} lab/tree --values --replace").await, 6);
+    assert_eq!(stage.run("import {in} lab/tree --values --replace").await, 3);
     assert_eq!(records(), 20, "the file that could not be read might be any of them");
     assert_eq!(stage.run("import {in} lab/tree --values --replace").await, 0);
     assert_eq!(records(), 19);
@@ -212,11 +230,11 @@ async fn an_import_that_fails_midway_is_resumed_by_the_same_command() {
         fs::write(big.join(format!("f{at}")), vec![at; 600 << 10]).unwrap();
     }
     stage.node.0.lock().unwrap().batches_left = Some(4);
-    assert_eq!(stage.run("import {in} lab/big --values --create").await, 3);
+    assert_eq!(stage.run("import {in} lab/big --values --create --non-atomic").await, 3);
     let written = stage.node.0.lock().unwrap().writes;
     assert!((1..12).contains(&written), "{written} were written");
     stage.node.0.lock().unwrap().batches_left = None;
-    assert_eq!(stage.run("import {in} lab/big --values --create").await, 0);
+    assert_eq!(stage.run("import {in} lab/big --values --create --non-atomic").await, 0);
     assert_eq!(stage.node.0.lock().unwrap().writes, 12, "the first records were not written again");
     assert_eq!(stage.run("export lab/big {out}").await, 0);
     assert_eq!(stage.files("out"), stage.files("in"));

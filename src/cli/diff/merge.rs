@@ -25,8 +25,8 @@ changes at once, also those of a whole namespace. The clone stays as it is, and 
 A conflict is a record that both have changed, with different results. Conflicts are listed, nothing is
 merged, and the exit code is 1. Make these records equal, or choose a side.
 
-A merge of more than 5,000 changes runs in the cluster, and continues if you interrupt the command.
-Clients go on writing to the source meanwhile.
+A merge of more than 5,000 changes runs in the cluster, while clients go on writing to the source. Ctrl-C
+cancels it, and so does `ratoon collection cancel SOURCE` from anywhere.
 
 Examples:
   ratoon merge lab/users -m 'Add the region'

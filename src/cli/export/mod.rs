@@ -27,7 +27,7 @@ use super::format::Format;
 use super::location::{self, Location};
 use super::progress::Progress;
 use super::text::{self, Listing};
-use super::{object, parse};
+use super::{export_marks, object, parse};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::objects::PutMode;
@@ -46,8 +46,8 @@ Formats:
   jsonl  One record per line with key, value and content type; supports any bytes. `import --format
          jsonl` reads it.
 
-PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. In a pipe, only
-`set -o pipefail` reports the failure. A directory that is not empty requires --force; its other
+PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. jsonl marks its first and
+last line, so that an import refuses a part of it. Other readers of a pipe need `set -o pipefail`. A directory that is not empty requires --force; its other
 files remain, and equal files are not written again.
 
 A URL names one object, which gets lines or jsonl. It appears only when it is complete. The credentials of
@@ -151,7 +151,14 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Location::Url(url) => {
             let mode = if force { PutMode::Overwrite } else { PutMode::Create };
             let fill = async |writer: &mut object::Writer| {
-                write_lines(&source, format, writer, progress).await
+                if format == Format::Jsonl {
+                    writer.write(export_marks::BEGIN).await?;
+                }
+                let counts = write_lines(&source, format, writer, progress).await?;
+                if format == Format::Jsonl {
+                    writer.write(export_marks::END).await?;
+                }
+                Ok::<_, CliError>(counts)
             };
             object::write(context, &url, mode, fill).await?
         }

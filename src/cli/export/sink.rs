@@ -9,6 +9,7 @@ use tempfile::NamedTempFile;
 
 use super::path::PathChecker;
 use super::tree::{Content, TreeWriter, check_root, has_size};
+use crate::export_marks;
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::output::output_error;
@@ -99,6 +100,24 @@ fn directory_of(path: &Path) -> &Path {
 
 impl Sink {
     pub fn open(path: &Path, format: Format) -> Result<Self, CliError> {
+        let mut sink = Sink::create(path, format)?;
+        sink.mark(export_marks::BEGIN)?;
+        Ok(sink)
+    }
+
+    /// Only the format jsonl has marks.
+    fn mark(&mut self, mark: &[u8]) -> Result<(), CliError> {
+        match self {
+            Sink::File(file, path, Format::Jsonl) => file
+                .write_all(mark)
+                .map_err(CliError::file(format!("could not write {}", path.display()))),
+            Sink::Stream(stream, Format::Jsonl) => stream.write_all(mark).map_err(stream_failed()),
+            Sink::Stdout(stdout, Format::Jsonl) => stdout.write_all(mark).map_err(output_error),
+            _ => Ok(()),
+        }
+    }
+
+    fn create(path: &Path, format: Format) -> Result<Self, CliError> {
         if format == Format::Tree {
             return Ok(Sink::Tree(TreeWriter::create(path)?, PathChecker::below(path)?));
         }
@@ -158,7 +177,8 @@ impl Sink {
     }
 
     /// Makes the export durable, and renames a file to its final name.
-    pub fn finish(self) -> Result<(), CliError> {
+    pub fn finish(mut self) -> Result<(), CliError> {
+        self.mark(export_marks::END)?;
         match self {
             Sink::Tree(tree, _) => tree.finish(),
             Sink::Stream(mut stream, _) => stream.flush().map_err(stream_failed()),

@@ -8,6 +8,7 @@ use super::elements::ElementReader;
 use super::lines::{KeyPath, Line, LineReader};
 use super::rows::{RowReader, delimiter};
 use super::source::{Input, Source, foreign_format};
+use crate::export_marks::Marks;
 use crate::failure::CliError;
 use crate::{record_json, text};
 use ratoon_api::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_LINE_BYTES_MAX};
@@ -34,6 +35,8 @@ pub struct Documents<'a> {
     reader: Reader,
     /// Documents read so far.
     count: u64,
+    marks: Marks,
+    is_array: bool,
 }
 
 enum Reader {
@@ -57,6 +60,10 @@ impl<'a> Documents<'a> {
         if let Some((what, hint)) = foreign_format(&head) {
             return Err(unknown_format(format!("{source} is {what}"), hint));
         }
+        if head.is_empty() && mapping.key.is_none() {
+            // Even the export of an empty collection has its marks.
+            return Err(truncated(source));
+        }
         let limit = match mapping.key {
             Some(_) => mapping.value_bytes_max,
             None => RECORD_LINE_BYTES_MAX,
@@ -67,7 +74,10 @@ impl<'a> Documents<'a> {
         // Only a document of several lines has a line with nothing but its opening bracket.
         if is_array || first_line.trim_ascii_end() == b"{" {
             let elements = ElementReader::new(input, is_array, limit).map_err(failed())?;
-            return Ok(Documents::new(source, mapping, Reader::Elements(elements)));
+            return Ok(Documents {
+                is_array,
+                ..Documents::new(source, mapping, Reader::Elements(elements))
+            });
         }
         let column = mapping.key.map(KeyPath::to_string);
         let is_object = start.is_empty() || start.starts_with(b"{");
@@ -100,7 +110,20 @@ impl<'a> Documents<'a> {
     }
 
     fn new(source: &'a Source, mapping: Mapping<'a>, reader: Reader) -> Self {
-        Documents { source, mapping, column: None, reader, count: 0 }
+        Documents {
+            source,
+            mapping,
+            column: None,
+            reader,
+            count: 0,
+            marks: Marks::default(),
+            is_array: false,
+        }
+    }
+
+    /// Whether a truncation would have been noticed. Ask after the last document.
+    pub fn marks_its_end(&self) -> bool {
+        self.is_array || self.marks.are_present()
     }
 
     /// Where the last document begins, if this is the file number `file`.
@@ -131,8 +154,15 @@ impl<'a> Documents<'a> {
                     "correct the file",
                 ));
             }
+            None if !self.marks.are_paired() => return Err(truncated(self.source)),
             line => line,
         };
+        if let Some(Line::Whole(text)) = &line {
+            let is_mark = self.marks.count(text);
+            if is_mark {
+                return Ok(Some(Ok(Document::Blank)));
+            }
+        }
         let key = self.column.as_ref().or(self.mapping.key);
         Ok(line.map(|line| match line {
             Line::Bad(problem) | Line::Broken(problem) => Err(problem),
@@ -143,6 +173,14 @@ impl<'a> Documents<'a> {
             Line::Whole(line) => record_of(line, self.mapping, key),
         }))
     }
+}
+
+fn truncated(source: &Source) -> CliError {
+    CliError::refused(
+        "truncated_input",
+        format!("{source} is not a whole export; nothing was written"),
+        "the export has failed, or its file was cut short; export again",
+    )
 }
 
 fn unknown_format(message: String, hint: &str) -> CliError {

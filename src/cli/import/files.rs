@@ -1,39 +1,16 @@
 //! Uploads the large files of a tree, from the thread that reads it.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use futures::future::BoxFuture;
+
 use prost::Message;
 
 use crate::content;
 use crate::failure::CliError;
-use ratoon_api::files::{Chunk, ChunkRef, ChunkSink, FILE_TYPE, File, FileWriter, Upload};
+use ratoon_api::files::{FILE_TYPE, File, FileWriter, Upload};
 use ratoon_api::types::{Failure, Record};
-
-struct Discard;
-
-#[tonic::async_trait]
-impl ChunkSink for Discard {
-    async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        Ok(vec![false; chunks.len()])
-    }
-
-    fn store(&self, _: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn now_ms(&self) -> u64 {
-        0
-    }
-}
-
-/// An upload that sends nothing.
-pub fn dry_run() -> Upload {
-    Upload::new(Arc::new(Discard), 1)
-}
 
 /// The outer error ends the import; the inner one concerns only this file. The record has no time, so that
 /// equal content makes an equal record.

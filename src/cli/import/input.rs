@@ -71,6 +71,8 @@ pub struct Plan {
     pub bad_lines: Listing,
     /// Links, pipes, sockets and devices, which are always skipped.
     pub special: Listing,
+    /// A pipe has delivered a format that does not mark its end.
+    pub may_be_truncated: bool,
     /// Those of the bad lines that have the key of an earlier line.
     duplicates: BTreeSet<LineNumber>,
     /// The files of documents, before they were read.
@@ -342,6 +344,7 @@ fn plan_documents(
                 Err(problem) => plan.bad_lines.push(|| format!("{} {problem}", shown(at))),
             }
         }
+        plan.may_be_truncated |= source.is_pipe() && !documents.marks_its_end();
     }
     let Plan { records, bad_lines, duplicates, .. } = &mut plan;
     finder

@@ -1,57 +1,46 @@
 //! `import`: writes a directory tree, JSON or CSV into a collection.
 //!
-//! The whole input is checked before anything is written. An interrupted import is resumed by
-//! running it again, whatever has changed since: records that the collection already contains are
-//! not written again. Large atomic imports are loads, and begin again. Only `--replace` deletes records.
+//! This module reads and checks the whole input before anything is written. `ratoon_client::import` does the rest.
 
-mod batch;
-mod changes;
 mod documents;
 mod duplicates;
 pub(super) mod elements;
+mod feed;
 mod files;
 mod input;
 pub(super) mod lines;
-mod load;
 mod rows;
-mod runs;
-mod sorter;
 mod source;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod tree;
-mod write;
 
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::Args;
-use futures::FutureExt;
 use serde_json::{Value, json};
 
-use self::changes::Replaced;
+use self::feed::Checked;
 use self::input::{Input, Plan, Seen, Skip, Wanted};
 use self::lines::KeyPath;
-use self::load::Others;
-use self::sorter::Sorter;
-use self::write::{Checked, Clock, Counts, Importer};
 use super::address::{self, Address};
 use super::context::Context;
-use super::end::interrupted;
-use super::failure::CliError;
+use super::failure::{CliError, EXIT_DEFECT, EXIT_UNKNOWN};
 use super::format::Format;
 use super::location::{self, Location};
 use super::log::NoteFlags;
-use super::parse::Share;
 use super::progress::Progress;
 use super::text::Listing;
 use super::{content, dry_run, parse, text};
-use ratoon_api::limits::IMPORT_LOADED_BYTES_MAX;
-use ratoon_api::types::{Code, CollectionName, Failure, Index, Note, Write};
+use ratoon_api::limits::{IMPORT_SORTED_BYTES_MAX, LOAD_IDLE_MS_MAX};
+use ratoon_api::types::{Code, CollectionName, Failure, Write};
 use ratoon_api::v1;
 use ratoon_client::Client;
+use ratoon_client::import::{Counts, Mode, Options, RemovedMax, Replacement, Sorter};
 
 /// An update of the progress bar reads the clock, which is too costly for each small record.
 const PROGRESS_STEP_BYTES: u64 = 64 << 10;
@@ -68,22 +57,20 @@ a header, whose rows become JSON objects. The key is the string or integer in th
 --key, the value is the document. Files compressed with gzip or zstd are decompressed.
 
 The input is checked first. If a value is over 4 MiB, a line has no key, or two lines have the same
-key, all problems are listed and nothing is written. After an interruption or a failure, run the
-same command again: records that the collection already has are not written again. Expired records
-(--format jsonl) are skipped and counted.
+key, all problems are listed and nothing is written. Records that the collection already has are not
+written again. Expired records (--format jsonl) are skipped and counted.
 
 Other records of the collection remain, except with --replace. With --prefix, it removes only
-records with this prefix. The grant NS=write suffices.
+records with this prefix. The grant NS=write suffices. JSON lines and CSV do not show where they
+end, so from a pipe they remove records only with --max-removed.
 
-Two kinds of import are atomic: --replace of a collection that has records, and from 10,001
-documents up to 1 GiB into an empty one. No reader sees a part of their changes, and after an
-interruption they begin again. Documents of that size are sorted in a temporary file first.
---non-atomic writes in steps instead.
+An import is atomic, whatever its size: readers see all of its changes or none, and Ctrl-C cancels
+it. It fails if another client meanwhile writes one of its keys, or a key that --replace covers.
 
 `ratoon log` shows the import. If it has replaced records, the content before it stays readable for 30 days.
 
 Exit code 6: some files could not be read, for example because they had vanished. They are listed,
-and the others were imported. --replace then removes nothing.
+and the others were imported. With --replace, the import fails instead.
 
 Examples:
   ratoon import photos/ lab/photos --create
@@ -118,12 +105,12 @@ pub struct Arguments {
     /// Remove the records that are not in the input.
     #[arg(long)]
     replace: bool,
-    /// Refuse to start if --replace would remove more records: a number, or for example 5% of those
+    /// Fail if --replace would remove more records: a number, or for example 5% of those
     /// that the collection has.
-    #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::share)]
-    max_removed: Option<Share>,
-    /// Write in several steps if the changes exceed one batch (10,000 records, 8 MiB). Readers then see a
-    /// part of them, but an interrupted import can be resumed.
+    #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::removed_max)]
+    max_removed: Option<RemovedMax>,
+    /// Write in plain batches. Readers then see a part of the changes, and concurrent writes are overwritten,
+    /// but the same command resumes an interrupted import.
     #[arg(long)]
     non_atomic: bool,
     /// In directories, import what symbolic links lead to instead of skipping them.
@@ -146,102 +133,169 @@ pub struct Arguments {
     note: NoteFlags,
 }
 
+/// An import whose input was checked, and that has written nothing yet.
+struct Prepared {
+    client: Client,
+    checked: Arc<Checked>,
+    options: Options,
+    /// The collection need not be created.
+    exists: bool,
+    _downloads: Vec<tempfile::NamedTempFile>,
+}
+
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let prefix = parse::key_bound(&arguments.prefix, false)?;
-    let note = arguments.note.note()?;
-    let (input, _downloads) = open(context, &arguments, &prefix).await?;
+    let preparing = context.cancellation.run_until_cancelled(prepare(context, &arguments));
+    let cancelled = || Failure::new(Code::Cancelled, "it was cancelled; nothing was changed");
+    let prepared = preparing.await.ok_or_else(cancelled)??;
     let collection = &arguments.target.collection;
+    let started = Instant::now();
+    let (counts, unread) = if context.global.dry_run {
+        prepared.import(context, collection, Mode::DryRun).await?
+    } else {
+        prepared.write(context, collection).await.map_err(|error| with_hint(error, &arguments))?
+    };
+    let report = Report {
+        collection,
+        plan: &prepared.checked.plan,
+        counts: &counts,
+        unread: &unread,
+        is_atomic: !arguments.non_atomic,
+        seconds: started.elapsed().as_secs_f64(),
+    };
+    if context.global.dry_run {
+        let refusal = prepared.refusal(collection, &counts).await?;
+        let refusal = refusal.map(|error| with_hint(error, &arguments));
+        dry_run::report(context, report.document(), &report.dry_run_text(), refusal)?;
+    } else {
+        context.output.result(report.document(), &report.text())?;
+    }
+    require_all(collection, &counts, &unread)
+}
+
+async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
+    let prefix = parse::key_bound(&arguments.prefix, false)?;
+    let mut options = Options { note: arguments.note.note()?, ..Options::default() };
+    if arguments.non_atomic {
+        options.mode = Mode::Batches;
+    }
+    if let Some(timeout) = context.global.timeout {
+        // A load survives an outage of this length.
+        options.idle_timeout =
+            timeout.clamp(options.idle_timeout, Duration::from_millis(LOAD_IDLE_MS_MAX));
+    }
+    let (input, _downloads) = open(context, arguments, prefix.clone()).await?;
     let client = context.client(&arguments.target)?;
-    let found = describe(&client, collection, arguments.create).await?;
-    let (mut now_unix_ms, index) =
-        found.as_ref().map_or((0, 0), |found| (found.now_unix_ms, found.index));
-    let before = found.and_then(|found| found.collection);
-    let settings = before.as_ref().and_then(|found| found.settings.clone()).unwrap_or_default();
+    let found = describe(&client, &arguments.target.collection, arguments.create).await?;
+    let exists = found.is_some();
+    let settings = found.and_then(|found| found.collection?.settings).unwrap_or_default();
     let skip = Skip {
         too_large: arguments.skip_too_large,
         bad_lines: arguments.skip_bad_lines,
         with_files: !arguments.values,
         value_bytes_max: settings.value_bytes_max,
     };
-    let is_empty = is_empty(before.as_ref());
-    let may_load = (is_empty || arguments.replace) && !arguments.non_atomic;
-    let checked = check(context, input, skip, may_load && !context.global.dry_run).await?;
-    // If the collection has records, `replace` decides on a load after it has compared them.
-    let is_load = may_load && is_empty && load::is_worth_sorting(&checked.input, &checked.plan);
-    if arguments.replace && checked.plan.records == 0 {
-        return Err(empty_input(collection));
+    let checked = Arc::new(check(context, input, skip, !context.global.dry_run).await?);
+    if arguments.replace {
+        let default_max = checked.plan.may_be_truncated.then_some(RemovedMax::Records(0));
+        let removed_max = arguments.max_removed.or(default_max);
+        let replacement = Replacement { prefix, removed_max, allow_empty: false };
+        replacement.check_input(checked.plan.records)?;
+        options.replace = Some(replacement);
     }
-    if before.is_none() && !context.global.dry_run {
-        create(&client, collection).await?;
-        let created = describe(&client, collection, false).await?;
-        now_unix_ms = created.map_or(0, |created| created.now_unix_ms);
-    }
-    let started = Instant::now();
-    let mut importer = Importer {
-        client: context.patient(&client),
-        collection: collection.clone(),
-        load: None,
-        compare: !is_empty,
-        content_type: settings.content_type.unwrap_or_default(),
-        with_keys: arguments.replace && (context.global.dry_run || !is_load),
-        is_dry_run: context.global.dry_run,
-        clock: Clock::new(now_unix_ms),
-        progress: Progress::bytes(context.output, "importing", checked.plan.bytes),
-        interruption: interrupted("").boxed().shared(),
-    };
-    let plan = checked.plan.clone();
-    let (mut counts, unread) = if is_load && !context.global.dry_run {
-        let others = if arguments.replace { Others::Forbid } else { Others::Keep };
-        load::write(context, &mut importer, checked, others, note.clone()).await?
-    } else if arguments.replace || context.global.dry_run {
-        Box::pin(replace(context, &mut importer, checked, &prefix, &arguments)).await?
-    } else {
-        Box::pin(write(context, &importer, checked)).await?
-    };
-    counts.is_atomic |= is_load;
-    drop(importer);
-    let report = Report {
-        collection,
-        plan: &plan,
-        counts: &counts,
-        unread: &unread,
-        seconds: started.elapsed().as_secs_f64(),
-    };
-    if context.global.dry_run {
-        let refusal = refusal(&client, &arguments, &counts, before.is_some()).await?;
-        dry_run::report(context, report.document(), &report.dry_run_text(), refusal)?;
-    } else {
-        log(&client, collection, note, &counts, index).await?;
-        context.output.result(report.document(), &report.text())?;
-    }
-    require_all(collection, &unread)
+    Ok(Prepared { client, checked, options, exists, _downloads })
 }
 
-/// Adds an import to the log, unless its load has done so. `before` precedes its first write.
-async fn log(
-    client: &Client,
-    collection: &CollectionName,
-    note: Note,
-    counts: &Counts,
-    before: Index,
-) -> Result<(), Failure> {
-    let changed = counts.written_records() + counts.removed_records;
-    if changed == 0 || counts.is_loaded {
-        return Ok(());
+impl Prepared {
+    async fn write(
+        &self,
+        context: &Context,
+        collection: &CollectionName,
+    ) -> Result<(Counts, Listing), CliError> {
+        if !self.exists {
+            create(&self.client, collection).await?;
+        }
+        let mode = self.options.mode;
+        if mode == Mode::Batches
+            && let Some(replacement) = &self.options.replace
+            && replacement.removed_max.is_some()
+        {
+            // The importer checks the limit only after its puts, which batches cannot take back.
+            let (counts, _) = self.import(context, collection, Mode::DryRun).await?;
+            counts.check(replacement)?;
+        }
+        let imported = self.import(context, collection, mode).await;
+        match &imported {
+            Ok(_) => {}
+            Err(_) if mode == Mode::Batches => context.output.note(
+                "the same command continues the import; it does not write equal records again",
+            ),
+            Err(error) if error.exit == EXIT_UNKNOWN || error.exit == EXIT_DEFECT => {}
+            Err(_) => context.output.note("nothing was written"),
+        }
+        imported
     }
-    let undo_index = (changed > counts.new_records).then_some(before);
-    let logged = client.log_import(collection, note, changed, undo_index).await;
-    logged.map(drop).map_err(|failure| {
-        let message = format!("the import is complete, but is not in the log: {}", failure.message);
-        Failure { message, ..failure }
-    })
+
+    /// Also returns the files that could not be read.
+    async fn import(
+        &self,
+        context: &Context,
+        collection: &CollectionName,
+        mode: Mode,
+    ) -> Result<(Counts, Listing), CliError> {
+        let activity = if mode == Mode::DryRun { "comparing" } else { "importing" };
+        let progress = Progress::bytes(context.output, activity, self.checked.plan.bytes);
+        let on_progress = Arc::new(move |counts: &Counts| {
+            progress.set(counts.written_bytes + counts.unchanged_bytes)
+        });
+        let options = Options { mode, on_progress, ..self.options.clone() };
+        let replaces = options.replace.is_some();
+        let checked = self.checked.clone();
+        let client = context.patient(&self.client);
+        client.import(collection, options, move |feed| checked.feed(feed, replaces)).await
+    }
+
+    /// What would refuse an import with these counts.
+    async fn refusal(
+        &self,
+        collection: &CollectionName,
+        counts: &Counts,
+    ) -> Result<Option<CliError>, CliError> {
+        if let Some(replacement) = &self.options.replace
+            && let Err(refusal) = counts.check(replacement)
+        {
+            return Ok(Some(refusal.into()));
+        }
+        if !self.exists {
+            return Ok(None);
+        }
+        // Any key shows whether the collection accepts writes of this client.
+        dry_run::refusal_of_write(&self.client, &Write::delete(collection, "any")).await
+    }
+}
+
+/// Names the flag that helps.
+fn with_hint(error: CliError, arguments: &Arguments) -> CliError {
+    let hint = match Code::parse(error.code) {
+        Some(Code::LeaseExpired) => {
+            "run it again; it survives longer outages with --timeout 10m, and with --non-atomic it can be resumed"
+        }
+        Some(Code::MergeConflict) => {
+            "run it again; --non-atomic overwrites what other clients write"
+        }
+        Some(Code::TooManyRemoved) if arguments.max_removed.is_none() => {
+            "a pipe does not show whether its writer has failed; import a file, or set a limit with --max-removed"
+        }
+        Some(Code::TooManyRemoved) => "check that the input is complete, or raise --max-removed",
+        _ => return error,
+    };
+    CliError { hint: hint.to_owned(), ..error }
 }
 
 /// Also returns the temporary copies that the input reads.
 async fn open(
     context: &Context,
     arguments: &Arguments,
-    prefix: &[u8],
+    prefix: Bytes,
 ) -> Result<(Input, Vec<tempfile::NamedTempFile>), CliError> {
     let mut paths = Vec::new();
     let mut copies = Vec::new();
@@ -256,8 +310,18 @@ async fn open(
         }
     }
     let Arguments { format, follow_links, .. } = *arguments;
-    let key = arguments.key.as_ref();
-    let input = Input::choose(Wanted { paths: &paths, format, key, prefix, follow_links })?;
+    let key = arguments.key.clone();
+    // It blocks until stdin has ended.
+    let choosing = tokio::task::spawn_blocking(move || {
+        Input::choose(Wanted {
+            paths: &paths,
+            format,
+            key: key.as_ref(),
+            prefix: &prefix,
+            follow_links,
+        })
+    });
+    let input = choosing.await.map_err(CliError::defect)??;
     if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
         return Err(CliError::usage(
             "--replace cannot skip lines: it would remove their records",
@@ -267,7 +331,20 @@ async fn open(
     Ok((input, copies))
 }
 
-fn require_all(collection: &CollectionName, unread: &Listing) -> Result<(), CliError> {
+fn require_all(
+    collection: &CollectionName,
+    counts: &Counts,
+    unread: &Listing,
+) -> Result<(), CliError> {
+    if counts.superseded_records > 0 {
+        let changes = text::counted(counts.superseded_records, "change");
+        return Err(CliError::incomplete(
+            format!(
+                "{collection} lacks {changes}, whose keys other clients have written meanwhile"
+            ),
+            "run the same command again",
+        ));
+    }
     match unread.count {
         0 => Ok(()),
         _ => Err(CliError::incomplete(
@@ -275,126 +352,6 @@ fn require_all(collection: &CollectionName, unread: &Listing) -> Result<(), CliE
             "run the same command again when these can be read",
         )),
     }
-}
-
-/// Imports without removing anything.
-async fn write(
-    context: &Context,
-    importer: &Importer,
-    checked: Checked,
-) -> Result<(Counts, Listing), CliError> {
-    let records = checked.plan.records;
-    let (counts, ended) = importer.write(checked).await;
-    if ended.is_err() {
-        let done = counts.written_records() + counts.unchanged_records;
-        context.output.note(&format!("{done} of {records} records are in the collection"));
-    }
-    Ok((counts, ended?.unread))
-}
-
-/// Compares everything first. Then writes all changes at once, or only counts them.
-async fn replace(
-    context: &Context,
-    importer: &mut Importer,
-    checked: Checked,
-    prefix: &[u8],
-    arguments: &Arguments,
-) -> Result<(Counts, Listing), CliError> {
-    let (mut counts, mut changes, found) = importer.compare(checked.clone()).await?;
-    let Importer { client, collection, .. } = &*importer;
-    let replaced = Replaced { importer, prefix, keys: &found.keys };
-    if arguments.replace && found.keys.is_empty() && found.unread.count == 0 {
-        // It has become empty since it was checked.
-        return Err(empty_input(collection));
-    }
-    // What could not be read may have the keys of records that seem to be gone.
-    let removes = arguments.replace && importer.compare && found.unread.count == 0;
-    if removes {
-        counts.removed_records =
-            importer.unless_interrupted(replaced.add_deletions(&mut changes)).await?;
-    }
-    if !context.global.dry_run {
-        require_few_removed(arguments, &counts)?;
-    }
-    let batch = changes.batch();
-    counts.is_atomic = batch.is_some();
-    // An empty collection has no content that readers could see a mixture of.
-    let mut needs_steps = arguments.replace && batch.is_none() && importer.compare;
-    if context.global.dry_run {
-        counts.is_atomic |= needs_steps && !arguments.non_atomic;
-        return Ok((counts, found.unread));
-    }
-    if let Some(batch) = batch {
-        if importer.unless_interrupted(changes::write(client, batch)).await? {
-            return Ok((counts, found.unread));
-        }
-        needs_steps = arguments.replace;
-    }
-    let removed = removes.then_some(prefix);
-    match needs_steps && !arguments.non_atomic {
-        true => {
-            let others = removed.map_or(Others::Keep, Others::Remove);
-            load::write(context, importer, checked, others, arguments.note.note()?).await
-        }
-        false => write_in_steps(importer, checked, removed).await,
-    }
-}
-
-/// Enforces `--max-removed`.
-fn require_few_removed(arguments: &Arguments, counts: &Counts) -> Result<(), CliError> {
-    let removed = counts.removed_records;
-    let existing = counts.unchanged_records + counts.changed_records + removed;
-    match arguments.max_removed.map(|share| share.of(existing)) {
-        Some(max) if removed > max => Err(CliError::refused(
-            "too_many_removed",
-            format!("{removed} of {existing} records would be removed; nothing was written"),
-            format!("check that the input is complete; --max-removed permits {max}"),
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// What would refuse the import, apart from its input. `exists`: the collection need not be created.
-async fn refusal(
-    client: &Client,
-    arguments: &Arguments,
-    counts: &Counts,
-    exists: bool,
-) -> Result<Option<CliError>, CliError> {
-    if let Err(refusal) = require_few_removed(arguments, counts) {
-        return Ok(Some(refusal));
-    }
-    if !exists || counts.written_records() + counts.removed_records == 0 {
-        return Ok(None);
-    }
-    // Any key shows whether the collection accepts writes of this client.
-    dry_run::refusal_of_write(client, &Write::delete(&arguments.target.collection, "any")).await
-}
-
-/// `removed`: the prefix of the records that are removed unless the input has them.
-async fn write_in_steps(
-    importer: &Importer,
-    checked: Checked,
-    removed: Option<&[u8]>,
-) -> Result<(Counts, Listing), CliError> {
-    let (mut counts, ended) = importer.write(checked).await;
-    // The input may have changed since the comparison. Then its new content decides.
-    let found = ended?;
-    if found.unread.count == 0
-        && let Some(prefix) = removed
-    {
-        let replaced = Replaced { importer, prefix, keys: &found.keys };
-        counts.removed_records = importer.unless_interrupted(replaced.delete_in_steps()).await?;
-    }
-    Ok((counts, found.unread))
-}
-
-fn empty_input(collection: &CollectionName) -> CliError {
-    CliError::refused(
-        "empty_input",
-        "the input has no records, so --replace would remove everything",
-        format!("check the input; `ratoon delete {collection} --prefix PREFIX` removes records"),
-    )
 }
 
 /// The collection; None if it must be created.
@@ -411,11 +368,6 @@ async fn describe(
             Err(failure.hint("--create creates the namespace and the collection").into())
         }
     }
-}
-
-/// None: it does not exist. An inexact count may be 0 although the collection has records.
-fn is_empty(collection: Option<&v1::Collection>) -> bool {
-    collection.is_none_or(|found| !found.inexact && found.records == 0)
 }
 
 fn is_missing(failure: &Failure) -> bool {
@@ -436,7 +388,7 @@ async fn create(client: &Client, collection: &CollectionName) -> Result<(), CliE
     }
 }
 
-/// Checks the whole input, and lists what will be skipped. `sorts`: also sort it, if that pays.
+/// Checks the whole input, and lists what will be skipped. `sorts`: also sort its documents.
 async fn check(
     context: &Context,
     input: Input,
@@ -445,24 +397,22 @@ async fn check(
 ) -> Result<Checked, CliError> {
     let progress = Progress::unbounded(context.output, "checking the input");
     let checking = tokio::task::spawn_blocking(move || {
-        let (plan, sorter) = match plan_and_sort(&input, skip, sorts.then(Sorter::new), &progress) {
-            // The sorter may have taken the temporary space that the check itself needs.
-            Err(error) if sorts && error.is_about_file() => {
-                plan_and_sort(&input, skip, None, &progress)?
-            }
-            planned => planned?,
-        };
-        let is_usable = load::is_worth_sorting(&input, &plan) && input.has_same_documents(&plan);
+        let (plan, sorter) =
+            match plan_and_sort(&input, skip, sorts.then(Sorter::default), &progress) {
+                // The sorter may have taken the temporary space that the check itself needs.
+                Err(error) if sorts && error.is_about_file() => {
+                    plan_and_sort(&input, skip, None, &progress)?
+                }
+                planned => planned?,
+            };
+        let is_usable = input.has_same_documents(&plan);
         let sorted = match sorter {
             Some(sorter) if is_usable => sorter.finish().ok(),
             _ => None,
         };
-        let input = Arc::new(input);
-        let plan = Arc::new(plan);
-        let sorted = sorted.map(Arc::new);
         Ok::<_, CliError>(Checked { input, plan, skip, sorted })
     });
-    // Checking writes nothing, so Ctrl-C may end the process.
+
     let checked = checking.await.map_err(CliError::defect)??;
     let plan = &checked.plan;
     for (listing, what) in [
@@ -493,11 +443,11 @@ fn plan_and_sort(
             progress.set(bytes);
         }
         if let Some(record) = record {
-            if bytes > IMPORT_LOADED_BYTES_MAX {
+            if bytes > IMPORT_SORTED_BYTES_MAX {
                 sorter = None;
             }
             if let Some(sorting) = &mut sorter {
-                let added = sorting.add(record);
+                let added = sorting.add(record.into());
                 if added.is_err() {
                     sorter = None;
                 }
@@ -513,17 +463,18 @@ struct Report<'a> {
     plan: &'a Plan,
     counts: &'a Counts,
     unread: &'a Listing,
+    is_atomic: bool,
     seconds: f64,
 }
 
 impl Report<'_> {
     fn document(&self) -> Value {
-        let Report { collection, plan, counts, unread, seconds } = self;
+        let Report { collection, plan, counts, unread, is_atomic, seconds } = self;
         json!({
             "collection": collection.to_string(),
             "dry_run": false,
-            "atomic": self.counts.is_atomic,
-            "records": counts.written_records() + counts.unchanged_records,
+            "atomic": is_atomic,
+            "records": counts.records(),
             "bytes": counts.written_bytes + counts.unchanged_bytes,
             "new_records": counts.new_records,
             "changed_records": counts.changed_records,
@@ -562,10 +513,6 @@ impl Report<'_> {
         }
         if counts.removed_records > 0 {
             text.push_str(&format!("; {} removed", counts.removed_records));
-        }
-        if counts.superseded_records > 0 {
-            let kept = counts.superseded_records;
-            text.push_str(&format!("; {kept} keep what other clients have written meanwhile"));
         }
         self.add_skipped(text)
     }

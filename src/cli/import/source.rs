@@ -25,6 +25,7 @@ pub struct Source {
     path: PathBuf,
     /// A copy of stdin or of a pipe.
     copy: Option<Spool>,
+    is_pipe: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -57,9 +58,11 @@ pub fn is_stdin(path: &Path) -> bool {
 
 impl Source {
     pub fn new(path: &Path) -> Result<Source, CliError> {
-        let mut source = Source { path: path.to_owned(), copy: None };
+        let mut source = Source { path: path.to_owned(), copy: None, is_pipe: false };
         if let Some(stream) = source.stream().map_err(|cause| source.unreadable(cause))? {
             source.copy = Some(source.spool(stream)?);
+            let is_redirected_file = is_stdin(path) && Path::new("/dev/stdin").is_file();
+            source.is_pipe = !is_redirected_file;
         }
         Ok(source)
     }
@@ -96,6 +99,11 @@ impl Source {
 
     fn unreadable(&self, cause: io::Error) -> CliError {
         CliError::file(format!("could not read {self}"))(cause)
+    }
+
+    /// Its end looks the same whether its writer has finished or failed.
+    pub fn is_pipe(&self) -> bool {
+        self.is_pipe
     }
 
     /// Differs after somebody has written to the file, or replaced it.
@@ -234,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_stream_is_copied_whole_to_memory_or_to_a_file() {
-        let stdin = Source { path: "-".into(), copy: None };
+        let stdin = Source { path: "-".into(), copy: None, is_pipe: false };
         for size in [0, SMALL_BYTES_MAX - 1, SMALL_BYTES_MAX, 2 * SMALL_BYTES_MAX + 1] {
             let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
             let spool = stdin.spool(&bytes[..]).unwrap();

@@ -1,10 +1,12 @@
 //! Tests of whole inputs: rejected, skipped and imported records.
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::input::{Input, Item, Plan, Skip, Wanted};
 use super::lines::KeyPath;
+use crate::export_marks;
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::record_json;
@@ -160,6 +162,31 @@ fn json_arrays_long_documents_and_csv_are_recognized_by_content() {
     let expected = [pair("007", "{\"id\":\"007\",\"a.b\":\"x;y\"}")];
     assert_eq!(documents(b"\xef\xbb\xbfid;a.b\r\n007;\"x;y\"\r\n"), expected);
     assert_eq!(documents(b""), []);
+}
+
+#[test]
+fn an_input_that_marks_its_end_is_refused_wherever_it_is_cut() {
+    let lines = b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+    gzip.write_all(lines).unwrap();
+    let inputs = [
+        [export_marks::BEGIN, lines, export_marks::END.trim_ascii_end()].concat(),
+        br#"[{"key":"a","value":"1"}, {"key":"b","value":"2"}]"#.to_vec(),
+        gzip.finish().unwrap(),
+        zstd::encode_all(&lines[..], 1).unwrap(),
+    ];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let check = |content: &[u8]| {
+        fs::write(file.path(), content).unwrap();
+        plan(&choose(&[file.path()], Some(Format::Jsonl), None, "")?, false)
+    };
+    for whole in inputs {
+        assert_eq!(check(&whole).unwrap().records, 2);
+        for length in 0..whole.len() {
+            let part = &whole[..length];
+            assert!(check(part).is_err(), "{}", part.escape_ascii());
+        }
+    }
 }
 
 #[test]

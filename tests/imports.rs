@@ -1,0 +1,110 @@
+//! Imports and cancellations on a real node.
+
+use std::time::Duration;
+
+use ratoon_client::import::{Feed, Options, RecordRef};
+use ratoon_client::{Client, Code, CollectionName, Failure, Note};
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::Cluster;
+use crate::merges::{FUNCTIONS, script};
+
+fn run(cluster: &Cluster, steps: &str) -> String {
+    script(cluster, &format!("{FUNCTIONS}{steps}"))
+}
+
+fn name() -> CollectionName {
+    "default/c".parse().unwrap()
+}
+
+#[test]
+fn a_pipe_that_breaks_off_removes_nothing() {
+    let steps = "
+        lines old 1 1 9 >old; write c old
+        ratoon export c - --format jsonl >whole
+        head -5 whole | ratoon import - c --format jsonl --replace 2>&1 | grep 'not a whole export'
+        head -5 old | write c - --replace 2>&1 | grep 'a pipe does not show'
+        expect old
+        ratoon put c other 1; cat whole | ratoon import - c --format jsonl --replace; expect old
+        head -5 old | tee new | write c - --replace --max-removed 4; expect new";
+    run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
+fn a_directory_that_is_emptied_while_its_import_waits_removes_nothing() {
+    let cluster = Cluster::of_one(&[]);
+    run(&cluster, "mkdir tree; touch tree/{a,b,c}; ratoon import tree c --create");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _other = runtime.block_on(async {
+        cluster
+            .client(1)
+            .begin_load(&name(), Note::default(), Duration::from_secs(600))
+            .await
+            .unwrap()
+    });
+    let steps = "
+        ratoon import tree c --replace --max-removed 0 2>errors &
+        until grep -qs 'running merge' errors; do kill -0 $!; sleep 0.1; done
+        rm tree/{a,b}; ratoon collection cancel c
+        wait $! || ratoon scan c --count";
+    let printed = run(&cluster, steps);
+    assert!(printed.contains("\n3 records"), "{printed}");
+}
+
+/// Returns once no load or merge writes to the collection. The client gives up long before an idle timeout.
+async fn wait_until_idle(client: &Client) {
+    let load = client.begin_load(&name(), Note::default(), Duration::from_secs(1)).await.unwrap();
+    load.publish().await.unwrap();
+}
+
+#[test]
+fn an_import_that_fails_is_cancelled_or_is_dropped_changes_and_holds_nothing() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["collection", "create", "default/c"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = cluster.client(1);
+        // Its source sends one full run, cancels `token`, and then fails as soon as it may.
+        let import = async |client: &Client,
+                            token: CancellationToken,
+                            may_end: CancellationToken| {
+            let options = Options { idle_timeout: Duration::from_secs(600), ..Options::default() };
+            let source = move |feed: &mut Feed| -> Result<(), Failure> {
+                for key in [b"a", b"b"] {
+                    feed.put(RecordRef { key, value: &vec![0; 1 << 20], ..RecordRef::default() })?;
+                }
+                token.cancel();
+                tokio::runtime::Handle::current().block_on(may_end.cancelled());
+                Err(Failure::new(Code::LocalFault, "the source has failed"))
+            };
+            client.import(&name(), options, source).await.unwrap_err().code
+        };
+        let [failing, cancelling, dropping, end] =
+            std::array::from_fn(|_| CancellationToken::new());
+        let _ends_the_sources = end.clone().drop_guard();
+
+        assert_eq!(import(&client, failing.clone(), failing).await, Code::LocalFault);
+        let cancellable = client.cancelled_by(cancelling.clone());
+        assert_eq!(import(&cancellable, cancelling, end.clone()).await, Code::Cancelled);
+        assert_eq!(
+            dropping.run_until_cancelled(import(&client, dropping.clone(), end)).await,
+            None
+        );
+        wait_until_idle(&client).await;
+        assert_eq!(client.get(&name(), "a").await, Ok(None));
+    });
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_signal_cancels_a_large_merge_and_says_so() {
+    let steps = "
+        ratoon collection create c; ratoon clone c d; lines new 1 1 200000 >new; write d new
+        ratoon merge d 2>errors &
+        until ratoon audit | grep 'merge clone'; do kill -0 $!; done
+        kill $!; wait $! || cat errors
+        lines later 1 1 1 >later; write c later; expect later";
+    let printed = run(&Cluster::of_one(&[]), steps);
+    // A very slow node confirms the cancellation only after the command has ended.
+    let says_so = printed.contains("nothing was changed") || printed.contains("not confirmed");
+    assert!(says_so, "{printed}");
+}
