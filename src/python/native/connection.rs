@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ratoon_api::types::Code;
+use ratoon_client::import::Options;
 use ratoon_client::{
     Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
     Name, Profile, Retry, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
@@ -18,6 +19,7 @@ use crate::data::{
     Data, MergeArgument, MomentArgument, NoteArgument, WriteArgument, differences, exception,
 };
 use crate::handles::{Items, Lock, Reader, Writer};
+use crate::load::{self, Input, ReplacementArgument};
 use crate::process::{ProcessLocal, runtime};
 
 const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -148,6 +150,26 @@ impl Connection {
     fn write(&self, writes: Vec<WriteArgument>) -> Call {
         let writes: Result<Vec<_>, _> = writes.into_iter().map(WriteArgument::parse).collect();
         self.call(move |client| async move { client.write(writes?).await })
+    }
+
+    fn load(
+        &self,
+        collection: &str,
+        input: &Input,
+        replace: Option<ReplacementArgument>,
+        note: NoteArgument,
+    ) -> Call {
+        let sorter = input.take();
+        let options =
+            Options { replace: replace.map(Into::into), note: note.into(), ..Options::default() };
+        self.call_on(collection, move |client, name| load::import(client, name, options, sorter))
+    }
+
+    fn cancel_merge(&self, collection: &str) -> Call {
+        self.call_on(
+            collection,
+            move |client, name| async move { client.cancel_merge(&name).await },
+        )
     }
 
     fn scan(

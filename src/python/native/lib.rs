@@ -7,6 +7,7 @@ mod call;
 mod connection;
 mod data;
 mod handles;
+mod load;
 mod process;
 
 #[pyo3::pymodule]
@@ -17,4 +18,6 @@ mod _native {
     use super::connection::Connection;
     #[pymodule_export]
     use super::handles::{Items, Lock, Reader, Writer};
+    #[pymodule_export]
+    use super::load::Input;
 }

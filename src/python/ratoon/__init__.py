@@ -22,7 +22,7 @@ from ._errors import (
     RecordNotFound,
     Unavailable,
 )
-from ._types import BYTES, JSON, Codec, Difference, Event, LogEntry, Record, Tag, Version
+from ._types import BYTES, JSON, Codec, Difference, Event, Loaded, LogEntry, Record, Tag, Version
 
 __all__ = [
     "BYTES",
@@ -39,6 +39,7 @@ __all__ = [
     "Event",
     "HistoryGone",
     "InvalidArgument",
+    "Loaded",
     "Lock",
     "LogEntry",
     "MergeConflict",

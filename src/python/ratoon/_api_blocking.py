@@ -6,8 +6,9 @@ import os
 import random
 import secrets
 from collections import deque
-from collections.abc import Iterator, Callable, Mapping
+from collections.abc import Iterator, Callable, Iterable, Mapping
 from contextlib import suppress
+from itertools import islice
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
@@ -15,6 +16,7 @@ from . import _types
 from ._errors import AlreadyExists, ConditionFailed, NotFound, invalid
 from ._io_blocking import CollectionBase, run, sleep
 from ._location import Connection, Location
+from ._native import Input
 from ._types import (
     JSON,
     NOW,
@@ -23,6 +25,7 @@ from ._types import (
     Duration,
     Event,
     Key,
+    Loaded,
     LogEntry,
     Merge,
     Moment,
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
 D = TypeVar("D")
 
 _UPDATE_PAUSE_SECONDS_MAX = 0.2
+_LOAD_PAGE_RECORDS = 256
 
 
 def connect(
@@ -382,6 +386,48 @@ class Collection(CollectionBase[V], Scope[V]):
                 return new
             sleep(random.uniform(0, pause))
             pause = min(2 * pause, _UPDATE_PAUSE_SECONDS_MAX)
+
+    def load(
+        self,
+        records: Iterable[tuple[Key, V]],
+        *,
+        prefix: Key = "",
+        replace: bool = False,
+        max_removed: int | None = None,
+        allow_empty: bool = False,
+        message: str = "",
+        author: str = "",
+    ) -> Loaded:
+        """Stores any number of records, all or none, like ``ratoon import``. Equal ones keep their versions.
+
+        Args:
+            records: Pairs of key and value, such as ``prices.items()``, with each key once. Nothing is written
+                if they raise an exception.
+            prefix: It is added to each key.
+            replace: Remove all other records with the prefix.
+            max_removed: Fail with the code ``too_many_removed`` rather than remove more records.
+            allow_empty: Replace even if there are no `records`. Otherwise that fails with ``empty_input``.
+
+        Raises:
+            MergeConflict: Another client has meanwhile written one of the keys, or a key that is replaced.
+        """
+        if isinstance(records, Mapping):
+            raise invalid("load takes pairs of key and value", "pass `records.items()`")
+        if not replace and (max_removed is not None or allow_empty):
+            raise invalid("only a replacement removes records", "add `replace=True`")
+        name = self._changeable_name()
+        start = encode_key(prefix)
+        encoded = ((start + encode_key(key), self._codec.encode(value)) for key, value in records)
+        collected = Input()
+        while page := list(islice(encoded, _LOAD_PAGE_RECORDS)):
+            run(collected.add(page, self._codec.content_type))
+        replacement = (start, max_removed, allow_empty) if replace else None
+        counts = run(self._native.load(name, collected, replacement, (message, author)))
+        return Loaded(*counts)
+
+    def cancel(self) -> bool:
+        """Cancels the merge, reset or load that is writing to this collection. Returns False if there is none."""
+        return run(self._native.cancel_merge(self._changeable_name()))
 
     def scan(
         self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False

@@ -174,6 +174,18 @@ class Tag:
     time: datetime
 
 
+@dataclass(frozen=True)
+class Loaded:
+    """The numbers of records in a load."""
+
+    new: int
+    changed: int
+    unchanged: int
+    removed: int
+    superseded: int
+    """Only below feature level 3: changes that were left out, because others wrote their keys meanwhile."""
+
+
 class Write(NamedTuple):
     """One write, as the native module reads it."""
 
