@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use bytes::Bytes;
+
 use ratoon_core::kv::View;
-use ratoon_core::proto::{loaded_to, v1};
+use ratoon_core::proto::v1::cancel_merge_request::Which;
+use ratoon_core::proto::v1::replacement::RemovedMax;
+use ratoon_core::proto::{Run, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{Action, Command, Expiry, Index, Name};
+use ratoon_core::types::{CHECKED_LOADS, Command, Expiry, Index, Name};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -28,6 +30,7 @@ pub struct Loads {
 struct Open {
     namespace: Name,
     received: u64,
+    replaces: bool,
 }
 
 impl Loads {
@@ -35,37 +38,61 @@ impl Loads {
         Loads { namespaces, keys, frequency, open: BTreeMap::new() }
     }
 
+    /// Begins a load, or cancels whatever writes to a collection.
     fn begin(&self, view: &dyn View, random: &mut Random) -> Result<Option<Command>> {
         let namespace = Name::parse("namespace", random.pick::<&str>(self.namespaces))?;
         let names = read::collection_names(view, &namespace).unwrap_or_default();
         let target = names.get(random.below(names.len().max(1) as u64) as usize);
-        Ok(target.map(|target| {
-            Command::from(v1::BeginLoadRequest {
-                collection: Some(target.into()),
-                idle_ms: random.magnitude(300, 3_000),
-                step_rows: random.magnitude(1, 30) as u32,
-                ..Default::default()
-            })
-        }))
+        let Some(target) = target else { return Ok(None) };
+        let mut replace = None;
+        if read::feature_level(view)? >= CHECKED_LOADS {
+            if random.chance(150) {
+                return Ok(Some(cancel(&namespace, Which::Target(target.name.to_string()))));
+            }
+            if random.chance(500) {
+                replace = Some(replacement(random));
+            }
+        }
+        let begin = v1::BeginLoadRequest {
+            collection: Some(target.into()),
+            idle_ms: random.magnitude(300, 3_000),
+            step_rows: random.magnitude(1, 30) as u32,
+            replace,
+            ..Default::default()
+        };
+        Ok(Some(begin.into()))
     }
 
     /// Often its range overlaps that of an earlier run, and sometimes it repeats a key.
-    fn run(&self, random: &mut Random) -> Result<v1::LoadRequest> {
+    fn run(&self, load: &Open, random: &mut Random) -> Run {
         let first = random.below(self.keys);
         let stride = random.between(1, 2) as usize;
-        let keys = (first..self.keys).step_by(stride).take(random.below(7) as usize);
-        let writes = keys.map(|key| {
-            let action = match random.below(5) {
-                0 => Action::Delete,
-                value => {
-                    let value = value.to_string().into();
-                    Action::Put { value, content_type: String::new(), expiry: Expiry::Never }
-                }
-            };
-            (Bytes::from(format!("{key:02}")), action)
-        });
-        Ok(loaded_to(writes.collect())?)
+        let mut run = Run::default();
+        for number in (first..self.keys).step_by(stride).take(random.below(7) as usize) {
+            let key = format!("{number:02}").into_bytes();
+            match random.below(6) {
+                0 if !load.replaces => run.delete(&key),
+                0 | 5 => run.keep(&key),
+                value => run.put(&key, value.to_string().as_bytes(), "", Expiry::Never),
+            }
+        }
+        run
     }
+}
+
+fn replacement(random: &mut Random) -> v1::Replacement {
+    let removed_max = match random.below(3) {
+        0 => None,
+        1 => Some(RemovedMax::Records(random.below(4))),
+        _ => Some(RemovedMax::PartsPerMillion(250_000 * random.below(4) as u32)),
+    };
+    let prefix = *random.pick(&["", "0"]);
+    v1::Replacement { prefix: prefix.into(), removed_max, allow_empty: random.chance(500) }
+}
+
+fn cancel(namespace: &Name, which: Which) -> Command {
+    v1::CancelMergeRequest { namespace: namespace.to_string(), which: Some(which), session: None }
+        .into()
 }
 
 impl Workload for Loads {
@@ -75,12 +102,15 @@ impl Workload for Loads {
             Some(Command::BeginLoad(begin)) => {
                 let namespace = collection_in(&begin.collection).namespace;
                 if self.namespaces.contains(&namespace.as_str()) {
-                    self.open.insert((site, entry.index), Open { namespace, received: 0 });
+                    self.open.insert(
+                        (site, entry.index),
+                        Open { namespace, received: 0, replaces: begin.replace.is_some() },
+                    );
                 }
             }
             Some(Command::Load(run)) => {
                 if let Some(load) = self.open.get_mut(&(site, run.began_index)) {
-                    load.received += run.records.len() as u64;
+                    load.received += run.record_count() as u64;
                 }
             }
             Some(Command::EndLoad(end)) if !end.cancel => {
@@ -111,13 +141,23 @@ impl Workload for Loads {
             return Ok(());
         };
         let namespace = load.namespace.to_string();
+        let level = read::feature_level(&*world.clusters[site].reference().newest())?;
         let command: Command = match random.below(12) {
-            0..=5 => v1::LoadRequest { namespace, began_index, ..self.run(random)? }.into(),
+            0..=5 => {
+                let run = self.run(load, random);
+                let is_packed = level >= CHECKED_LOADS && random.chance(700);
+                let request =
+                    if is_packed { run.into_packed_request() } else { run.into_request() };
+                v1::LoadRequest { namespace, began_index, ..request }.into()
+            }
             // A run may still be on its way.
             6..=8 => {
                 let records = load.received;
                 let cancel = random.chance(150);
                 v1::EndLoadRequest { namespace, began_index, records, cancel, session: None }.into()
+            }
+            9 if level >= CHECKED_LOADS && random.chance(200) => {
+                cancel(&load.namespace, Which::BeganIndex(began_index))
             }
             _ => return Ok(()),
         };

@@ -2,6 +2,7 @@
 //! updates and loads. The clone is purged, or expires, and is created anew.
 
 mod model;
+mod replacement;
 
 use anyhow::Result;
 use bytes::Bytes;

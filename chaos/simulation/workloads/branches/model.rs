@@ -10,6 +10,7 @@ use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
 use ratoon_core::types::{Code, CollectionName, Command, Index, Moment, Reply, ScanOptions};
 
+use super::replacement::Replacement;
 use super::{CLONE, SOURCE, collection, exists, name};
 use crate::cluster::Entry;
 use crate::figures::Figures;
@@ -38,6 +39,7 @@ pub struct Model {
 
 struct Load {
     target: CollectionName,
+    replacement: Option<Replacement>,
     /// None: a deletion.
     values: BTreeMap<Bytes, Option<Bytes>>,
     /// The keys that other clients have changed since it began.
@@ -181,13 +183,26 @@ impl Model {
                 if self.now.contains_key(target.namespace.as_str()) {
                     self.loads.insert(
                         index,
-                        Load { target, values: BTreeMap::new(), written: BTreeSet::new() },
+                        Load {
+                            target,
+                            replacement: begin.replace.clone().map(Replacement::new),
+                            values: BTreeMap::new(),
+                            written: BTreeSet::new(),
+                        },
                     );
                 }
             }
             Command::Load(run) => {
                 let Some(load) = self.loads.get_mut(&run.began_index) else { return };
-                load.values.extend(run.records.messages().map(|record| match record.action {
+                if let Some(replacement) = &mut load.replacement {
+                    replacement.receive(run);
+                }
+                if let (Some(keys), Some(values)) = (&run.keys, &run.values) {
+                    for (key, value) in keys.iter().zip(values.iter()) {
+                        load.values.insert(key.to_vec().into(), Some(value.to_vec().into()));
+                    }
+                }
+                load.values.extend(run.records.iter().cloned().map(|record| match record.action {
                     Some(v1::loaded_record::Action::Put(put)) => (record.key, Some(put.value)),
                     _ => (record.key, None),
                 }));
@@ -223,6 +238,9 @@ impl Model {
                 self.loads.insert(began_index, load);
             } else if status.failure.is_none() {
                 let records = self.records(&load.target).context("a load has lost its target")?;
+                if let Some(replacement) = &load.replacement {
+                    replacement.publish(records, status.removed)?;
+                }
                 for (key, value) in load.values {
                     match value {
                         _ if load.written.contains(&key) => None,
