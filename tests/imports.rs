@@ -99,7 +99,7 @@ fn an_import_that_fails_is_cancelled_or_is_dropped_changes_and_holds_nothing() {
 fn a_signal_cancels_a_large_merge_and_says_so() {
     let steps = "
         ratoon collection create c; ratoon clone c d; lines new 1 1 200000 >new; write d new
-        ratoon merge d 2>errors &
+        \"$PROGRAM\" merge d 2>errors &
         until ratoon audit | grep 'merge clone'; do kill -0 $!; done
         kill $!; wait $! || cat errors
         lines later 1 1 1 >later; write c later; expect later";
