@@ -247,6 +247,7 @@ impl Changes for FakeNode {
         merge: MergeRequest => MergeResponse;
         reset: ResetRequest => MergeResponse;
         reset_range: ResetRangeRequest => MergeResponse;
+        revert: RevertRequest => MergeResponse;
         describe_merge: DescribeMergeRequest => MergeResponse;
     }
 
@@ -291,6 +292,7 @@ impl Collections for FakeNode {
         measure_usage: MeasureUsageRequest => Usage;
         set_ttl: SetTtlRequest => SetTtlResponse;
         set_quota: SetQuotaRequest => SetQuotaResponse;
+        set_protection: SetProtectionRequest => SetProtectionResponse;
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;

@@ -114,6 +114,7 @@ const CHANGES: &[Row] = &[
     ("Merge", Client, Administration),
     ("Reset", Client, Administration),
     ("ResetRange", Client, Administration),
+    ("Revert", Client, Administration),
     ("DescribeMerge", Client, Nothing),
     ("Rehearse", Client, Nothing),
 ];
@@ -152,6 +153,7 @@ const COLLECTIONS: &[Row] = &[
     ("DropNamespace", Client, Administration),
     ("ListNamespaces", Client, Nothing),
     ("SetQuota", Administrator, Administration),
+    ("SetProtection", Administrator, Administration),
     ("CreateCollection", Client, Administration),
     ("DropCollection", Client, Administration),
     ("ListCollections", Client, Nothing),

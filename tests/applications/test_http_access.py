@@ -58,6 +58,8 @@ ROUTES = {
     "merge": ("own", "POST /v1/merge/N/trial"),
     "mergeNamespace": ("admin", "POST /v1/merge/N?into=default"),
     "reset": ("own", "POST /v1/reset/N/items?at=none"),
+    "revert": ("own", "POST /v1/revert/N/items?index=1"),
+    "revertNamespace": ("own", "POST /v1/revert/N?index=1"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
 }

@@ -82,6 +82,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
             Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
             ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
+            Revert(Own): RevertRequest { scope: format!("{text}/none"), ..Default::default() };
             Rehearse(Own): RehearseRequest {
                 command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), ..Default::default() })),
             };
@@ -233,6 +234,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CloseLease(Nothing): CloseLeaseRequest { lease, session: None };
             MeasureUsage(Nothing): MeasureUsageRequest::default();
             SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
+            SetProtection(Admin): SetProtectionRequest { namespace: "none".into(), ..Default::default() };
             ListLeases(Nothing): ListLeasesRequest::default();
         }
         "Records": {

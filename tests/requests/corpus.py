@@ -156,6 +156,7 @@ class Corpus:
         bodies["batch"] = json.dumps({"writes": writes}).encode()
         queries = {"cloneCollection": {"to": "scratch/d"}, "cloneNamespace": {"to": "scratch-2"}, "reset": {"at": "-1ms"}}
         queries |= dict.fromkeys(["expireCollection", "expireNamespace"], {"ttl": "1h"})
+        queries |= dict.fromkeys(["revert", "revertNamespace"], {"index": "1"})
         queries |= dict.fromkeys(["watchCollection", "watchNamespace"], {"content": "true"})
         queries["patch"] = {"from": "base/c"}
         keys = {"getFile": ["file"], "patch": ["fields", "lines"], "patchRecord": ["fields"], "increment": ["n"]}

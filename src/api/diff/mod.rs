@@ -2,10 +2,12 @@
 //!
 //! [`Patch`] compares the two sides of one record, and [`Stat`] counts many differences by directory.
 
+mod collections;
 mod content;
 mod fields;
 mod stat;
 
+pub use self::collections::{CollectionChange, CollectionChanges};
 pub use self::content::{COMPARED_BYTES_MAX, Line, Patch, Side, Style};
 pub use self::stat::Stat;
 use crate::v1;

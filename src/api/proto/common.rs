@@ -137,7 +137,10 @@ pub fn rules_from(message: Option<v1::MergeRules>) -> Result<v1::MergeRules, Fai
     }
     let mut keys = BTreeSet::new();
     for v1::Resolution { collection, key, .. } in &rules.resolutions {
-        validate_key(key)?;
+        let is_whole_collection = key.is_empty() && !collection.is_empty();
+        if !is_whole_collection {
+            validate_key(key)?;
+        }
         if !collection.is_empty() {
             Name::parse("collection", collection)?;
         }

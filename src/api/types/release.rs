@@ -24,6 +24,10 @@ pub const EXACT_QUOTAS: FeatureLevel = 3;
 /// guests belong to their clone, and each token and S3 key is a credential of its own. Since 0.4.0.
 pub const STRICT_IDENTITY: FeatureLevel = 3;
 
+/// From this level on, merges drop and rename collections, the log can be reverted, and a namespace can be
+/// protected. Since 0.4.0.
+pub const COMPLETE_MERGES: FeatureLevel = 3;
+
 /// From this level on, a source can push to a mirror, and failed pushes are stored. Since 0.4.0.
 pub const PUSHED_MIRRORS: FeatureLevel = 3;
 

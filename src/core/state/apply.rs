@@ -169,6 +169,9 @@ impl<'a> Execution<'a> {
 
     /// Executes a command, regardless of its session.
     pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
+        if let Err(refusal) = self.check_protection(&plan)? {
+            return Ok(Err(refusal));
+        }
         let Plan { rules, effect } = plan;
         let audit = rules.audit.map(|audit| self.classify(audit)).transpose()?;
         let result = self.attempt(|execution| {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use crate::codec::stored::{
-    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement,
+    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement, Retention,
 };
 use crate::kv::View;
 use crate::limits::CLONES_PER_COMMAND_MAX;
@@ -83,6 +83,22 @@ pub fn placement(view: &dyn View, id: CollectionId) -> Result<Option<Placement>,
 pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {
     rows::find(view, &Key::Layer(id))?
         .ok_or_else(|| StateError::corrupt(format!("layer {id} has no row")))
+}
+
+/// Whether a closed layer still has its last content. If a merge has dropped its collection, the log retains that
+/// content beyond the history, so that the merge can be reverted.
+pub fn is_restorable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
+    match layer.closed_at {
+        Some(closed) if layer.is_out_of_history() => {
+            let key = Key::Retention {
+                layer: id,
+                index: closed.saturating_sub(1),
+                owner: RetainedBy::Log(closed),
+            };
+            Ok(rows::find::<Retention>(view, &key)?.is_some())
+        }
+        _ => Ok(true),
+    }
 }
 
 pub fn newest_descriptor(view: &dyn View, id: CollectionId) -> Result<Descriptor, StateError> {

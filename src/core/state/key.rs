@@ -81,6 +81,7 @@ pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
 pub const MERGE_BASE: u8 = 0x54;
+pub const BRANCH_BASE: u8 = 0x5c;
 pub const MERGE_OUTCOME: u8 = 0x55;
 pub const ACCOUNT: u8 = 0x60;
 pub const PREFIX_LENGTHS: u8 = 0x61;
@@ -167,6 +168,8 @@ pub enum Key {
     MergeOutcome(Index),
     /// By the id of a clone.
     MergeBase(CollectionId),
+    /// By the name of a cloned namespace.
+    BranchBase(Name),
     /// A merge, reset or import in the log of a collection. The newest comes first.
     Log {
         collection_id: CollectionId,
@@ -396,6 +399,7 @@ impl Key {
             Key::Merge(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Key::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Key::MergeBase(clone) => tagged(MERGE_BASE, &[&clone.to_be_bytes()]),
+            Key::BranchBase(clone) => tagged(BRANCH_BASE, &[clone.as_str().as_bytes()]),
             Key::Log { collection_id, index } => numbered(LOG, *collection_id, !index),
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
@@ -633,6 +637,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         MERGE => number(rest).map(Key::Merge),
         MERGE_OUTCOME => number(rest).map(Key::MergeOutcome),
         MERGE_BASE => number(rest).map(Key::MergeBase),
+        BRANCH_BASE => name("namespace", rest).map(Key::BranchBase),
         LOG => two_numbers(rest)
             .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),
         DEADLINE => Expiring::decode(rest).map(Key::Deadline),

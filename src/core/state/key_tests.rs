@@ -74,6 +74,7 @@ fn any_key() -> impl Strategy<Value = Key> {
         (number(), number()).prop_map(|(id, index)| Key::Deadline(Expiring::Undo(id, index))),
         (number(), number()).prop_map(|(layer, end)| Key::Window { layer, end }),
         number().prop_map(Key::MergeBase),
+        collection_name().prop_map(|name| Key::BranchBase(name.namespace)),
         Just(Key::PrefixLengths),
         number().prop_map(Key::Incoming),
         "[a-z]{1,3}\\*?|\\*".prop_map(|pattern| Key::Account(pattern.parse().unwrap())),

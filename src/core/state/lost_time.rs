@@ -169,7 +169,7 @@ impl Survey<'_> {
             | Key::Unreferenced { .. } | Key::Upload(..) | Key::UploadOrder(..) => return SKIP,
             // These describe the past that is kept, or derive from other rows.
             Key::Applied | Key::Counters | Key::Cut { .. } | Key::Window { .. } | Key::Event { .. }
-            | Key::MergeOutcome(_) | Key::Audit(..) | Key::AuditShare(..) | Key::StrictSince
+            | Key::MergeOutcome(_) | Key::BranchBase(_) | Key::Audit(..) | Key::AuditShare(..) | Key::StrictSince
             | Key::PrefixLengths | Key::FileStorage | Key::Change { .. } | Key::Time(_) => return SKIP,
         }
         Ok(ControlFlow::Continue(()))

@@ -14,7 +14,8 @@
 //! | find the keys that a version has written | `change_log.rs` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, materialize, retain and drop collections | `collections/` |
-//! | merge, update and reset them | `merge/` |
+//! | merge, update, reset and revert them | `merge/` |
+//! | let only merges change a namespace | `protection.rs` |
 //! | end what has a time to live | `deadlines.rs` |
 //! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
@@ -57,6 +58,7 @@ pub mod lost_time;
 mod membership;
 mod merge;
 mod namesakes;
+mod protection;
 mod quotas;
 pub mod read;
 mod rehearsal;

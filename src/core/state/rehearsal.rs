@@ -38,6 +38,7 @@ pub fn rehearse(
         Rehearsed::CloseLease(request) => request.into(),
         Rehearsed::DropSlot(request) => request.into(),
         Rehearsed::Merge(request) => request.into(),
+        Rehearsed::Revert(request) => request.into(),
         Rehearsed::ResetRange(request) => request.into(),
         Rehearsed::StartLink(request) => request.into(),
         Rehearsed::ChangeLink(request) => request.into(),

@@ -1,4 +1,4 @@
-//! Merges, resets and the log.
+//! Merges, resets, reverts and the log.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) struct MergeQuery {
     update: bool,
     /// A condition: the target is this collection or namespace.
     into: String,
-    /// A condition: no record of the target was written after this moment.
+    /// A condition: the target has not changed after this moment.
     if_unchanged_since: Option<String>,
     /// Without this, a conflict fails the merge, which then changes nothing.
     on_conflict: Option<Side>,
@@ -69,6 +69,7 @@ struct Resolution {
     /// In the merge of a namespace: the name of a collection of the target. Without it: any.
     #[serde(default)]
     collection: String,
+    /// Empty: the collection as a whole, if one side has dropped or renamed it.
     key: String,
     take: Side,
 }
@@ -85,21 +86,27 @@ pub(super) struct Merged {
     from_index: u64,
 }
 
+impl Resolutions {
+    fn into_rules(self, side: Option<Side>, by_field: bool) -> v1::MergeRules {
+        let resolution = |Resolution { collection, key, take }| v1::Resolution {
+            collection,
+            key: key.into(),
+            take: on_conflict(Some(take)),
+        };
+        v1::MergeRules {
+            on_conflict: on_conflict(side),
+            resolutions: self.resolutions.into_iter().map(resolution).collect(),
+            by_field,
+        }
+    }
+}
+
 pub(super) async fn merge(
     call: Call,
     query: MergeQuery,
     Optional(body): Optional<Resolutions>,
 ) -> Handled<Json<Merged>> {
-    let resolution = |Resolution { collection, key, take }| v1::Resolution {
-        collection,
-        key: key.into(),
-        take: on_conflict(Some(take)),
-    };
-    let rules = v1::MergeRules {
-        on_conflict: on_conflict(query.on_conflict),
-        resolutions: body.resolutions.into_iter().map(resolution).collect(),
-        by_field: query.by_field,
-    };
+    let rules = body.into_rules(query.on_conflict, query.by_field);
     let request = v1::MergeRequest {
         clone: call.scope()?.to_string(),
         rules: Some(rules),
@@ -143,6 +150,41 @@ pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json
         note: Some(v1::Note { message: query.message, author: query.author }),
     };
     let began = call.services().changes.reset_range(call.caller(), request).await?;
+    await_end(&call, began).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RevertQuery {
+    /// That of a merge, update, import, reset or revert in the log.
+    index: u64,
+    /// For what was changed again later: `ours` keeps that change, and `theirs` undoes it, too.
+    on_conflict: Option<Side>,
+    /// As for a merge.
+    #[serde(default)]
+    by_field: bool,
+    /// Why, for the log.
+    #[serde(default)]
+    message: String,
+    /// Who, if the name of the client does not say it.
+    #[serde(default)]
+    author: String,
+}
+
+pub(super) async fn revert(
+    call: Call,
+    query: RevertQuery,
+    Optional(body): Optional<Resolutions>,
+) -> Handled<Json<Merged>> {
+    let request = v1::RevertRequest {
+        scope: call.scope()?.to_string(),
+        index: query.index,
+        rules: Some(body.into_rules(query.on_conflict, query.by_field)),
+        step_rows: 0,
+        session: call.session()?,
+        note: Some(v1::Note { message: query.message, author: query.author }),
+    };
+    let began = call.services().changes.revert(call.caller(), request).await?;
     await_end(&call, began).await
 }
 

@@ -3,7 +3,7 @@
 use crate::pipeline::blocking;
 use bytes::BytesMut;
 use futures::TryStreamExt;
-use ratoon_api::diff::{Patch, Side, Stat, qualify_keys};
+use ratoon_api::diff::{CollectionChanges, Patch, Side, Stat, qualify_keys};
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, CollectionName, KeyBounds};
@@ -40,6 +40,8 @@ pub(super) struct DiffQuery {
     prefix: String,
     /// As for a merge.
     update: bool,
+    /// What a revert of the entry with this index would change.
+    revert: u64,
     /// As for a merge.
     on_conflict: Option<changes::Side>,
     /// As for a merge.
@@ -68,6 +70,10 @@ pub(super) struct DiffPage {
     /// The collection with the old content; for a merge, its target. Null if only the other namespace has it.
     from: Option<String>,
     to: Option<String>,
+    /// The name that a merge gives the collection `from`; null if it keeps its name.
+    new_name: Option<String>,
+    /// Why the collection as a whole is a conflict; null if it is none.
+    conflict: Option<String>,
     /// The moments of both sides. They are the same in all pages.
     from_index: u64,
     to_index: u64,
@@ -94,6 +100,7 @@ async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
         end,
         rules: has_rules.then(|| v1::MergeRules { on_conflict, by_field, resolutions: Vec::new() }),
         update: query.update,
+        revert_index: query.revert,
     })
 }
 
@@ -111,6 +118,8 @@ pub(super) async fn diff(call: Call, query: DiffQuery, (): ()) -> Handled<Json<D
         differences: page.differences.into_iter().map(convert).collect(),
         from: page.from.as_ref().map(full_name),
         to: page.to.as_ref().map(full_name),
+        new_name: Some(page.new_name).filter(|name| !name.is_empty()),
+        conflict: Some(page.conflict).filter(|reason| !reason.is_empty()),
         from_index: page.from_index,
         to_index: page.to_index,
         cursor: cursor_text(&page.cursor),
@@ -123,6 +132,8 @@ pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<V
     let is_namespace = call.scope()?.name.is_none();
     let mut stat = Stat::within(WORKING_BYTES);
     let mut to_index = 0;
+    let mut changes = CollectionChanges::default();
+    let mut collections = Vec::new();
     for _ in 0..STAT_PAGES_MAX {
         let mut page = call.services().changes.diff(call.caller(), request.clone()).await?;
         call.caller.budget.release_read();
@@ -130,6 +141,7 @@ pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<V
             qualify_keys(&mut page);
         }
         page.differences.iter().for_each(|difference| stat.add(difference));
+        collections.extend(changes.in_page(&page));
         request.cursor = page.cursor;
         to_index = page.to_index;
         if request.cursor.is_empty() {
@@ -137,6 +149,7 @@ pub(super) async fn stat(call: Call, query: DiffQuery, (): ()) -> Handled<Json<V
         }
     }
     let mut document = stat.json();
+    document["collections"] = json!(collections);
     document["to_index"] = json!(to_index);
     document["cursor"] = json!(cursor_text(&request.cursor));
     Ok(Json(document))

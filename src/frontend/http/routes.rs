@@ -102,6 +102,10 @@ fn changes() -> Vec<Route> {
             .named("mergeNamespace", "Merge all collections of a cloned namespace at one moment.").headers(ONCE),
         Route::new("POST /v1/reset/{namespace}/{collection}", "Changes/ResetRange", changes::reset)
             .named("reset", "Write the records that a collection had at an earlier moment.").headers(ONCE),
+        Route::new("POST /v1/revert/{namespace}/{collection}", "Changes/Revert", changes::revert)
+            .named("revert", "Undo one merge, import or reset of a collection, and keep later changes.").headers(ONCE),
+        Route::new("POST /v1/revert/{namespace}", "Changes/Revert", changes::revert)
+            .named("revertNamespace", "Undo one entry of the log in all collections of a namespace.").headers(ONCE),
         Route::new("GET /v1/log/{namespace}/{collection}", "Changes/Log", changes::log)
             .named("log", "One page of the tags, merges, resets and imports of a collection."),
         Route::new("GET /v1/log/{namespace}", "Changes/Log", changes::log)

@@ -91,7 +91,13 @@ fn diff_options(
     let to: Scope = request.to.parse()?;
     let moment = moment_from(request.to_moment)?;
     client.require(&to.namespace, Right::Read)?;
-    let against = if request.from.is_empty() && request.from_moment.is_none() {
+    let has_from = !request.from.is_empty() || request.from_moment.is_some();
+    let against = if request.revert_index > 0 {
+        if has_from || request.update || moment != types::Moment::Now {
+            return Err(invalid("the diff of a revert has no other side, moment or direction"));
+        }
+        Against::Revert(request.revert_index, rules_from(request.rules)?)
+    } else if !has_from {
         let direction = Direction::of(request.update, &moment)?;
         let source = read::source_of(&*state.view, &to)?;
         client.require_indirect(
@@ -211,6 +217,15 @@ impl Changes for ChangesService {
     ) -> Result<MergeResponse, Failure> {
         let collection = collection_from(request.collection.clone())?;
         self.begin_merge(client, request, (&collection).into(), Direction::Update).await
+    }
+
+    async fn revert(
+        &self,
+        client: Caller,
+        request: RevertRequest,
+    ) -> Result<MergeResponse, Failure> {
+        let scope = request.scope.parse()?;
+        self.begin_merge(client, request, scope, Direction::Update).await
     }
 
     async fn rehearse(

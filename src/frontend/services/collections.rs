@@ -79,6 +79,7 @@ fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
 impl Collections for CollectionsService {
     commands! {
         set_quota: SetQuotaRequest => SetQuotaResponse;
+        set_protection: SetProtectionRequest => SetProtectionResponse;
         set_ttl: SetTtlRequest => SetTtlResponse;
         create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
         drop_namespace: DropNamespaceRequest => DropNamespaceResponse;

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{Commit, CommitTime, LayerRef, RunningTime};
+use super::{Appended, Commit, CommitTime, LayerRef, RunningTime};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Namespace {
@@ -14,6 +14,8 @@ pub struct Namespace {
     pub guests: Vec<String>,
     /// When one of its collections was last dropped, restored or renamed; 0: never.
     pub rearranged_index: u64,
+    /// Since when it is protected; 0: it is not. See `state/protection.rs`.
+    pub protected_index: Appended,
 }
 
 /// The namespace that another one was cloned from.

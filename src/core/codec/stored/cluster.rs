@@ -124,6 +124,7 @@ pub struct Counters {
     pub lag_guards: Vec<LagGuard>,
     pub quotas: u64,
     pub horizons: Horizons,
+    pub protected_namespaces: super::Appended,
 }
 
 /// A pass over all layers, in several entries, that finds their lowest GC horizon. Monotonic times, ms.

@@ -60,6 +60,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
     );
     golden(
         &Counters {
+            protected_namespaces: Appended(0),
             feature_level: 1,
             namespaces: 1,
             collections: 2,
@@ -157,6 +158,7 @@ fn the_encoding_of_collection_rows_is_stable() {
         source,
         guests: vec!["a".into()],
         rearranged_index: 5,
+        protected_index: Appended(0),
     };
     golden(&namespace, "02010201016e030401016105", &mut Vec::new());
     golden(&Deadline(RunningTime { ms: 6, assumed_ahead_ms: 0 }), "010600", &mut Vec::new());

@@ -76,6 +76,7 @@ impl Execution<'_> {
             let name = CollectionName { namespace: target.clone(), name: source.name.name.clone() };
             self.make_clone(source, &name, &SettingsChange::default())?;
         }
+        self.begin_branch(target, index)?;
         let index = if sources.is_empty() { self.index() } else { index };
         Ok(Reply::Collections { count: sources.len() as u64, index })
     }
@@ -256,7 +257,7 @@ impl Execution<'_> {
     }
 
     /// Returns the ids of all that it has dropped.
-    pub(super) fn drop_with_dependants(
+    pub fn drop_with_dependants(
         &mut self,
         name: &CollectionName,
         dependants: Dependants,
@@ -276,9 +277,12 @@ impl Execution<'_> {
                 }
                 Dependants::Refuse | Dependants::Detach => {}
                 Dependants::Materialize => self.materialize_all(&clones)?,
-                Dependants::Cascade => to_drop.extend(
-                    clones.into_iter().filter(|(_, clone)| seen.insert(clone.collection_id)),
-                ),
+                Dependants::Cascade => {
+                    self.require_unprotected_clones(clones.keys())?;
+                    to_drop.extend(
+                        clones.into_iter().filter(|(_, clone)| seen.insert(clone.collection_id)),
+                    );
+                }
             }
             // A clone may be in a namespace in which the client has fewer rights.
             if let Some(client) = &self.client {

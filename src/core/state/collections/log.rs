@@ -69,8 +69,8 @@ impl Execution<'_> {
         }
         let sequence = self.make_room_in_log(collection_id, entry.kind())?;
         let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
-        self.transaction
-            .put_message(&Key::Log { collection_id, index }, &LogRow { entry, sequence, retained });
+        let row = LogRow { entry, sequence, retained, ..LogRow::default() };
+        self.transaction.put_message(&Key::Log { collection_id, index }, &row);
         Ok(())
     }
 

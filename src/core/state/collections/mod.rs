@@ -71,6 +71,7 @@ impl Execution<'_> {
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
         self.unlink_namespace(name)?;
+        self.forget_merges_of(name)?;
         self.set_file_store(name, "")?;
         self.remove_slots(|namespace, _| namespace == name)?;
         self.transaction.delete(&Key::Namespace(name.clone()));
@@ -87,6 +88,7 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let settings = updated_settings(default_settings(), change);
         self.require_free(name)?;
+        self.require_unprotected(&name.namespace)?;
         self.require_capacity(1)?;
         let id = self.new_id()?;
         let layer = self.new_layer(id, settings);
@@ -214,7 +216,7 @@ impl Execution<'_> {
         }
         let descriptor = self.descriptor(id)?;
         let mut row = self.layer(descriptor.layer)?;
-        if row.is_out_of_history() {
+        if !catalog::is_restorable(&self.transaction, descriptor.layer, &row)? {
             return Err(gone().into());
         }
         row.closed_at = None;

@@ -12,7 +12,8 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::read::branch::Direction;
 use crate::types::{
-    CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot, validate_content_type,
+    COMPLETE_MERGES, Code, CollectionName, KeyBounds, MergeOptions, Name, Right, Scope, SetSlot,
+    validate_content_type,
 };
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
@@ -24,6 +25,7 @@ pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     let is_costly = lag_ms_max > 0 || bytes_max > SLOT_BYTES_DEFAULT;
     let right = if is_costly { Right::Own } else { Right::Read };
     Ok(Rules::needs(right, &slot.scope.namespace)
+        .despite_protection()
         .metered()
         .call(move |execution| execution.set_slot(&slot)))
 }
@@ -101,11 +103,29 @@ pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
         true => Audit::data("update clone", &clone).within(clone.clone()),
         false => Audit::data("merge clone", &clone),
     };
-    Ok(Rules::needs(Right::Own, &clone.namespace)
+    let mut rules = Rules::needs(Right::Own, &clone.namespace).despite_protection();
+    if options.rules.resolutions.iter().any(|resolution| resolution.key.is_empty()) {
+        rules = rules.since(COMPLETE_MERGES, Code::KeyEmpty);
+    }
+    Ok(rules
         .stores_data()
         .metered()
         .audit(audit)
         .call(move |execution| execution.merge(&clone, options, request.step_rows)))
+}
+
+pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
+    let scope: Scope = request.scope.parse()?;
+    let rules = rules_from(request.rules)?;
+    let note = note_from(request.note)?;
+    let v1::RevertRequest { index, step_rows, .. } = request;
+    Ok(Rules::needs(Right::Own, &scope.namespace)
+        .since(COMPLETE_MERGES, Code::Incompatible)
+        .despite_protection()
+        .stores_data()
+        .metered()
+        .audit(Audit::data("revert", format!("{scope}@{index}")).within(&scope.namespace))
+        .call(move |execution| execution.revert(&scope, index, rules, note, step_rows)))
 }
 
 pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {

@@ -10,14 +10,15 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::collections::Disposal;
 use crate::types::{
-    CloneCollection, Code, Dependants, EXACT_QUOTAS, Failure, Name, NamespacePattern, Right, Scope,
-    SettingsChange, ShownDuration, ShownSize,
+    COMPLETE_MERGES, CloneCollection, Code, Dependants, EXACT_QUOTAS, Failure, Name,
+    NamespacePattern, Right, Scope, SettingsChange, ShownDuration, ShownSize,
 };
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
     let name = namespace_from(&request.name)?;
     Ok(Rules::needs(Right::Own, &name)
         .stores_data()
+        .despite_protection()
         .audit(Audit::data("create namespace", &name))
         .call(move |execution| execution.create_namespace(&name)))
 }
@@ -104,11 +105,23 @@ pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.set_quota(&pattern, bytes_max)))
 }
 
+/// Not for owners, because the protection is meant to bind them.
+pub fn set_protection(request: v1::SetProtectionRequest) -> Result<Plan, DecodeError> {
+    let name = namespace_from(&request.namespace)?;
+    let action = if request.is_protected { "protect namespace" } else { "unprotect namespace" };
+    Ok(Rules::admin()
+        .since(COMPLETE_MERGES, Code::Incompatible)
+        .audit(Audit::access(action, &name))
+        .call(move |execution| execution.set_protection(&name, request.is_protected)))
+}
+
 pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
+    // Applications create their collections at every start, and expect `already_exists`.
     Ok(Rules::needs(Right::Own, &name.namespace)
         .stores_data()
+        .despite_protection()
         .audit(Audit::data("create collection", &name).within(&name.namespace))
         .call(move |execution| execution.create_collection(&name, &settings)))
 }
@@ -188,6 +201,7 @@ pub fn materialize_collection(
     let wanted = !request.cancel;
     Ok(Rules::needs(Right::Own, &name.namespace)
         .stores_data_if(wanted)
+        .despite_protection()
         .audit(Audit::data("materialize collection", &name).within(&name.namespace))
         .call(move |execution| execution.materialize(&name, wanted)))
 }

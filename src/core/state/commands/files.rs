@@ -12,6 +12,7 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
         FileCommand::Add(add) => {
             let has_content = add.pack.is_some() || !add.lists.is_empty();
             Rules::needs_in_unparsed(Right::Write, &add.namespace)
+                .despite_protection()
                 .stores_data_if(has_content && add.replaces.is_empty())
         }
         FileCommand::DropBucket(bucket) => {

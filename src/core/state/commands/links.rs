@@ -72,7 +72,7 @@ pub fn change_link(request: v1::ChangeLinkRequest) -> Result<Plan, DecodeError> 
         LinkAction::Fence => owner_of(&scope).overdraws_quota().audit(audit("fence")),
         _ => owner_of(&scope),
     };
-    Ok(rules.call(move |execution| {
+    Ok(rules.despite_protection().call(move |execution| {
         match action {
             LinkAction::Fence => execution.fence(&scope, None)?,
             other => execution.change_link(&scope, other)?,
@@ -137,7 +137,7 @@ pub fn fence(message: internal::Fence) -> Result<Plan, DecodeError> {
     let scope: Scope = message.scope.parse()?;
     let epoch = message.epoch.unwrap_or_default();
     let rules = owner_of(&scope).overdraws_quota().audit(Audit::data("fence", &scope));
-    Ok(rules.call(move |execution| {
+    Ok(rules.despite_protection().call(move |execution| {
         execution.fence(&scope, Some((&epoch, &slot)))?;
         Ok(Reply::Started)
     }))

@@ -11,6 +11,8 @@ mod files;
 mod gc;
 mod links;
 mod plan;
+#[cfg(test)]
+mod protection_tests;
 mod records;
 mod retention;
 
@@ -60,6 +62,7 @@ commands! {
     CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
     SetTtl(v1::SetTtlRequest) => collections::set_ttl;
     SetQuota(v1::SetQuotaRequest) => collections::set_quota;
+    SetProtection(v1::SetProtectionRequest) => collections::set_protection;
     CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
     RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;
@@ -84,6 +87,7 @@ commands! {
     Merge(v1::MergeRequest) => changes::merge;
     Reset(v1::ResetRequest) => changes::reset;
     ResetRange(v1::ResetRangeRequest) => changes::reset_range;
+    Revert(v1::RevertRequest) => changes::revert;
 
     SetRemote(v1::SetRemoteRequest) => links::set_remote;
     StartLink(v1::StartLinkRequest) => links::start_link;

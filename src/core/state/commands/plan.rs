@@ -1,12 +1,14 @@
 //! What a valid command needs and what it does. Building a plan changes nothing.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::state::apply::Execution;
 use crate::state::audit::Audit;
 use crate::state::error::RequestError;
 use crate::types::{
-    Code, Failure, FeatureLevel, MembershipChange, Name, RegisteredClient, Reply, Right, WriteBatch,
+    Action, Code, Failure, FeatureLevel, MembershipChange, Name, RegisteredClient, Reply, Right,
+    WriteBatch,
 };
 
 pub struct Plan {
@@ -23,6 +25,7 @@ pub(in crate::state) struct Rules {
     pub metered_since: Option<FeatureLevel>,
     /// Its refusal would block the cluster's own work for ever. Steps that store data check the quotas themselves.
     pub may_overdraw_quota: bool,
+    runs_despite_protection: bool,
     /// The feature level that it needs, and the code with which earlier releases refuse to decode it.
     since: Option<(FeatureLevel, Code)>,
     pub audit: Option<Audit>,
@@ -54,6 +57,28 @@ impl Plan {
     /// or that only adds a few rows which are needed for that, is always accepted.
     pub fn stores_data(&self) -> bool {
         self.rules.stores_data
+    }
+
+    /// The namespaces whose protection refuses the command.
+    pub(in crate::state) fn changed_namespaces(&self) -> BTreeSet<Name> {
+        if self.rules.runs_despite_protection {
+            return BTreeSet::new();
+        }
+        if let Effect::Write(batch) = &self.effect {
+            let changes = batch.writes.iter().filter(|write| write.action != Action::Check);
+            let namespaces: BTreeSet<&Name> =
+                changes.map(|write| &write.collection.namespace).collect();
+            return namespaces.into_iter().cloned().collect();
+        }
+        let changed = self.rules.needs.iter().filter_map(|need| match need {
+            Need::Right(namespace, Right::Write | Right::Own) => Some(namespace.clone()),
+            // The effect refuses an invalid name.
+            Need::RightInUnparsed(namespace, Right::Write | Right::Own) => {
+                Name::parse("namespace", namespace).ok()
+            }
+            _ => None,
+        });
+        changed.collect()
     }
 
     /// Fails if a release that has only this level could not decode the command.
@@ -107,6 +132,7 @@ impl Rules {
             stores_data: false,
             metered_since: None,
             may_overdraw_quota: false,
+            runs_despite_protection: false,
             since: None,
             audit: None,
         }
@@ -144,6 +170,11 @@ impl Rules {
 
     pub fn stores_data_if(self, stores_data: bool) -> Rules {
         Rules { stores_data, ..self }
+    }
+
+    /// It is a merge, or changes neither content nor tags, or its effect checks. See `protection.rs`.
+    pub fn despite_protection(self) -> Rules {
+        Rules { runs_despite_protection: true, ..self }
     }
 
     pub fn overdraws_quota(self) -> Rules {

@@ -14,6 +14,7 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     Ok(Rules::needs(Right::Own, &scope.namespace)
         .stores_data_if(!note.message.is_empty())
         .metered_since(BOUNDED_METADATA)
+        .despite_protection()
         .audit(Audit::data("create tag", format!("{scope}@{tag}")).within(&scope.namespace))
         .call(move |execution| execution.create_tag(&scope, &tag, &moment, note)))
 }

@@ -87,6 +87,7 @@ fn records_and_collections() -> Vec<Row> {
         (Command::create_tag(tag), "a=own, metered since 3, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
         (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
+        (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
         (Command::open_lease(lease), "a=read"),
         (v1::RenewLeaseRequest { lease: 1, ttl_ms: 1, session: None }.into(), ""),
         (Command::close_lease(1), ""),
@@ -114,6 +115,7 @@ fn changes_and_links() -> Vec<Row> {
         (v1::LogImportRequest { collection: Some((&named("a/c")).into()), ..Default::default() }.into(), "a=write, stores, metered"),
         (MergeOptions { update: true, ..Default::default() }.request(&"a".parse().unwrap()).into(), "a=own, stores, metered, Data of clients: update clone <a>"),
         (Command::reset(named("a/c"), Moment::Now, 0), "a=own, stores, metered, Data of clients: reset collection <a/c>"),
+        (v1::RevertRequest { scope: text(), index: 7, ..Default::default() }.into(), "a=own, stores, metered, Data of clients: revert <a/c@7>"),
         (v1::ResetRangeRequest { collection: Some((&named("a/c")).into()), start: "k".into(), ..Default::default() }.into(), r#"a=own, stores, metered, Data of clients: reset range <a/c from "k" to "">"#),
         (Command::set_remote(remote("r:1"), false), "admin, Access of all: set remote <r>"),
         (Command::set_remote(remote(""), false), "admin, Access of all: drop remote <r>"),
@@ -211,7 +213,7 @@ fn all_kinds() -> impl Iterator<Item = Command> {
     })
 }
 
-fn table() -> Vec<Row> {
+pub(super) fn table() -> Vec<Row> {
     [records_and_collections(), changes_and_links(), files_and_garbage(), clients_and_cluster()]
         .concat()
 }

@@ -19,7 +19,7 @@ use crate::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX}
 use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
 
 use super::apply::Execution;
-use super::catalog::{descriptor_at, name_in};
+use super::catalog::{descriptor_at, is_restorable, name_in};
 use super::change_log::{self, GroupSummary, change_bytes};
 use super::commits::{last_commit, last_of_age};
 use super::cuts::{next_cut, oldest_readable, published_at};
@@ -548,7 +548,7 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
     if layer.is_being_removed() {
         return Ok(true);
     }
-    if !layer.is_out_of_history() || layer.frozen.is_some() {
+    if is_restorable(view, id, layer)? || layer.frozen.is_some() {
         return Ok(false);
     }
     let do_tags_count = do_tags_count(view, id, layer)?;

@@ -26,7 +26,7 @@ impl Execution<'_> {
     }
 
     /// Fails if any link reserves names in the namespace.
-    pub(super) fn require_no_reservation(&self, namespace: &Name) -> Result<(), RequestError> {
+    pub fn require_no_reservation(&self, namespace: &Name) -> Result<(), RequestError> {
         let refusal = |scope, link: Link| link.is_read_only().then(|| reserved(&scope, &link));
         match select_links(&self.transaction, Some(namespace), refusal)?.pop() {
             Some(failure) => Err(failure.into()),

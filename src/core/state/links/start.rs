@@ -35,6 +35,7 @@ impl Execution<'_> {
         scope: &Scope,
         options: &v1::StartLinkRequest,
     ) -> Result<(), RequestError> {
+        self.require_unprotected(&scope.namespace)?;
         if !options.remote.is_empty() {
             // This fails if there is no such remote.
             status::remote(&self.transaction, &options.remote)?;

@@ -1,7 +1,7 @@
 //! Merges a clone into its source, updates a clone from its source, and resets a collection, or a range of
-//! its keys, to an earlier moment.
+//! its keys, to an earlier moment. It also reverts one of these.
 //!
-//! All three write the difference between two contents into the *target*. Every replica computes that
+//! All of them write the difference between two contents into the *target*. Every replica computes that
 //! difference itself, so the log contains no records. The sides are named as in git:
 //!
 //! | | *ours*, the target | *theirs* | *base* |
@@ -9,6 +9,7 @@
 //! | merge | the source | the clone | their last common content: see `read/branch.rs` |
 //! | update | the clone | the source | the same |
 //! | reset | the collection | the collection at the earlier moment | none |
+//! | revert | the scope | the scope before an entry of its log | the scope after that entry |
 //!
 //! A merge has one *part* for each collection, and an *addition* for each collection that only their
 //! namespace has. Theirs and the base are retained until it ends.
@@ -19,9 +20,13 @@
 //! | `steps.rs` | stages a larger difference in many entries, beside the writers of the target |
 //! | `load.rs` | a variant in which a client sends the records to stage |
 //! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
+//! | `rearrange.rs` | drops, renames and restores collections in that entry |
+//! | `revert.rs` | begins a revert |
 
 mod load;
 mod publish;
+mod rearrange;
+mod revert;
 mod steps;
 
 use bytes::Bytes;
@@ -131,9 +136,9 @@ impl Merge {
         self.kind() == Kind::Import
     }
 
-    /// A reset writes versions again that the history still has, so they count twice until it has passed.
+    /// A reset or a revert writes versions again that the history still has, so they count twice for a while.
     fn overdraft_bytes(&self) -> u64 {
-        if self.kind() == Kind::Reset { FULL_OVERDRAFT } else { 0 }
+        if matches!(self.kind(), Kind::Reset | Kind::Revert) { FULL_OVERDRAFT } else { 0 }
     }
 
     fn budget(&self) -> ScanBudget {
@@ -184,8 +189,9 @@ impl MergePart {
     ) -> Result<(Bytes, Option<Value>), Failure> {
         let Difference { key, theirs, is_conflict, .. } = difference;
         if is_conflict {
-            let message =
-                format!("{} was changed in the clone and in its source", self.shown(&key));
+            let is_revert = self.from == self.target;
+            let place = if is_revert { "again later" } else { "in the clone and in its source" };
+            let message = format!("{} was changed {place}", self.shown(&key));
             return Err(Failure::new(Code::MergeConflict, message).hint(""));
         }
         self.require_size(target, &key, theirs.as_ref().map_or(0, |value| value.bytes.len()))?;
@@ -251,7 +257,7 @@ impl Execution<'_> {
             )
         };
         let Branch { pairs, additions } =
-            Branch::of(&self.transaction, clone, direction, from_index)?;
+            self.plan_branch(&mut merge, clone, direction, from_index)?;
         for pair in &pairs {
             merge.parts.push(self.new_part(pair, direction, from_index)?);
         }
@@ -335,6 +341,7 @@ impl Execution<'_> {
     }
 
     fn require_unchanged(&self, target: &Scope, since: Index) -> Result<(), RequestError> {
+        self.require_same_names(target, since)?;
         for (member, _) in members(&self.transaction, target, Index::MAX)? {
             if is_changed_since(&self.transaction, member.id, since)? {
                 return Err(target_has_changed(member.name).into());

@@ -35,13 +35,17 @@ impl Execution<'_> {
         unstaged: Vec<Values>,
     ) -> Result<(), RequestError> {
         let target = merge.status_mut().target.parse()?;
+        self.recheck_rearrangements(merge)?;
+        self.share_unwritten(merge)?;
         let mut changed = 0;
         for (part, values) in merge.parts.iter().zip(&unstaged) {
             changed += self.publish_part(merge, part, values)?;
         }
+        changed += self.rearrange(merge)?;
         for addition in &merge.additions {
             changed += self.publish_addition(merge, addition, &target)?;
         }
+        self.record_arrangement(merge, &target)?;
         if merge.kind() == Kind::Update && target.name.is_none() {
             let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
             row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());
@@ -125,7 +129,7 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         let from = self.layer(theirs.layer)?.collection_id;
         let (clone, source_id, since) = match merge.kind() {
-            Kind::Reset => return Ok(()),
+            Kind::Reset | Kind::Revert => return Ok(()),
             Kind::Update => (target, from, self.index()),
             _ => (from, target, theirs.index),
         };

@@ -35,6 +35,14 @@ impl Direction {
         }
     }
 
+    /// The inverse of `sides`.
+    pub fn clone_and_source<T>(self, ours: T, theirs: T) -> [T; 2] {
+        match self {
+            Direction::Merge => [theirs, ours],
+            Direction::Update => [ours, theirs],
+        }
+    }
+
     /// The target and the other side.
     pub fn sides<T>(self, clone: T, source: T) -> [T; 2] {
         match self {
@@ -91,7 +99,11 @@ fn source_is_dropped(clone: &Scope) -> Failure {
 }
 
 /// Otherwise, a collection that no review has seen could get a name in the namespace, and be merged.
-fn require_same_collections(clone: &Scope, row: &Namespace, index: Index) -> Result<(), Failure> {
+pub(super) fn require_same_collections(
+    clone: &Scope,
+    row: &Namespace,
+    index: Index,
+) -> Result<(), Failure> {
     if index < row.created_index {
         return Err(Failure::new(
             Code::InvalidArgument,
@@ -110,15 +122,22 @@ fn stored_base(view: &dyn View, clone: CollectionId) -> Result<Option<MergeBase>
     rows::find(view, &Key::MergeBase(clone))
 }
 
-fn source_id(view: &dyn View, clone: CollectionId) -> Result<Option<CollectionId>, StateError> {
+pub(super) fn source_id(
+    view: &dyn View,
+    clone: CollectionId,
+) -> Result<Option<CollectionId>, StateError> {
     Ok(match stored_base(view, clone)? {
         Some(base) => Some(base.source_id),
         None => catalog::newest_descriptor(view, clone)?.origin.map(|origin| origin.collection_id),
     })
 }
 
-/// The collections of a scope that existed at an index, and still do. Temporary ones and unfinished uploads are no
-/// content.
+/// Temporary collections and unfinished uploads are no content of their namespace.
+pub fn is_internal(name: &CollectionName) -> bool {
+    name.name.is_temporary() || name.name.as_str() == UPLOADS_COLLECTION
+}
+
+/// The collections of a scope that existed at an index, and still do.
 pub fn members(
     view: &dyn View,
     scope: &Scope,
@@ -127,8 +146,7 @@ pub fn members(
     let mut members = Vec::new();
     for (name, entry) in catalog::collections_in(view, scope)? {
         let descriptor = catalog::newest_descriptor(view, entry.collection_id)?;
-        let is_internal = name.name.is_temporary() || name.name.as_str() == UPLOADS_COLLECTION;
-        let is_content = descriptor.created.index <= index && !is_internal;
+        let is_content = descriptor.created.index <= index && !is_internal(&name);
         if is_content || scope.name.is_some() {
             members.push((Member { name, id: entry.collection_id }, descriptor));
         }
@@ -136,8 +154,57 @@ pub fn members(
     Ok(members)
 }
 
+/// The dropped collections of a scope that garbage collection has not removed, each with the index of its drop.
+/// Those of an earlier namespace with the same name do not belong to it.
+pub fn dropped_members(
+    view: &dyn View,
+    scope: &Scope,
+) -> Result<Vec<(Member, Index)>, RequestError> {
+    if scope.name.is_some() {
+        return Ok(Vec::new());
+    }
+    let created_index = catalog::require_namespace(view, &scope.namespace)?.created_index;
+    let mut found = Vec::new();
+    for row in rows::dropped(Some(&scope.namespace)).rows(view) {
+        let ((name, id), dropped) = row?;
+        if dropped.index > created_index && !is_internal(&name) {
+            found.push((Member { name, id }, dropped.index));
+        }
+    }
+    Ok(found)
+}
+
+/// The collections that a scope had at an index. In a namespace, they have their names of that time.
+pub fn members_as_of(
+    view: &dyn View,
+    scope: &Scope,
+    index: Index,
+) -> Result<Vec<Member>, RequestError> {
+    let present = members(view, scope, index)?.into_iter().map(|(member, _)| member);
+    if scope.name.is_some() {
+        return Ok(present.collect());
+    }
+    let dropped_since =
+        dropped_members(view, scope)?.into_iter().filter(|(_, dropped)| *dropped > index);
+    let mut found = Vec::new();
+    for member in present.chain(dropped_since.map(|(member, _)| member)) {
+        match catalog::descriptor_at(view, member.id, index)? {
+            Some(then) if !then.dropped && then.namespace == scope.namespace.as_str() => {
+                found.push(Member { name: catalog::name_in(&then)?, ..member });
+            }
+            // That part of its history is gone, which a read of it will report.
+            None if catalog::newest_descriptor(view, member.id)?.created.index <= index => {
+                found.push(member)
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(found)
+}
+
 impl Branch {
-    /// `index` is the moment of the side that gives its changes.
+    /// `index` is the moment of the side that gives its changes. For namespaces, `pairing.rs` replaces this
+    /// from feature level 3 on.
     pub fn of(
         view: &dyn View,
         clone: &Scope,

@@ -189,9 +189,9 @@ fn dropped(
     collection_id: CollectionId,
     dropped_index: Index,
 ) -> Result<Option<v1::DroppedCollection>, StateError> {
-    let layer = catalog::newest_descriptor(view, collection_id)?.layer;
-    let layer = catalog::layer(view, layer)?;
-    if layer.is_out_of_history() {
+    let layer_id = catalog::newest_descriptor(view, collection_id)?.layer;
+    let layer = catalog::layer(view, layer_id)?;
+    if !catalog::is_restorable(view, layer_id, &layer)? {
         return Ok(None);
     }
     let Counts { records, bytes, inexact } = layer.published_counts();

@@ -12,12 +12,15 @@ use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use crate::proto::v1;
 use crate::types::{Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Moment, Scope};
 
-use super::branch::{Branch, Direction, Member, Pair, members, source_of};
+use super::arrangement::Decision;
+use super::branch::{Branch, Direction, Member, Pair, members_as_of, source_of};
 use super::diff::{Comparison, Difference, Resolver};
 use super::lookup::Value;
 use super::merge_iterator::ScanBudget;
 use super::page_cursor::{PageCursor, invalid};
+use super::pairing::Arrangement;
 use super::read_view::{BEFORE_EXPIRY, ReadView, index_of, read_view_at, require_applied, resolve};
+use super::reversal::{Contents, Reversal, candidates, reversals};
 use crate::state::error::RequestError;
 
 /// What `DiffOptions::to` is compared with.
@@ -27,6 +30,8 @@ pub enum Against {
     Other(Scope, Moment),
     /// Its source: the diff shows what a merge or an update would write.
     Source(Direction, MergeRules),
+    /// Itself without the entry of its log at this index: the diff shows what a revert would write.
+    Revert(Index, MergeRules),
 }
 
 #[derive(Clone, Debug)]
@@ -39,10 +44,17 @@ pub struct DiffOptions {
 }
 
 /// A collection on the sides ours and theirs. It has at least one.
+#[derive(Default)]
 struct Compared {
     sides: [Option<Member>; 2],
     /// For a merge.
     pair: Option<Pair>,
+    /// For a revert.
+    contents: Option<Contents>,
+    new_name: Option<String>,
+    conflict: Option<String>,
+    /// Only the collection as a whole is reported.
+    omits_records: bool,
 }
 
 /// Where a page begins.
@@ -54,6 +66,26 @@ struct Position {
 }
 
 impl Compared {
+    /// None: the merge leaves the collection alone.
+    fn of(decision: Decision) -> Option<Compared> {
+        let is_shared = decision.ours.is_some() && decision.theirs.is_some();
+        if !is_shared && !decision.changes_names() && decision.conflict.is_none() {
+            return None;
+        }
+        Some(Compared {
+            new_name: decision.new_name().map(ToString::to_string),
+            omits_records: !is_shared && decision.conflict.is_some(),
+            conflict: decision.conflict,
+            sides: [decision.ours, decision.theirs],
+            ..Compared::default()
+        })
+    }
+
+    fn of_reversal(Reversal { decision, contents }: Reversal) -> Option<Compared> {
+        let omits_records = contents.is_none() && !decision.is_drop();
+        Some(Compared { contents, omits_records, ..Compared::of(decision)? })
+    }
+
     fn ids(&self) -> [u64; 2] {
         self.sides.each_ref().map(|side| side.as_ref().map_or(0, |member| member.id))
     }
@@ -66,11 +98,24 @@ impl Compared {
     ) -> Result<Comparison, RequestError> {
         let empty = || ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new() };
         let [ours, theirs] = [0, 1].map(|side| match &self.sides[side] {
-            Some(Member { name, id }) => read_view_at(view, name, *id, indexes[side]),
-            None => Ok(empty()),
+            Some(Member { name, id }) if !self.omits_records => {
+                read_view_at(view, name, *id, indexes[side])
+            }
+            _ => Ok(empty()),
         });
         let ours = ours?;
         let theirs = theirs?;
+        if let (Against::Revert(_, rules), Some(contents), [Some(target), _]) =
+            (against, &self.contents, &self.sides)
+        {
+            // A revert does not bring back what has expired since.
+            return Ok(Comparison {
+                theirs: ReadView { time: ours.time, ..theirs },
+                base: Some(ReadView { time: ours.time, ..contents.after.clone() }),
+                ours,
+                resolver: Resolver::new(rules, target.name.name.as_str()),
+            });
+        }
         let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
             return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
         };
@@ -120,6 +165,7 @@ fn first_indexes(view: &dyn View, options: &DiffOptions) -> Result<[Index; 2], R
     let named = index(scope, moment)?;
     Ok(match &options.against {
         Against::Other(other, moment) => [index(other, moment)?, named],
+        Against::Revert(reverted, _) => [named, reverted.saturating_sub(1)],
         Against::Source(direction, _) => {
             direction.sides(named, index(&source_of(view, scope)?, &Moment::Now)?)
         }
@@ -141,22 +187,40 @@ fn collections(
         Against::Other(other, _) => {
             let mut by_name = BTreeMap::<_, [Option<Member>; 2]>::new();
             for (side, scope) in [other, scope].into_iter().enumerate() {
-                for (member, _) in members(view, scope, indexes[side])? {
+                for member in members_as_of(view, scope, indexes[side])? {
                     let name = scope.name.is_none().then(|| member.name.name.clone());
                     by_name.entry(name).or_default()[side] = Some(member);
                 }
             }
-            Ok(by_name.into_values().map(|sides| Compared { sides, pair: None }).collect())
+            Ok(by_name
+                .into_values()
+                .map(|sides| Compared { sides, ..Compared::default() })
+                .collect())
         }
-        Against::Source(direction, _) => {
+        Against::Revert(index, rules) => {
+            let all = reversals(view, scope, candidates(view, scope)?, *index, rules)?;
+            Ok(all.into_iter().filter_map(Compared::of_reversal).collect())
+        }
+        Against::Source(direction, rules) => {
+            if let Some(arrangement) = Arrangement::of(view, scope, *direction, indexes[1], rules)?
+            {
+                let mut all = Vec::new();
+                for decision in arrangement.decisions {
+                    let pair = Pair::of(view, &decision, *direction)?;
+                    all.extend(
+                        Compared::of(decision).map(|compared| Compared { pair, ..compared }),
+                    );
+                }
+                return Ok(all);
+            }
             let Branch { pairs, additions } = Branch::of(view, scope, *direction, indexes[1])?;
             let pairs = pairs.into_iter().map(|pair| {
                 let sides = direction.sides(Some(pair.clone.clone()), Some(pair.source.clone()));
-                Compared { sides, pair: Some(pair) }
+                Compared { sides, pair: Some(pair), ..Compared::default() }
             });
             let additions = additions
                 .into_iter()
-                .map(|member| Compared { sides: [None, Some(member)], pair: None });
+                .map(|member| Compared { sides: [None, Some(member)], ..Compared::default() });
             Ok(pairs.chain(additions).collect())
         }
     }
@@ -203,6 +267,8 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
             .collect();
         [response.from, response.to] =
             compared.sides.each_ref().map(|side| side.as_ref().map(|member| (&member.name).into()));
+        response.new_name = compared.new_name.clone().unwrap_or_default();
+        response.conflict = compared.conflict.clone().unwrap_or_default();
         let is_unfinished = page.next_key.is_some();
         let next = match page.next_key {
             Some(key) => Some((compared, key)),
@@ -211,8 +277,14 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
         response.cursor = next
             .map(|(next, key)| Position { ids: next.ids(), indexes, key }.encode())
             .unwrap_or_default();
-        let is_one_sided = compared.sides.contains(&None);
-        if is_unfinished || is_one_sided || !response.differences.is_empty() || budget.is_spent() {
+        let differs_as_whole = compared.sides.contains(&None)
+            || compared.new_name.is_some()
+            || compared.conflict.is_some();
+        if is_unfinished
+            || differs_as_whole
+            || !response.differences.is_empty()
+            || budget.is_spent()
+        {
             break;
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use super::branch::{Member, dropped_members};
 use crate::kv::View;
 use crate::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
 use crate::proto::internal::v1::LogRow;
@@ -22,7 +23,15 @@ use crate::state::{catalog, rows};
 pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse, RequestError> {
     let mut page = Page::default();
     for (name, found) in catalog::collections_in(view, scope)? {
+        // In this order, a tag is above the entry whose moment it names.
+        add_tags(&mut page, view, &name, found.collection_id, before)?;
         add_entries(&mut page, view, &name, found.collection_id, before)?;
+    }
+    for (Member { name, id }, index) in dropped_members(view, scope)? {
+        let entry_of_drop = rows::message::<LogRow>(view, &Key::Log { collection_id: id, index })?;
+        if entry_of_drop.is_some() {
+            add_entries(&mut page, view, &name, id, before)?;
+        }
     }
     let oldest = page.by_index.keys().next().copied();
     if let (None, Some(index)) = (oldest, page.omitted) {
@@ -72,9 +81,8 @@ fn memory_of(entry: &LogEntry) -> usize {
     size_of::<LogEntry>() + entry.encoded_len()
 }
 
-/// Adds all tags below an index, and then a page of the other entries. So a tag is above the entry whose moment
-/// it names.
-fn add_entries(
+/// Adds all tags below an index.
+fn add_tags(
     page: &mut Page,
     view: &dyn View,
     name: &CollectionName,
@@ -99,6 +107,17 @@ fn add_entries(
             ..LogEntry::default()
         });
     }
+    Ok(())
+}
+
+/// Adds a page of the entries below an index.
+fn add_entries(
+    page: &mut Page,
+    view: &dyn View,
+    name: &CollectionName,
+    collection_id: CollectionId,
+    before: Index,
+) -> Result<(), StateError> {
     let newest = Key::Log { collection_id, index: before.saturating_sub(1) };
     for row in rows::log(collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
         let (index, row) = row?;

@@ -2,6 +2,7 @@
 //!
 //! A view shows the state at one applied index.
 
+pub(super) mod arrangement;
 pub(super) mod branch;
 mod describe;
 pub(super) mod diff;
@@ -14,8 +15,10 @@ mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
 pub(super) mod page_cursor;
+pub(super) mod pairing;
 pub(super) mod range_deletions;
 pub(super) mod read_view;
+pub(super) mod reversal;
 mod scan;
 mod space;
 mod usage;
@@ -190,6 +193,7 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
             created_index: row.created_index,
             created_unix_ms: row.created_unix_ms,
             quota: None,
+            is_protected: row.is_protected(),
             source: catalog::source_of(view, &row)?.map(|source| source.to_string()),
             expires_unix_ms: expires_unix_ms(view, Expiring::Namespace(name))?,
         })

@@ -100,7 +100,11 @@ fn conflicts_are_resolved_by_key_and_by_field() {
 
 /// The namespace `lab` is a clone of `default`, which has the collections `c` and `e`.
 fn cloned_namespace() -> Replica {
-    let mut replica = Replica::with_history(60_000);
+    cloned_namespace_in(Replica::new())
+}
+
+fn cloned_namespace_in(mut replica: Replica) -> Replica {
+    replica.run(create_with_history("c", 60_000)).unwrap();
     replica.run(create_with_history("e", 60_000)).unwrap();
     replica.run(Command::clone_namespace(name("default"), name("lab"), Moment::Now)).unwrap();
     replica
@@ -137,8 +141,8 @@ fn a_new_collection_goes_both_ways_and_outlives_its_branch() {
 }
 
 #[test]
-fn the_merge_of_a_namespace_drops_no_collection_and_loses_no_change() {
-    let mut replica = cloned_namespace();
+fn below_level_3_a_merge_drops_no_collection_and_loses_no_change() {
+    let mut replica = cloned_namespace_in(Replica::at_level(2));
     replica.run(Command::drop_collection(collection("lab/c"))).unwrap();
     replica.run(merge("lab", MergeOptions::default())).unwrap();
     replica.assert_shows("c", "");

@@ -1,0 +1,373 @@
+//! Drops, renames and restores collections as `read/arrangement.rs` has decided, and keeps the base of a cloned
+//! namespace (`read/pairing.rs`).
+//!
+//! The first entry of a merge decides, and its last entry acts, together with all its records. Clients go on
+//! working in between, so the last entry checks again what each decision has relied on.
+//!
+//! The log records every such change, so that it can be reverted. A dropped collection therefore stays
+//! restorable for its `undo_ms`, and not only for its history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::codec::stored::{Applied, Encoded};
+use crate::proto::collection_from;
+use crate::proto::internal::v1::{BranchBase, LogRow, Merge, Pairing, Partner, Rearrangement};
+use crate::proto::v1::{LogEntry, log_entry::Kind};
+use crate::types::{
+    COMPLETE_MERGES, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope,
+};
+
+use super::ROW_COST_BYTES;
+use crate::state::apply::Execution;
+use crate::state::cuts::require_idle;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::{Expiring, Key};
+use crate::state::read::arrangement::{Decision, is_tagged};
+use crate::state::read::branch::{
+    Branch, Direction, Member, Pair, dropped_members, is_changed_since, is_internal,
+};
+use crate::state::read::pairing::Arrangement;
+use crate::state::read::read_view::ReadView;
+use crate::state::{catalog, namesakes, rows};
+
+impl Decision {
+    pub(super) fn require_resolved(&self) -> Result<(), Failure> {
+        match (self.ours.as_ref().or(self.theirs.as_ref()), &self.conflict) {
+            (Some(member), Some(reason)) => Err(conflict(&member.name, reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// For an addition, their collection must be a dropped one of the target.
+    pub(super) fn rearrangement(&self) -> Option<Rearrangement> {
+        if !self.changes_names() {
+            return None;
+        }
+        let member = self.ours.as_ref().or(self.theirs.as_ref())?;
+        let after = self.name.clone().map(|name| CollectionName { name, ..member.name.clone() });
+        Some(Rearrangement {
+            collection_id: member.id,
+            before: self.ours.as_ref().map(|ours| (&ours.name).into()),
+            after: after.as_ref().map(Into::into),
+            must_stay_unchanged: self.must_stay_unchanged,
+        })
+    }
+}
+
+impl Merge {
+    /// The side of the target in the next base, with the names of the pairings.
+    fn our_partners(&mut self) -> impl Iterator<Item = (&str, &mut Partner)> {
+        let is_update = self.kind() == Kind::Update;
+        let pairings = self.next_base.iter_mut().flat_map(|base| &mut base.pairings);
+        pairings.map(move |Pairing { name, in_clone, in_source }| {
+            let ours = if is_update { in_clone } else { in_source };
+            (name.as_str(), ours.get_or_insert_default())
+        })
+    }
+
+    fn common_entry(&self) -> LogEntry {
+        self.entry.clone().unwrap_or_default()
+    }
+}
+
+fn conflict(name: &CollectionName, reason: &str) -> Failure {
+    Failure::new(Code::MergeConflict, format!("the collection {name} {reason}"))
+}
+
+impl Execution<'_> {
+    /// Stores the first base of a namespace that this entry has cloned from its source at `source_index`.
+    pub fn begin_branch(&mut self, clone: &Name, source_index: Index) -> Result<(), StateError> {
+        if !self.has_complete_merges() {
+            return Ok(());
+        }
+        let mut base = BranchBase::default();
+        for row in rows::collections(Some(clone)).rows(&self.transaction) {
+            let (name, entry) = row?;
+            let origin = catalog::newest_descriptor(&self.transaction, entry.collection_id)?.origin;
+            if let Some(origin) = origin
+                && !is_internal(&name)
+            {
+                let in_clone =
+                    Partner { collection_id: entry.collection_id, shared_to: self.index() };
+                let in_source =
+                    Partner { collection_id: origin.collection_id, shared_to: source_index };
+                base.pairings.push(Pairing::new(name.name.as_str(), in_clone, in_source));
+            }
+        }
+        self.transaction.put_message(&Key::BranchBase(clone.clone()), &base);
+        Ok(())
+    }
+
+    /// For a namespace that is being dropped. Its merges can no longer be reverted.
+    pub fn forget_merges_of(&mut self, namespace: &Name) -> Result<(), RequestError> {
+        if !self.has_complete_merges() {
+            return Ok(());
+        }
+        self.transaction.delete(&Key::BranchBase(namespace.clone()));
+        for (member, dropped_index) in dropped_members(&self.transaction, &namespace.into())? {
+            self.end_undo(member.id, dropped_index)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the drops and renames to a merge that begins, and returns the rest of its work.
+    pub(super) fn plan_branch(
+        &self,
+        merge: &mut Merge,
+        clone: &Scope,
+        direction: Direction,
+        from_index: Index,
+    ) -> Result<Branch, RequestError> {
+        let view = &self.transaction;
+        let rules = merge.rules.clone().unwrap_or_default();
+        let Some(arrangement) = Arrangement::of(view, clone, direction, from_index, &rules)? else {
+            return Branch::of(view, clone, direction, from_index);
+        };
+        self.count_metadata((arrangement.decisions.len() * ROW_COST_BYTES) as u64);
+        self.require_base_at_rest(&clone.namespace)?;
+        let mut branch = Branch::default();
+        for decision in arrangement.decisions {
+            decision.require_resolved()?;
+            if decision.is_addition() {
+                branch.additions.extend(decision.theirs);
+            } else {
+                branch.pairs.extend(Pair::of(view, &decision, direction)?);
+                merge.rearrangements.extend(decision.rearrangement());
+            }
+        }
+        merge.next_base = Some(arrangement.next_base);
+        Ok(branch)
+    }
+
+    /// The part of `if_unchanged_since` that concerns collections as a whole.
+    pub(super) fn require_same_names(
+        &self,
+        target: &Scope,
+        since: Index,
+    ) -> Result<(), RequestError> {
+        if !self.has_complete_merges() {
+            return Ok(());
+        }
+        let view = &self.transaction;
+        let changed_index = match target.name {
+            None => catalog::require_namespace(view, &target.namespace)?.rearranged_index,
+            Some(_) => {
+                let newest = rows::descriptors(catalog::scope_id(view, target)?).first(view)?;
+                newest.map_or(0, |(index, _)| index)
+            }
+        };
+        if changed_index > since {
+            let message = format!(
+                "a drop, rename or truncation has changed {target} at index {changed_index}"
+            );
+            let hint = "`ratoon diff` shows what a merge would change now";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        }
+        Ok(())
+    }
+
+    /// What a merge writes is no change of its target, because it comes from the other side. Call this before the
+    /// parts are published, while it can still be told from the target's own writes.
+    pub(super) fn share_unwritten(&self, merge: &mut Merge) -> Result<(), StateError> {
+        for (_, Partner { collection_id, shared_to }) in merge.our_partners() {
+            let exists = catalog::current_name(&self.transaction, *collection_id)?.is_some();
+            if exists && !is_changed_since(&self.transaction, *collection_id, *shared_to)? {
+                *shared_to = self.index();
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a client has changed what a drop or a rename relies on. Call it before the parts are published.
+    pub(super) fn recheck_rearrangements(&self, merge: &Merge) -> Result<(), RequestError> {
+        let view = &self.transaction;
+        for step in merge.rearrangements.iter().filter(|step| step.before.is_some()) {
+            let id = step.collection_id;
+            let name = collection_from(step.before.clone())?;
+            if catalog::current_name(view, id)?.as_ref() != Some(&name) {
+                return Err(conflict(&name, "was renamed or dropped during the merge").into());
+            }
+            if step.must_stay_unchanged && is_changed_since(view, id, merge.began_index())? {
+                return Err(conflict(&name, "was written during the merge").into());
+            }
+            let loses_tags = step.after.is_none() && is_tagged(view, id)?;
+            if loses_tags && (step.must_stay_unchanged || self.is_protected(&name.namespace)?) {
+                return Err(conflict(&name, "was tagged during the merge").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of records that it drops and restores, which may be an estimate.
+    pub(super) fn rearrange(&mut self, merge: &Merge) -> Result<u64, RequestError> {
+        let mut changed = 0;
+        let mut renames = Vec::new();
+        let mut restored = Vec::new();
+        for Rearrangement { collection_id: id, before, after, .. } in merge.rearrangements.clone() {
+            match (before, after) {
+                (before, None) => {
+                    changed += self.drop_by_merge(merge, &collection_from(before)?)?
+                }
+                (None, after) => restored.push(Member { name: collection_from(after)?, id }),
+                (before, after) => {
+                    renames.push([collection_from(before)?, collection_from(after)?])
+                }
+            }
+        }
+        self.rename_by_merge(merge, renames)?;
+        for Member { name, id } in restored {
+            self.undrop_collection(&name, Some(id))?;
+            let records = self.layer(self.collection(&name)?.layer)?.published_counts().records;
+            self.append_to_log(id, LogEntry { changed: records, ..merge.common_entry() }, None)?;
+            self.log_as_added(id, &name)?;
+            changed += records;
+        }
+        Ok(changed)
+    }
+
+    /// Completes the entries of the log, and stores the next base. Call it after all changes of a merge.
+    pub(super) fn record_arrangement(
+        &mut self,
+        merge: &mut Merge,
+        target: &Scope,
+    ) -> Result<(), RequestError> {
+        if !self.has_complete_merges() || target.name.is_some() {
+            return Ok(());
+        }
+        let mut added = BTreeMap::new();
+        for addition in &merge.additions {
+            let name = target.with_name(collection_from(addition.from.clone())?.name);
+            let id = self.collection(&name)?.collection_id;
+            self.log_as_added(id, &name)?;
+            added.insert(name.name.to_string(), id);
+        }
+        for (name, partner) in merge.our_partners() {
+            if let Some(&collection_id) = added.get(name) {
+                *partner = Partner { collection_id, shared_to: self.index() };
+            }
+        }
+        self.count_siblings(merge, added.into_values().collect())?;
+        // The clone may have been dropped during the merge, and its name reused.
+        let clone = Name::parse("namespace", &merge.namespace)?;
+        if let Some(base) = &merge.next_base
+            && namesakes::existed_at(&self.transaction, &clone, merge.began_index())?
+        {
+            self.transaction.put_message(&Key::BranchBase(clone), base);
+        }
+        Ok(())
+    }
+
+    fn has_complete_merges(&self) -> bool {
+        self.state.feature_level() >= COMPLETE_MERGES
+    }
+
+    /// Of two merges of one clone at the same time, the later would overwrite the base that the other has left.
+    fn require_base_at_rest(&self, clone: &Name) -> Result<(), RequestError> {
+        for row in rows::merges().rows(&self.transaction) {
+            let (_, row) = row?;
+            self.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
+            let running: Merge = rows::decode_message(row)?;
+            if running.namespace == clone.as_str()
+                && matches!(running.kind(), Kind::Merge | Kind::Update)
+            {
+                let message = format!("a merge or an update of {clone} is running");
+                return Err(Failure::new(Code::CollectionBusy, message).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of its records. Its clones keep theirs.
+    fn drop_by_merge(&mut self, merge: &Merge, name: &CollectionName) -> Result<u64, RequestError> {
+        let id = self.collection(name)?.layer;
+        let layer = self.layer(id)?;
+        let changed = layer.published_counts().records;
+        // This entry has not replaced that row yet.
+        let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
+        let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
+        let entry = LogEntry { changed, dropped: true, ..merge.common_entry() };
+        self.append_to_log(layer.collection_id, entry, Some(before))?;
+        self.drop_with_dependants(name, Dependants::Detach)?;
+        Ok(changed)
+    }
+
+    /// Collections may swap their names, so it frees all old names first.
+    fn rename_by_merge(
+        &mut self,
+        merge: &Merge,
+        renames: Vec<[CollectionName; 2]>,
+    ) -> Result<(), RequestError> {
+        let mut unnamed = Vec::new();
+        for [from, _] in &renames {
+            let entry = self.collection(from)?;
+            require_idle(from, &self.layer(entry.layer)?)?;
+            self.require_no_archive(from, entry.collection_id)?;
+            let link: Option<Encoded> = self.find(&Key::Link(from.into()))?;
+            self.move_link(from, None)?;
+            self.transaction.delete(&Key::Collection(from.clone()));
+            unnamed.push((entry, link));
+        }
+        for ([from, to], (entry, link)) in renames.iter().zip(unnamed) {
+            let id = entry.collection_id;
+            self.require_free(to)?;
+            self.put_name(to, &entry)?;
+            self.set_deadline(Expiring::Collection(id), None)?;
+            if let Some(link) = link {
+                self.transaction.put(&Key::Link(to.into()), &link);
+            }
+            if self.log_row(id)?.is_none() {
+                self.append_to_log(id, merge.common_entry(), None)?;
+            }
+            self.amend_log(id, |row| {
+                row.given_name = to.name.to_string();
+                row.entry.get_or_insert_default().renamed_from = Some(from.name.to_string());
+            })?;
+        }
+        Ok(())
+    }
+
+    fn log_as_added(&mut self, id: CollectionId, name: &CollectionName) -> Result<(), StateError> {
+        self.amend_log(id, |row| {
+            row.given_name = name.name.to_string();
+            row.entry.get_or_insert_default().added = true;
+        })
+    }
+
+    /// The log of a collection ends with it. By this count, a revert notices that a part of the merge is missing.
+    fn count_siblings(
+        &mut self,
+        merge: &Merge,
+        added: BTreeSet<CollectionId>,
+    ) -> Result<(), StateError> {
+        let mut logged = added;
+        logged.extend(merge.rearrangements.iter().map(|step| step.collection_id));
+        for part in &merge.parts {
+            let id = self.layer(part.target_layer)?.collection_id;
+            if self.log_row(id)?.is_some() {
+                logged.insert(id);
+            }
+        }
+        for id in &logged {
+            self.amend_log(*id, |row| row.siblings = logged.len() as u64 - 1)?;
+        }
+        Ok(())
+    }
+
+    /// What this entry has added to the log of a collection.
+    fn log_row(&self, collection_id: CollectionId) -> Result<Option<LogRow>, StateError> {
+        rows::message(&self.transaction, &Key::Log { collection_id, index: self.index() })
+    }
+
+    fn amend_log(
+        &mut self,
+        collection_id: CollectionId,
+        amend: impl FnOnce(&mut LogRow),
+    ) -> Result<(), StateError> {
+        let mut row = self
+            .log_row(collection_id)?
+            .ok_or_else(|| StateError::corrupt("a merge is not logged"))?;
+        amend(&mut row);
+        self.transaction.put_message(&Key::Log { collection_id, index: self.index() }, &row);
+        Ok(())
+    }
+}

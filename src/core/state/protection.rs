@@ -1,0 +1,111 @@
+//! A *protected* namespace changes only by merges and reverts, so its log is its whole history. It also keeps
+//! its tags. This binds every client, including its owners and the administrators.
+//!
+//! The default is to refuse: a command that needs `write` or `own` in a protected namespace fails, unless its
+//! plan says `despite_protection`. So a new command cannot open a hole by omission. A few changes reach a
+//! namespace without naming a permission in it:
+//!
+//! | change | is prevented by |
+//! |---|---|
+//! | a drop that cascades to clones; a fetch or mirror by an administrator | a check in its effect |
+//! | a running load, reset or link | the refusal to protect until it has ended |
+//! | the expiry of a clone | the removal of its time to live |
+//! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
+
+use crate::codec::stored::{Appended, Namespace};
+use crate::types::{Code, CollectionName, Failure, Name, Reply};
+
+use super::apply::Execution;
+use super::commands::Plan;
+use super::cuts::require_idle;
+use super::error::{RequestError, StateError};
+use super::key::{Expiring, Key};
+use super::{catalog, rows};
+
+impl Namespace {
+    pub fn is_protected(&self) -> bool {
+        self.protected_index.0 > 0
+    }
+}
+
+impl Execution<'_> {
+    pub fn set_protection(
+        &mut self,
+        namespace: &Name,
+        is_protected: bool,
+    ) -> Result<Reply, RequestError> {
+        let mut row = catalog::require_namespace(&self.transaction, namespace)?;
+        if row.is_protected() == is_protected {
+            return Ok(Reply::Done);
+        }
+        if is_protected {
+            self.rule_out_pending_changes(namespace)?;
+            row.protected_index = Appended(self.index());
+            self.state.counters.protected_namespaces.0 += 1;
+        } else {
+            row.protected_index = Appended(0);
+            let Appended(count) = &mut self.state.counters.protected_namespaces;
+            *count = count.saturating_sub(1);
+        }
+        self.transaction.put(&Key::Namespace(namespace.clone()), &row);
+        Ok(Reply::Done)
+    }
+
+    /// Refuses a command that would change a protected namespace.
+    pub fn check_protection(&self, plan: &Plan) -> Result<Result<(), Failure>, StateError> {
+        // Without a protected namespace, writes pay nothing for the check.
+        if self.state.counters.protected_namespaces.0 == 0 {
+            return Ok(Ok(()));
+        }
+        for namespace in plan.changed_namespaces() {
+            if self.is_protected(&namespace)? {
+                return Ok(Err(refusal(&namespace)));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    pub fn require_unprotected(&self, namespace: &Name) -> Result<(), RequestError> {
+        if self.is_protected(namespace)? {
+            return Err(refusal(namespace).into());
+        }
+        Ok(())
+    }
+
+    /// The refusal names no namespace, because the client may have no permission to know it.
+    pub fn require_unprotected_clones<'a>(
+        &self,
+        clones: impl Iterator<Item = &'a CollectionName>,
+    ) -> Result<(), RequestError> {
+        for clone in clones {
+            if self.is_protected(&clone.namespace)? {
+                let failure = Failure::new(Code::ReadOnly, "a clone is in a protected namespace");
+                return Err(failure.hint("--detach leaves the clones as they are").into());
+            }
+        }
+        Ok(())
+    }
+
+    pub fn is_protected(&self, namespace: &Name) -> Result<bool, StateError> {
+        let row = self.find::<Namespace>(&Key::Namespace(namespace.clone()))?;
+        Ok(row.is_some_and(|row| row.is_protected()))
+    }
+
+    fn rule_out_pending_changes(&mut self, namespace: &Name) -> Result<(), RequestError> {
+        self.require_no_reservation(namespace)?;
+        for (name, entry) in rows::collections(Some(namespace)).all(&self.transaction)? {
+            require_idle(&name, &self.layer(entry.layer)?)?;
+            self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
+        }
+        Ok(self.set_deadline(Expiring::Namespace(namespace.clone()), None)?)
+    }
+}
+
+fn refusal(namespace: &Name) -> Failure {
+    let message =
+        format!("the namespace {namespace} is protected: only merges and reverts change it");
+    let hint = format!(
+        "change a clone and merge it, or ask an administrator for `ratoon namespace unprotect {namespace}`"
+    );
+    Failure::new(Code::ReadOnly, message).hint(hint)
+}
