@@ -24,7 +24,7 @@ const CALLING: &str = "
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
     increment a/b k, upgrade status, upgrade finalize
-    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, log a/b
+    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, revert a/b@7, log a/b
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
     file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
@@ -38,6 +38,7 @@ const CALLING: &str = "
     client enable c, client renew d, client s3-key c, client drop c
     client token create c, client token list c, client token revoke c 0011223344556677
     namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
+    namespace protect a, namespace unprotect a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
     collection materialize a/b, collection drop a/b, collection undrop a/b
@@ -52,7 +53,7 @@ const CALLING: &str = "
 
 /// The commands whose job in the cluster goes on without them.
 const DETACHING: &str = "
-    fetch far:a a, clone a/b a/c, merge a/b, update a/b, scrub
+    fetch far:a a, clone a/b a/c, merge a/b, update a/b, revert a/b@7, scrub
     mirror create far:a a, mirror create a far:a, mirror promote a, mirror verify a
     collection reset a/b@7, collection materialize a/b
     backup create /b, backup schedule /b, backup prune /b";
@@ -80,6 +81,7 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("expire a/c 1h", "would drop clone a/c: in 1h"),
     ("merge a/c", "would delete 1 record in a/b\n  j\n"),
     ("update a/u", "would overwrite 1 record in a/u\n  k\n"),
+    ("revert a/r@$RESET", "would overwrite 1 record in a/r\n  k\n"),
     ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
     ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),
     ("fetch far:a/b a/copy", "would overwrite collection a/copy with 4 records"),
@@ -122,7 +124,7 @@ const HARMLESS: &str = "
     node list, node promote, node replace, node transfer-leader
     client create, client list, client set, client disable, client enable, client renew
     client s3-key, client drop, client token create, client token list, client token revoke
-    namespace create, namespace list, namespace quota
+    namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
     collection create, collection list, collection describe, collection rename, collection undrop
     tag create, tag list, lease open, lease renew, lease list, slot set, slot list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
@@ -137,6 +139,8 @@ const DRY_RUN_SETUP: &str = r#"
     ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
     ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u; ratoon slot set a s
     ratoon lease open a/b | cut -d ' ' -f 2 >lease
+    ratoon collection create a/r; ratoon put a/r k 1; ratoon tag create a/r t; ratoon put a/r k 2
+    ratoon collection reset a/r@t --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >reset
     ratoon remote add far profiles/profiles/test.toml
     ratoon fetch far:a/b a/copy; ratoon mirror create far:a/b a/mirror
     ratoon backup key key; ratoon backup create $PWD/backups --key-file key"#;
@@ -317,7 +321,7 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
                       for name in b c copy; do ratoon scan a/$name; done";
     let before = script(&cluster, everything);
     for (example, expected) in DESTRUCTIVE {
-        let command = format!("LEASE=$(cat lease); ratoon {example} --dry-run");
+        let command = format!("LEASE=$(cat lease) RESET=$(cat reset); ratoon {example} --dry-run");
         let printed = cluster.script(&command);
         assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
         assert_eq!(printed.code, Some(0), "{example}: {printed:?}");

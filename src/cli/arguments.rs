@@ -108,6 +108,8 @@ pub enum Verb {
     Merge(diff::merge::MergeArguments),
     /// Write the newer changes of its source to a clone.
     Update(diff::merge::UpdateArguments),
+    /// Undo one merge, import or reset, and keep later changes.
+    Revert(diff::revert::Arguments),
     /// Show who has tagged, merged, reset and imported what, and why.
     Log(log::Arguments),
     /// Follow the changes of a collection or namespace.
@@ -221,6 +223,7 @@ impl Verb {
             | Verb::Delete(_)
             | Verb::Merge(_)
             | Verb::Update(_)
+            | Verb::Revert(_)
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)

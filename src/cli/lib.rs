@@ -327,6 +327,7 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Update(arguments) => {
             async move { diff::merge::merge(context, arguments.into_merge()?).await }.boxed_local()
         }
+        Verb::Revert(arguments) => diff::revert::run(context, arguments).boxed_local(),
         Verb::Log(arguments) => log::run(context, arguments).boxed_local(),
         Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).boxed_local(),
         Verb::Push(arguments) => fetch::run_push(context, arguments).boxed_local(),

@@ -18,7 +18,7 @@ Examples:
   ratoon log lake/main
   ratoon log shop/ -n 5
   ratoon diff lake/main@4710 lake/main@4711   what the entry with the index 4711 has changed
-  ratoon collection reset lake/main@4710      back to the content before it";
+  ratoon revert lake/main@4711                undo it, and keep later changes";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -96,6 +96,7 @@ fn paragraph(entries: &[LogEntry]) -> String {
     };
     let what = match first.kind() {
         Kind::Tag => format!("tag {}", first.tag),
+        Kind::Revert => format!("revert of @{}", first.reverted_index()),
         kind => kind.name(),
     };
     let mut lines =
@@ -107,14 +108,32 @@ fn paragraph(entries: &[LogEntry]) -> String {
     lines.join("\n")
 }
 
+/// What an entry has done to its collection, as an indented line.
+pub fn summary(entry: &LogEntry) -> String {
+    let name = describe::full_name(entry.collection.as_ref());
+    let records = text::counted(entry.changed, "record");
+    match entry {
+        LogEntry { added: true, .. } => format!("  {name}: added with {records}"),
+        LogEntry { dropped: true, .. } => format!("  {name}: dropped with {records}"),
+        LogEntry { renamed_from: Some(old), .. } => {
+            format!("  {name}: renamed from {old}, {records} changed")
+        }
+        _ => format!("  {name}: {records} changed"),
+    }
+}
+
 fn effect(entry: &LogEntry) -> String {
     let name = describe::full_name(entry.collection.as_ref());
-    let mut line = format!("  {name}: {} changed", text::counted(entry.changed, "record"));
+    let mut line = summary(entry);
     if let (Some(from), Some(index)) = (&entry.from, entry.from_index) {
         line += &format!(", from {}@{index}", describe::full_name(Some(from)));
     }
     if let (Some(index), Some(until)) = (entry.undo_index, entry.undo_unix_ms) {
-        line += &format!("\n  before it: {name}@{index}, readable until {}", text::time(until));
+        let until = text::time(until);
+        line += &match entry.dropped {
+            true => format!(", restorable until {until}"),
+            false => format!("\n  before it: {name}@{index}, readable until {until}"),
+        };
     }
     line
 }

@@ -1,4 +1,4 @@
-//! `namespace create|list|quota|drop`.
+//! `namespace create|list|quota|protect|unprotect|drop`.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -40,10 +40,30 @@ pub enum Verb {
         #[arg(value_parser = quota_limit)]
         limit: u64,
     },
+    /// Let only merges and reverts change a namespace, and keep its tags.
+    #[command(after_help = PROTECT_EXAMPLES)]
+    Protect {
+        /// Its name.
+        #[arg(value_parser = parse::namespace)]
+        name: Name,
+    },
+    /// Allow all changes of a protected namespace again.
+    Unprotect {
+        /// Its name.
+        #[arg(value_parser = parse::namespace)]
+        name: Name,
+    },
     /// Drop a namespace.
     #[command(after_help = DROP_EXAMPLES)]
     Drop(DropArguments),
 }
+
+const PROTECT_EXAMPLES: &str = "\
+Other changes fail with read_only, even those of owners and administrators. Only an administrator can protect
+and unprotect. The namespace and its clones of collections lose their time to live; records still expire.
+
+Examples:
+  ratoon namespace protect shop";
 
 const DROP_EXAMPLES: &str = "\
 Clones of its collections in other namespaces keep their records.
@@ -101,6 +121,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 &text,
             )
         }
+        Verb::Protect { name } => set_protection(context, &name, true).await,
+        Verb::Unprotect { name } => set_protection(context, &name, false).await,
         Verb::List => {
             let namespaces = context.default_client()?.list_namespaces().await?;
             let rows = namespaces.iter().map(|namespace| {
@@ -110,10 +132,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                     quota_text(namespace.quota.as_ref()),
                     namespace.source.clone().unwrap_or_default(),
                     namespace.expires_unix_ms.map(text::time).unwrap_or_default(),
+                    if namespace.is_protected { "yes".to_owned() } else { String::new() },
                 ]
             });
             let table = text::table(
-                &["NAMESPACE", "CREATED", "QUOTA", "CLONE OF", "EXPIRES"],
+                &["NAMESPACE", "CREATED", "QUOTA", "CLONE OF", "EXPIRES", "PROTECTED"],
                 &[],
                 rows.collect(),
             );
@@ -122,6 +145,18 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 .await
         }
     }
+}
+
+async fn set_protection(
+    context: &Context,
+    name: &Name,
+    is_protected: bool,
+) -> Result<(), CliError> {
+    let index = context.default_client()?.set_protection(name, is_protected).await?;
+    let state = if is_protected { "protected" } else { "not protected" };
+    let document =
+        json!({"namespace": name.as_str(), "is_protected": is_protected, "index": index});
+    context.output.result(document, &format!("namespace {name} is {state}"))
 }
 
 /// `1.50 GiB of 20.00 GiB for lab-*`, or nothing.

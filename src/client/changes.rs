@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Moment, Name, Note, Retry, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, MergeRules, Moment, Name, Note,
+    Retry, Scope,
 };
 use tonic::Streaming;
 
@@ -89,7 +90,7 @@ pub(super) async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<
 }
 
 /// A diff in progress, from [`Client::diff`]. If a collection has several pages, it holds leases like a
-/// scan. The diff of a namespace needs its moments to stay within the history.
+/// scan. The diff of a namespace or of a revert needs its moments to stay within the history.
 pub struct Diff {
     client: Client,
     /// None: it has ended.
@@ -115,7 +116,10 @@ impl Diff {
         if page.cursor.is_empty() {
             self.request = None;
             futures::future::join_all(self.leases.drain(..).map(ReadLease::close)).await;
-        } else if self.leases.is_empty() && request.to.parse::<Scope>()?.name.is_some() {
+        } else if self.leases.is_empty()
+            && request.revert_index == 0
+            && request.to.parse::<Scope>()?.name.is_some()
+        {
             for (name, index) in [(&page.from, page.from_index), (&page.to, page.to_index)] {
                 let name = ratoon_api::proto::collection_from(name.clone())?;
                 self.leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
@@ -204,6 +208,21 @@ impl Client {
         self.begin_diff(&clone.into(), &options.moment, request)
     }
 
+    /// What [`revert`](Client::revert) would write, and the conflicts that its rules leave. A collection that it
+    /// would restore is listed without its records.
+    pub fn diff_of_revert(
+        &self,
+        scope: &Scope,
+        index: Index,
+        rules: &MergeRules,
+        keys_only: bool,
+    ) -> Diff {
+        let rules = Some(rules.clone());
+        let request =
+            v1::DiffRequest { rules, revert_index: index, keys_only, ..Default::default() };
+        self.begin_diff(scope, &Moment::Now, request)
+    }
+
     fn begin_diff(&self, to: &Scope, moment: &Moment, request: v1::DiffRequest) -> Diff {
         let consistency = Some(self.consistency.into());
         let request = v1::DiffRequest {
@@ -275,6 +294,32 @@ impl Client {
             v1::ResetRangeRequest { collection, moment, start, end, note, ..Default::default() };
         let began = self.write_in_session(request, rpc::changes::reset_range).await?;
         self.await_merge(&name.namespace, began).await
+    }
+
+    /// Undoes the merge, update, import, reset or revert at `index` in the [`log`](Client::log) of a collection
+    /// or a namespace, and keeps later changes. It runs like [`merge`](Client::merge). In its rules, *ours* is
+    /// the present content, and *theirs* is the content before that entry.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::MergeConflict`] if a record was changed again later, and the rules do not resolve that.
+    /// [`Code::ConditionFailed`] if the log has no such entry. [`Code::BelowGcHorizon`] if it is too old.
+    pub async fn revert(
+        &self,
+        scope: &Scope,
+        index: Index,
+        rules: &MergeRules,
+        note: Note,
+    ) -> Result<v1::MergeResponse, Failure> {
+        let request = v1::RevertRequest {
+            scope: scope.to_string(),
+            index,
+            rules: Some(rules.clone()),
+            note: Some(note),
+            ..Default::default()
+        };
+        let began = self.write_in_session(request, rpc::changes::revert).await?;
+        self.await_merge(&scope.namespace, began).await
     }
 
     /// The failure with which a command would be refused now; `None` if it would succeed. Changes nothing.

@@ -66,6 +66,21 @@ impl Client {
         Ok(self.write_in_session(request, rpc::collections::set_quota).await?.index)
     }
 
+    /// Lets only merges and reverts change a namespace, and keeps its tags; or lifts that. Only for
+    /// administrators. Returns the log index.
+    pub async fn set_protection(
+        &self,
+        namespace: &Name,
+        is_protected: bool,
+    ) -> Result<Index, Failure> {
+        let request = v1::SetProtectionRequest {
+            namespace: namespace.to_string(),
+            is_protected,
+            session: None,
+        };
+        Ok(self.write_in_session(request, rpc::collections::set_protection).await?.index)
+    }
+
     /// What uses the disk of the node that answers, in one namespace or in all that the client may see. Sizes
     /// are bytes after compression and deduplication.
     pub async fn usage(&self, namespace: Option<&Name>) -> Result<v1::Usage, Failure> {

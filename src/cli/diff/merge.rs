@@ -10,13 +10,14 @@ use super::print::{Form, Printer};
 use crate::address::{self, Address, Location};
 use crate::context::Context;
 use crate::failure::CliError;
-use crate::log::NoteFlags;
+use crate::log::{self, NoteFlags};
 use crate::range_flags::RangeFlags;
 use crate::{parse, text};
 use ratoon_api::types::{
     Code, Failure, KeyBounds, MergeOptions, MergeRules, Moment, Name, OnConflict, Resolution, Scope,
 };
 use ratoon_api::v1;
+use ratoon_client::{Client, Diff};
 
 const MERGE_EXAMPLES: &str = "\
 Writes to the source what the clone has changed since it was created or last merged. Readers see all
@@ -24,6 +25,9 @@ changes at once, also those of a whole namespace. The clone stays as it is, and 
 
 A conflict is a record that both have changed, with different results. Conflicts are listed, nothing is
 merged, and the exit code is 1. Make these records equal, or choose a side.
+
+In a namespace, collections are also added, renamed and dropped. It is a conflict if one side has dropped or
+replaced a collection that the other has changed, or if both have renamed it.
 
 A merge of more than 5,000 changes runs in the cluster, and continues if you interrupt the command.
 Clients go on writing to the source meanwhile.
@@ -64,7 +68,8 @@ pub struct RuleFlags {
     /// Take the records of the other side.
     #[arg(long)]
     theirs: bool,
-    /// Keep the target's record of this key; in a namespace, COLLECTION/KEY. May be repeated.
+    /// Keep the target's record of this key; in a namespace, COLLECTION/KEY, or COLLECTION/ for a
+    /// drop or a rename. May be repeated.
     #[arg(long, value_name = "KEY")]
     ours_key: Vec<OsString>,
     /// Take the other side's record of this key. May be repeated.
@@ -105,6 +110,9 @@ fn resolution(clone: &Scope, text: &OsStr, take: OnConflict) -> Result<Resolutio
         let name = Name::parse("collection", &String::from_utf8_lossy(&key[..slash]))?;
         collection = name.to_string();
         key = &key[slash + 1..];
+        if key.is_empty() {
+            return Ok(Resolution { collection, key: Default::default(), take: take.into() });
+        }
     }
     let key = parse::key(OsStr::from_bytes(key), false)?;
     Ok(Resolution { collection, key, take: take.into() })
@@ -119,7 +127,7 @@ pub struct MergeArguments {
     /// Fail unless the clone's source is this collection or namespace.
     #[arg(long, value_name = "NS/NAME", value_parser = address::location)]
     into: Option<Location>,
-    /// Fail if the source was written after this moment.
+    /// Fail if the source has changed after this moment.
     #[arg(long, value_name = "MOMENT", value_parser = address::bare_moment, allow_hyphen_values = true)]
     if_unchanged_since: Option<Moment>,
     #[command(flatten)]
@@ -214,10 +222,11 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let client = context.patient(&context.client_of(profile.as_deref())?);
     let merged = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let output = context.output;
-            let printer = Printer { output, form: Form::Conflicts, bounds: KeyBounds::default() };
             let diff = client.diff_of_merge(clone.clone(), options, true);
-            return Err(merge.conflicts(printer.all(&client, diff, clone).await?.count).into());
+            return Err(match print_conflicts(context, &client, diff, clone).await? {
+                0 => failure.into(),
+                count => merge.conflicts(count).into(),
+            });
         }
         merged => merged?,
     };
@@ -227,7 +236,19 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
         true => format!("updated {target} from its source"),
         false => format!("merged {clone}@{} into {target}", merged.from_index),
     };
-    report(context, &what, &merged)
+    report(context, &client, &what, &merged).await
+}
+
+/// Returns their number. It is 0 if they were resolved after the refusal.
+pub(super) async fn print_conflicts(
+    context: &Context,
+    client: &Client,
+    diff: Diff,
+    scope: &Scope,
+) -> Result<u64, CliError> {
+    let printer =
+        Printer { output: context.output, form: Form::Conflicts, bounds: KeyBounds::default() };
+    Ok(printer.all(client, diff, scope).await?.count)
 }
 
 pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
@@ -236,15 +257,49 @@ pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), C
     let Address { collection, moment, .. } = target;
     let client = context.patient(&context.client(target)?);
     let reset = client.reset(collection, moment, &bounds, arguments.note.note()?).await?;
-    report(context, &format!("reset {collection}"), &reset)
+    report(context, &client, &format!("reset {collection}"), &reset).await
 }
 
-fn report(context: &Context, what: &str, done: &v1::MergeResponse) -> Result<(), CliError> {
+pub(super) async fn report(
+    context: &Context,
+    client: &Client,
+    what: &str,
+    done: &v1::MergeResponse,
+) -> Result<(), CliError> {
     let v1::MergeResponse { target, changed, index, from_index, .. } = done;
-    let document = json!({"target": target, "changed_records": changed, "index": index, "from_index": from_index});
-    context
-        .output
-        .result(document, &format!("{what}: {} changed", text::counted(*changed, "record")))
+    // The merge is done, so the command must not fail now.
+    let collections = rearranged(client, done).await.unwrap_or_else(|failure| {
+        context
+            .output
+            .note(&format!("the changed collections cannot be listed: {}", failure.message));
+        Vec::new()
+    });
+    let document = json!({
+        "target": target,
+        "changed_records": changed,
+        "collections": collections,
+        "index": index,
+        "from_index": from_index,
+    });
+    let mut lines = vec![format!("{what}: {} changed", text::counted(*changed, "record"))];
+    lines.extend(collections.iter().map(log::summary));
+    context.output.result(document, &lines.join("\n"))
+}
+
+/// The log entries of the collections that a merge has added to a namespace, dropped or renamed.
+async fn rearranged(
+    client: &Client,
+    done: &v1::MergeResponse,
+) -> Result<Vec<v1::LogEntry>, Failure> {
+    let target: Scope = done.target.parse()?;
+    if target.name.is_some() {
+        return Ok(Vec::new());
+    }
+    let mut entries = client.log(&target, done.index + 1).await?.entries;
+    entries.retain(|entry| {
+        entry.index == done.index && (entry.added || entry.dropped || entry.renamed_from.is_some())
+    });
+    Ok(entries)
 }
 
 #[cfg(test)]

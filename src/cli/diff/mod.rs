@@ -1,7 +1,8 @@
-//! `diff`. The commands that write a diff are in `merge.rs`.
+//! `diff`. The commands that write a diff are in `merge.rs` and `revert.rs`.
 
 pub(crate) mod merge;
 mod print;
+pub(crate) mod revert;
 mod screen;
 
 use clap::Args;

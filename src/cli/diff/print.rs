@@ -8,8 +8,8 @@ use crate::failure::CliError;
 use crate::output::Output;
 use crate::{record_json, text};
 use ratoon_api::diff::{
-    COMPARED_BYTES_MAX, Line, Operation, Patch, Side, Stat, Style, collection_of, is_marker,
-    qualify_keys,
+    COMPARED_BYTES_MAX, CollectionChange, CollectionChanges, Line, Operation, Patch, Side, Stat,
+    Style, is_marker, qualify_keys,
 };
 use ratoon_api::documents::set_key;
 use ratoon_api::proto::collection_from;
@@ -35,7 +35,7 @@ pub struct Printer {
 
 #[derive(Default)]
 pub struct Printed {
-    /// The differences, including collections that only one namespace has.
+    /// The differences, including those of collections as a whole.
     pub count: u64,
     /// The moment at which the new content was read.
     pub to_index: Index,
@@ -84,17 +84,21 @@ impl Printer {
         let mut screen = None;
         let mut stat = Stat::default();
         let mut printed = Printed::default();
-        let mut collection = String::new();
+        let mut changes = CollectionChanges::default();
+        let mut collections = Vec::new();
         while let Some(mut page) = diff.next().await? {
             printed.to_index = page.to_index;
             if scope.name.is_none() {
                 qualify_keys(&mut page);
             }
-            let is_first_page = collection != collection_of(&page);
-            collection_of(&page).clone_into(&mut collection);
-            if is_first_page && let Some(line) = self.lone_collection(&page) {
+            if let Some(change) = changes.in_page(&page)
+                && (change.is_conflict() || self.form != Form::Conflicts)
+            {
                 printed.count += 1;
-                self.print(&mut screen, &[line])?;
+                match self.form {
+                    Form::Stat => collections.push(change),
+                    _ => self.print(&mut screen, &[self.collection_line(&change)])?,
+                }
             }
             page.differences.retain(|found| found.conflict || self.form != Form::Conflicts);
             printed.count += page.differences.len() as u64;
@@ -107,8 +111,10 @@ impl Printer {
         if self.form == Form::Stat {
             let mut document = stat.json();
             document["to_index"] = printed.to_index.into();
-            self.output
-                .result(document, &text::table(&Stat::HEADER, &[1, 2, 3, 4, 5], stat.rows()))?;
+            document["collections"] = json!(collections);
+            let mut lines: Vec<String> = collections.iter().map(collection_text).collect();
+            lines.push(text::table(&Stat::HEADER, &[1, 2, 3, 4, 5], stat.rows()));
+            self.output.result(document, &lines.join("\n"))?;
         }
         if stat.folder_markers > 0 && !self.output.json {
             let markers = text::counted(stat.folder_markers, "folder marker");
@@ -117,19 +123,16 @@ impl Printer {
         Ok(printed)
     }
 
-    /// The line for a collection that only one of two namespaces has. It may have no records.
-    fn lone_collection(&self, page: &DiffResponse) -> Option<Line> {
-        let (style, operation) = match (&page.from, &page.to, self.form) {
-            (_, _, Form::Conflicts | Form::Stat) => return None,
-            (None, Some(_), _) => (Style::Added, Operation::Add.name()),
-            (Some(_), None, _) => (Style::Removed, Operation::Delete.name()),
-            _ => return None,
+    fn collection_line(&self, change: &CollectionChange) -> Line {
+        let style = match change.op {
+            "add" => Style::Added,
+            "delete" => Style::Removed,
+            _ => Style::Heading,
         };
-        let name = collection_of(page);
-        Some(match self.output.json {
-            true => Line(style, json!({"op": operation, "collection": name}).to_string()),
-            false => Line(style, format!("{operation} collection\t{name}")),
-        })
+        match self.output.json {
+            true => Line(style, json!(change).to_string()),
+            false => Line(style, collection_text(change)),
+        }
     }
 
     async fn page(
@@ -184,6 +187,15 @@ impl Printer {
         }
         let Line(_, heading) = summary(difference, has_values);
         Ok([Line(Style::Heading, heading)].into_iter().chain(patch.lines()).collect())
+    }
+}
+
+fn collection_text(
+    CollectionChange { op, collection, new_name, reason }: &CollectionChange,
+) -> String {
+    match new_name.as_ref().or(reason.as_ref()) {
+        Some(detail) => format!("{op} collection\t{collection}\t{detail}"),
+        None => format!("{op} collection\t{collection}"),
     }
 }
 

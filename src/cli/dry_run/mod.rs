@@ -37,7 +37,7 @@ struct Preview {
 /// One thing that would be lost.
 #[derive(Default, Serialize)]
 struct Loss {
-    /// `delete`, `overwrite` or `drop`.
+    /// `delete`, `overwrite`, `drop` or `rename`.
     action: &'static str,
     /// For example `records`, `collection` or `tag`.
     kind: &'static str,
@@ -67,6 +67,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Delete(arguments) => records::delete(context, arguments).await,
         Verb::Merge(arguments) => records::merge(context, arguments.into_merge(context)?).await,
         Verb::Update(arguments) => records::merge(context, arguments.into_merge()?).await,
+        Verb::Revert(arguments) => records::revert(context, arguments.into_revert()?).await,
         Verb::Export(arguments) => local_files::export(context, arguments).await,
         Verb::File(file::Verb::Get(arguments)) => local_files::get(context, arguments).await,
         Verb::File(file::Verb::Put(arguments)) => {

@@ -9,10 +9,13 @@ use super::{Loss, Preview, Rehearsed, refusal_of, refusal_of_write};
 use crate::address::Address;
 use crate::context::Context;
 use crate::delete::{self, Deletion};
+use crate::describe::full_name;
 use crate::diff::merge::{Merge, ResetArguments};
+use crate::diff::revert::Revert;
 use crate::failure::CliError;
 use crate::file::Relocation;
 use crate::text::{self, Listing};
+use ratoon_api::diff::{CollectionChange, CollectionChanges};
 use ratoon_api::limits::IMPORT_LISTED_MAX;
 use ratoon_api::proto::collection_from;
 use ratoon_api::types::{
@@ -53,6 +56,8 @@ impl Tally {
 struct Replacement {
     /// The keys that it deletes and that it overwrites in each collection.
     losses: BTreeMap<CollectionName, [Listing; 2]>,
+    /// The collections that it drops or renames.
+    collections: Vec<Loss>,
     conflicts: u64,
 }
 
@@ -137,13 +142,37 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<Preview, CliError>
     Ok(preview)
 }
 
+pub async fn revert(context: &Context, revert: Revert) -> Result<Preview, CliError> {
+    let Revert { profile, scope, index, rules, .. } = &revert;
+    let client = context.client_of(profile.as_deref())?;
+    let diff = context.patient(&client).diff_of_revert(scope, *index, rules, true);
+    let replacement = Replacement::of(diff, 0).await?;
+    let conflicts = replacement.conflicts;
+    let request = v1::RevertRequest {
+        scope: scope.to_string(),
+        index: *index,
+        rules: Some(rules.clone()),
+        ..Default::default()
+    };
+    let mut preview =
+        Preview::of(&client, Rehearsed::Revert(request), replacement.into_losses()).await?;
+    if conflicts > 0 {
+        preview.refusal.get_or_insert(revert.conflicts(conflicts).into());
+    }
+    Ok(preview)
+}
+
 impl Replacement {
     async fn of(mut diff: Diff, now_unix_ms: u64) -> Result<Self, Failure> {
         let mut replacement = Replacement::default();
         // A diff shows the records of an earlier moment even if they have expired since.
         let is_alive =
             |record: &Record| record.expires_unix_ms.is_none_or(|expires| expires > now_unix_ms);
+        let mut changes = CollectionChanges::default();
         while let Some(page) = diff.next().await? {
+            if let Some(change) = changes.in_page(&page) {
+                replacement.add_collection(change, page.from.as_ref());
+            }
             if page.from.is_none() {
                 continue;
             }
@@ -163,8 +192,19 @@ impl Replacement {
         Ok(replacement)
     }
 
+    fn add_collection(&mut self, change: CollectionChange, target: Option<&v1::CollectionName>) {
+        let loss = |action| Loss::new(action, "collection", full_name(target));
+        if change.is_conflict() {
+            self.conflicts += 1;
+        } else if let Some(new_name) = change.new_name {
+            self.collections.push(loss("rename").note(format!("to {new_name}")));
+        } else if target.is_some() {
+            self.collections.push(loss("drop"));
+        }
+    }
+
     fn into_losses(self) -> Vec<Loss> {
-        let mut losses = Vec::new();
+        let mut losses = self.collections;
         for (target, lists) in self.losses {
             for (action, keys) in ["delete", "overwrite"].into_iter().zip(lists) {
                 losses.extend(Loss::new(action, "records", &target).listing(keys, None));

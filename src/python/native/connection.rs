@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
+use ratoon_api::diff::CollectionChanges;
 use ratoon_api::types::Code;
 use ratoon_client::{
     Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
@@ -372,6 +373,7 @@ impl Connection {
         from: Option<(String, MomentArgument)>,
         merge: MergeArgument,
         prefix: Vec<u8>,
+        revert_index: u64,
     ) -> Call {
         self.call_in(scope, move |client, scope| async move {
             let options = merge.parse()?;
@@ -381,11 +383,16 @@ impl Connection {
                     (scope, &options.moment),
                     false,
                 ),
+                None if revert_index > 0 => {
+                    client.diff_of_revert(&scope, revert_index, &options.rules, false)
+                }
                 None => client.diff_of_merge(scope, &options, false),
             };
-            let diff = diff.within(&KeyBounds::of_prefix(prefix));
-            Ok(Items::of_pages(stream::try_unfold(diff, |mut diff| async move {
-                Ok(diff.next().await?.map(|page| (differences(page), diff)))
+            let state = (diff.within(&KeyBounds::of_prefix(prefix)), CollectionChanges::default());
+            Ok(Items::of_pages(stream::try_unfold(state, |(mut diff, mut changes)| async move {
+                let Some(page) = diff.next().await? else { return Ok(None) };
+                let change = changes.in_page(&page);
+                Ok(Some((differences(page, change), (diff, changes))))
             })))
         })
     }
@@ -393,6 +400,13 @@ impl Connection {
     fn merge(&self, scope: &str, merge: MergeArgument) -> Call {
         self.call_in(scope, move |client, scope| async move {
             Ok(client.merge(scope, merge.parse()?).await?.changed)
+        })
+    }
+
+    fn revert(&self, scope: &str, index: u64, merge: MergeArgument) -> Call {
+        self.call_in(scope, move |client, scope| async move {
+            let options = merge.parse()?;
+            Ok(client.revert(&scope, index, &options.rules, options.note).await?.changed)
         })
     }
 

@@ -6,6 +6,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::{PyBytes, PyTuple};
+use ratoon_api::diff::{CollectionChange, Operation};
 use ratoon_api::types::{
     Action, Code, Condition, Expiry, Failure, MergeOptions, MergeRules, Moment, Name, Note,
     OnConflict, Resolution, Write,
@@ -77,6 +78,7 @@ conversions! {
     v1::LogEntry: |entry| tuple![
         entry.kind().name(), entry.index, entry.unix_ms, entry.collection, entry.client, entry.author,
         entry.message, entry.tag, entry.from, entry.from_index, entry.changed, entry.undo_index,
+        entry.added, entry.dropped, entry.renamed_from, entry.reverted_index,
     ];
     v1::BatchResponse: |batch| tuple![batch.version, batch.existed, batch.sums];
     v1::Record: |record| match record.file() {
@@ -102,12 +104,27 @@ impl<T: Into<Data>> From<Vec<T>> for Data {
 }
 
 /// Each with the name of its collection, and the moment of the new content.
-pub fn differences(page: v1::DiffResponse) -> Vec<Data> {
+pub fn differences(page: v1::DiffResponse, change: Option<CollectionChange>) -> Vec<Data> {
     let collection = page.from.or(page.to).unwrap_or_default().name;
     let fields = |v1::Difference { key, from, to, conflict }| {
         tuple![key, from, to, conflict, collection.clone(), page.to_index]
     };
-    page.differences.into_iter().map(fields).collect()
+    // A new collection shows as its records.
+    let whole = change.filter(|change| change.op != Operation::Add.name()).map(|change| {
+        let conflict = change.is_conflict();
+        let op = change.op.to_owned();
+        tuple![
+            Bytes::new(),
+            (),
+            (),
+            conflict,
+            change.collection,
+            page.to_index,
+            op,
+            change.new_name
+        ]
+    });
+    whole.into_iter().chain(page.differences.into_iter().map(fields)).collect()
 }
 
 /// The exception of `ratoon/_errors.py` for a failure.

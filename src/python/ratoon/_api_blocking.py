@@ -96,17 +96,27 @@ class Scope(Generic[V]):
         raise NotImplementedError
 
     def diff(
-        self, base: Scope[Any] | None = None, *, prefix: Key = "", update: bool = False, by_field: bool = False
+        self,
+        base: Scope[Any] | None = None,
+        *,
+        prefix: Key = "",
+        update: bool = False,
+        revert: int = 0,
+        by_field: bool = False,
     ) -> Iterator[Difference[V]]:
         """The records that differ from `base`, in key order.
 
         Without `base`: what `merge` would change, or with `update`, what `update_from_source` would.
+        With `revert`: what a revert of that index would.
         """
         if base is not None and (update or by_field):
             raise invalid("a diff against a base has no merge options", "omit the base")
+        if revert and (base is not None or update):
+            raise invalid("the diff of a revert has no other side", "omit `base` and `update`")
         other = None if base is None else (base._scope, base._moment)
         options = self._merge(update, None, None, by_field)
-        for fields in _each(self._connection.native.diff(self._scope, other, options, encode_key(prefix))):
+        opening = self._connection.native.diff(self._scope, other, options, encode_key(prefix), revert)
+        for fields in _each(opening):
             yield _types.difference_of(fields, self._codec)
 
     def merge(
@@ -124,10 +134,11 @@ class Scope(Generic[V]):
 
         Args:
             on_conflict: For the records that both have changed. Without a choice, they raise `MergeConflict`.
-            resolve: Choices for single keys; in a namespace, for ``COLLECTION/KEY``.
+            resolve: Choices for single keys; in a namespace, for ``COLLECTION/KEY``, and for ``COLLECTION/``
+                if one side has dropped or renamed it.
             by_field: Merge JSON objects field by field. A choice then decides only fields that both have changed.
             into: Raise `ConditionFailed` unless the source has this full name.
-            if_unchanged_since: Raise `ConditionFailed` if the source was written after this moment.
+            if_unchanged_since: Raise `ConditionFailed` if the source has changed after this moment.
             message: Why, for `log`.
             author: Who, if the name of the client does not say it.
         """
@@ -148,6 +159,25 @@ class Scope(Generic[V]):
         """Like `merge`, in the other direction: ``"ours"`` is this clone."""
         options = self._merge(True, on_conflict, resolve, by_field)._replace(note=(message, author))
         return run(self._connection.native.merge(self._scope, options))
+
+    def revert(
+        self,
+        index: int,
+        on_conflict: Side | None = None,
+        *,
+        resolve: Mapping[str, Side] | None = None,
+        by_field: bool = False,
+        message: str = "",
+        author: str = "",
+    ) -> int:
+        """Undoes the entry of `log` with this index, and keeps later changes. Returns the number of changed records.
+
+        What was changed again later is a conflict, as in `merge`: ``"ours"`` keeps the later change.
+        """
+        if self._moment != NOW:
+            raise invalid("an earlier moment cannot be changed", "call `revert` without `at`")
+        options = self._merge(False, on_conflict, resolve, by_field)._replace(note=(message, author))
+        return run(self._connection.native.revert(self._scope, index, options))
 
     def _merge(self, update: bool, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
         resolutions: list[tuple[str, bytes, str]] = []

@@ -130,6 +130,9 @@ class Difference(Generic[V]):
         conflict: For a merge: both sides have changed the record.
         collection: Its name, without the namespace.
         index: The moment of the new content. ``at(index).merge()`` merges no later change.
+        collection_change: It concerns the collection as a whole, and has an empty key and no records. The records
+            of a deleted collection follow. A new collection shows only as its records.
+        new_name: For a rename.
     """
 
     key: str
@@ -138,20 +141,24 @@ class Difference(Generic[V]):
     conflict: bool
     collection: str
     index: int
+    collection_change: Literal["delete", "rename", "conflict"] | None = None
+    new_name: str | None = None
 
 
 @dataclass(frozen=True)
 class LogEntry:
-    """A tag, merge, update, reset or import in one collection.
+    """A tag, merge, update, reset, import or revert in one collection.
 
     Attributes:
         index: The moment from which on readers saw the change; for a tag, the moment that it names.
         origin: The collection whose records were merged, and `origin_index` its moment.
         changed: The number of records that were written or deleted.
         undo_index: ``at(undo_index)`` is the content before it. None: that is no longer kept.
+        added: It has added the collection. `dropped` and `renamed_from` tell the other such changes.
+        reverted_index: For a revert, the entry that it has undone.
     """
 
-    kind: Literal["tag", "merge", "update", "reset", "import"]
+    kind: Literal["tag", "merge", "update", "reset", "import", "revert"]
     index: int
     time: datetime
     collection: str
@@ -163,6 +170,10 @@ class LogEntry:
     origin_index: int | None
     changed: int
     undo_index: int | None
+    added: bool
+    dropped: bool
+    renamed_from: str | None
+    reverted_index: int | None
 
 
 @dataclass(frozen=True)
