@@ -23,6 +23,39 @@ expect() {
 "#;
 
 #[test]
+fn every_step_of_a_review_names_the_drops_and_renames() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster,
+        "ratoon namespace create shop; ratoon collection create shop/gone; ratoon collection create shop/old
+         ratoon clone shop/ pr/; ratoon put shop/gone k 1
+         ratoon collection drop pr/gone; ratoon collection rename pr/old pr/new");
+    let revert = "revert shop/@$(ratoon log shop/ | grep -o '^@[0-9]*' | tr -d @)";
+    let conflict = "conflict collection\tgone\twould be dropped, but shop has changed it";
+    let rename = "rename collection\told\tnew";
+    for (command, code, lines) in [
+        ("diff pr/", 1, [conflict, rename]),
+        ("diff pr/ --stat --theirs", 1, ["delete collection\tgone", rename]),
+        ("merge pr/", 1, [conflict, "has 1 conflict"]),
+        (
+            "merge pr/ --theirs --dry-run",
+            0,
+            ["would drop collection shop/gone", "shop/old: to new"],
+        ),
+        (
+            "merge pr/ --theirs-key gone/",
+            0,
+            ["gone: dropped with 1 record", "new: renamed from old"],
+        ),
+        ("log shop/", 0, ["gone: dropped with 1 record", "new: renamed from old"]),
+        (revert, 0, ["gone: added with 1 record", "old: renamed from new"]),
+    ] {
+        let outcome = cluster.script(&format!("ratoon {command} 2>&1"));
+        assert_eq!(outcome.code, Some(code), "{command}: {outcome:?}");
+        assert!(lines.iter().all(|line| outcome.stdout.contains(line)), "{command}: {outcome:?}");
+    }
+}
+
+#[test]
 #[ignore = "slow: make test-all"]
 fn a_merge_of_10000_changes_reports_exactly_its_conflicts_and_loses_no_update() {
     let mut cluster = Cluster::of_three(&[]);

@@ -82,3 +82,49 @@ def test_an_import_is_in_the_log_and_can_be_undone_beyond_the_history(ratoon_clu
     entries = list(db[name].log())
     assert [(entry.kind, entry.message) for entry in entries] == [("import", text) for text in ("a load", "one batch", "first")]
     assert [db[name].at(entry.undo_index).count() for entry in entries[:2]] == [2, 3]
+
+
+@pytest.mark.parametrize("interface", ["python", "http", "command line"])
+def test_a_revert_restores_records_and_files_and_keeps_later_changes(ratoon_cluster, admin, db, items, interface):
+    def write_file(collection, content):
+        with collection.open("model", "wb") as file:
+            file.write(content * 100_000)
+
+    for collection in [items, db["gone"].create()]:
+        collection["k"] = "old"
+        write_file(collection, b"old")
+    with db.clone() as branch:
+        branch["gone"].drop()
+        branch["items"]["k"] = "new"
+        write_file(branch["items"], b"new")
+        assert admin.ok(f"GET /v1/diffstat/{branch.namespace}")["collections"] == [{"op": "delete", "collection": "gone"}]
+        branch.merge()
+    index = next(db.log()).index
+    items["later"] = 1
+    command(ratoon_cluster, "namespace", "protect", db.namespace)
+    assert admin(f"DELETE /v1/records/{items.name}/k").problem == (409, "read_only")
+    if interface == "python":
+        db.revert(index)
+    elif interface == "http":
+        admin.ok(f"POST /v1/revert/{db.namespace}?index={index}")
+    else:
+        command(ratoon_cluster, "revert", f"{db.namespace}/@{index}")
+    assert next(db.log()).reverted_index == index
+    assert items["later"] == 1
+    for collection in [items, db["gone"]]:
+        assert collection["k"] == "old"
+        with collection.open("model", "rb") as file:
+            assert file.read() == b"old" * 100_000
+
+
+def test_an_import_is_reverted_whether_it_has_added_or_replaced_records(ratoon_cluster, items, tmp_path):
+    path = tmp_path / "input"
+    for version in [1, 2]:
+        path.write_text("".join(f'{{"id": {number}, "v": {version}}}\n' for number in range(10_001)))
+        command(ratoon_cluster, "import", str(path), items.name, "--key=id", "--replace")
+    replacing, adding = items.log()
+    items["later"] = 1
+    assert items.revert(replacing.index) == 10_001
+    assert items["7"]["v"] == 1
+    items.revert(adding.index)
+    assert list(items.keys()) == ["later"]
