@@ -83,6 +83,7 @@ figures! {
     Usual accounts_compared "accounts compared with the stored bytes",
     Usual quota_refusals "refusals by a quota",
     Usual namespace_merges "merges of namespaces",
+    Usual rearranging_merges "merges and reverts that changed collections",
     Usual loads "loads published",
     Usual expired_clones "expired clones",
     /// The next ones are counted only for links.

@@ -81,6 +81,7 @@ impl Workloads {
             all.push(Box::new(quotas::Quotas));
             all.push(Box::new(branches::Branches::default()));
             all.push(Box::new(branches::loads()));
+            all.push(Box::new(branches::Rearranged::default()));
         }
         if features.backups {
             all.push(Box::new(backups::Backups::new(world, contents)));

@@ -2,6 +2,7 @@
 //! updates and loads. The clone is purged, or expires, and is created anew.
 
 mod model;
+mod rearranged;
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use ratoon_core::types::{
 };
 
 use self::model::Model;
+pub use self::rearranged::Rearranged;
 use super::loads::Loads;
 use super::{Stage, Workload};
 use crate::cluster::Entry;
