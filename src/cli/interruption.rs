@@ -31,6 +31,7 @@ pub fn hint(verb: &Verb) -> Option<String> {
         }
         Verb::Merge(_) => ("merge", "`ratoon log` shows it once it has succeeded"),
         Verb::Update(_) => ("update", "`ratoon log` shows it once it has succeeded"),
+        Verb::Revert(_) => ("revert", "`ratoon log` shows it once it has succeeded"),
         Verb::Collection(collection::Verb::Reset(_)) => {
             ("reset", "`ratoon log` shows it once it has succeeded")
         }

@@ -116,13 +116,13 @@ codes! {
     LinkRefused = "link_refused", Never;
     /// The history of the source does not continue the content of its mirror or copy.
     Diverged = "diverged", Never;
-    /// The collection is a mirror, is fenced, or is being fetched.
+    /// The collection is a mirror, is fenced, is being fetched, or is in a protected namespace.
     ReadOnly = "read_only", Never;
     /// A mirror is further behind than a read or its source permits.
     MirrorBehind = "mirror_behind", Later;
     /// A large merge, a reset, a load, or the rollback of one is writing to the collection.
     CollectionBusy = "collection_busy", Later;
-    /// A clone and its source have changed the same record. Nothing was merged.
+    /// A clone and its source have changed the same record or collection. Nothing was merged.
     MergeConflict = "merge_conflict", Never;
     /// The cluster lacks content of a file, or the client may not use it.
     ChunkMissing = "chunk_missing", Never;
