@@ -24,6 +24,7 @@ pub fn cancels(verb: &Verb) -> bool {
         Verb::Import(_)
             | Verb::Merge(_)
             | Verb::Update(_)
+            | Verb::Revert(_)
             | Verb::Collection(collection::Verb::Reset(_))
     )
 }

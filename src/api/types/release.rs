@@ -31,6 +31,10 @@ pub const STRICT_IDENTITY: FeatureLevel = 3;
 /// cancelled. Since 0.4.0.
 pub const CHECKED_LOADS: FeatureLevel = 3;
 
+/// From this level on, merges drop and rename collections, the log can be reverted, and a namespace can be
+/// protected. Since 0.4.0.
+pub const COMPLETE_MERGES: FeatureLevel = 3;
+
 /// From this level on, a source can push to a mirror, and failed pushes are stored. Since 0.4.0.
 pub const PUSHED_MIRRORS: FeatureLevel = 3;
 

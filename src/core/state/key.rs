@@ -81,6 +81,7 @@ pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
 pub const WINDOW: u8 = 0x53;
 pub const MERGE_BASE: u8 = 0x54;
+pub const BRANCH_BASE: u8 = 0x5c;
 pub const MERGE_OUTCOME: u8 = 0x55;
 pub const PUBLICATION: u8 = 0x56;
 pub const ARRIVAL: u8 = 0x57;
@@ -178,6 +179,8 @@ pub enum Key {
     KeptKeys(Index, Bytes),
     /// By the id of a clone.
     MergeBase(CollectionId),
+    /// By the name of a cloned namespace.
+    BranchBase(Name),
     /// A merge, reset or import in the log of a collection. The newest comes first.
     Log {
         collection_id: CollectionId,
@@ -410,6 +413,7 @@ impl Key {
             Key::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Key::KeptKeys(load, last) => tagged(KEPT_KEYS, &[&load.to_be_bytes(), last]),
             Key::MergeBase(clone) => tagged(MERGE_BASE, &[&clone.to_be_bytes()]),
+            Key::BranchBase(clone) => tagged(BRANCH_BASE, &[clone.as_str().as_bytes()]),
             Key::Log { collection_id, index } => numbered(LOG, *collection_id, !index),
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
@@ -653,6 +657,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             Some(Key::KeptKeys(u64::from_be_bytes(*load), Bytes::copy_from_slice(last)))
         }
         MERGE_BASE => number(rest).map(Key::MergeBase),
+        BRANCH_BASE => name("namespace", rest).map(Key::BranchBase),
         LOG => two_numbers(rest)
             .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),
         DEADLINE => Expiring::decode(rest).map(Key::Deadline),

@@ -1,7 +1,7 @@
 //! Merges a clone into its source, updates a clone from its source, and resets a collection, or a range of
-//! its keys, to an earlier moment.
+//! its keys, to an earlier moment. It also reverts one of these.
 //!
-//! All three write the difference between two contents into the *target*. Every replica computes that
+//! All of them write the difference between two contents into the *target*. Every replica computes that
 //! difference itself, so the log contains no records. The sides are named as in git:
 //!
 //! | | *ours*, the target | *theirs* | *base* |
@@ -9,6 +9,7 @@
 //! | merge | the source | the clone | their last common content: see `read/branch.rs` |
 //! | update | the clone | the source | the same |
 //! | reset | the collection | the collection at the earlier moment | none |
+//! | revert | the scope | the scope before an entry of its log | the scope after that entry |
 //!
 //! A merge has one *part* for each collection, and an *addition* for each collection that only their
 //! namespace has. Theirs and the base are retained until it ends.
@@ -23,14 +24,18 @@
 //! | `kept_keys.rs`, `replace.rs` | what a load names without changing it, and what it removes |
 //! | `cancel.rs` | ends any of them early |
 //! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
+//! | `rearrange.rs` | drops, renames and restores collections in that entry |
+//! | `revert.rs` | begins a revert |
 
 mod cancel;
 mod conflicts;
 mod kept_keys;
 mod load;
 mod publish;
+mod rearrange;
 mod replace;
 mod reset;
+mod revert;
 mod steps;
 
 use bytes::Bytes;
@@ -140,9 +145,9 @@ impl Merge {
         self.kind() == Kind::Import
     }
 
-    /// A reset writes versions again that the history still has, so they count twice until it has passed.
+    /// A reset or a revert writes versions again that the history still has, so they count twice for a while.
     fn overdraft_bytes(&self) -> u64 {
-        if self.kind() == Kind::Reset { FULL_OVERDRAFT } else { 0 }
+        if matches!(self.kind(), Kind::Reset | Kind::Revert) { FULL_OVERDRAFT } else { 0 }
     }
 
     fn budget(&self) -> ScanBudget {
@@ -193,8 +198,9 @@ impl MergePart {
     ) -> Result<(Bytes, Option<Value>), Failure> {
         let Difference { key, theirs, is_conflict, .. } = difference;
         if is_conflict {
-            let message =
-                format!("{} was changed in the clone and in its source", self.shown(&key));
+            let is_revert = self.from == self.target;
+            let place = if is_revert { "again later" } else { "in the clone and in its source" };
+            let message = format!("{} was changed {place}", self.shown(&key));
             return Err(Failure::new(Code::MergeConflict, message).hint(""));
         }
         self.require_size(target, &key, theirs.as_ref().map_or(0, |value| value.bytes.len()))?;
@@ -260,7 +266,7 @@ impl Execution<'_> {
             )
         };
         let Branch { pairs, additions } =
-            Branch::of(&self.transaction, clone, direction, from_index)?;
+            self.plan_branch(&mut merge, clone, direction, from_index)?;
         for pair in &pairs {
             merge.parts.push(self.new_part(pair, direction, from_index)?);
         }
@@ -344,6 +350,7 @@ impl Execution<'_> {
     }
 
     fn require_unchanged(&self, target: &Scope, since: Index) -> Result<(), RequestError> {
+        self.require_same_names(target, since)?;
         for (member, _) in members(&self.transaction, target, Index::MAX)? {
             if is_changed_since(&self.transaction, member.id, since)? {
                 return Err(target_has_changed(member.name).into());

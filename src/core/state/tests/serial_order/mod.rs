@@ -156,6 +156,8 @@ proptest! {
         case in case(),
         small_step_rows in 1..4_u32,
     ) {
+        // Otherwise the log has nothing to revert.
+        prop_assume!(case.base != case.theirs);
         for step_rows in [0, small_step_rows] {
             Run::execute(&operation, &case, step_rows).check_reads();
         }

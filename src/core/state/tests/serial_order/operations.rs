@@ -5,12 +5,13 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::Case;
-use super::model::{FILE_SIZES, Item, KEYS, Key, Values, chunk};
+use super::model::{FILE_SIZES, Item, KEYS, Key, Values, chunk, content, values_of};
 use crate::proto::{loaded_to, v1};
 use crate::state::testing::*;
 use crate::state::tests::chunks::upload;
 
 const HISTORY_MS: u64 = 60_000;
+const REMOVED_MAX: u64 = 1;
 /// The keys of the operations that do not concern all.
 const SOME_KEYS: &[Key] = &["b", "c", "d"];
 
@@ -47,6 +48,30 @@ pub const OPERATIONS: &[Operation] = &[
     },
     LOAD,
     Operation { name: "load into a clone", target_is_clone: true, ..LOAD },
+    Operation {
+        name: "replacing load",
+        commands: |replica, setup| replacing_load(replica, setup),
+        effect: |setup, ours| {
+            let removed = ours.keys().filter(|key| !setup.theirs.contains_key(*key)).count();
+            if removed as u64 > REMOVED_MAX {
+                return Err(Code::TooManyRemoved);
+            }
+            Ok(setup.theirs.clone())
+        },
+        exclusive_keys: KEYS,
+        ..LOAD
+    },
+    Operation {
+        name: "revert",
+        commands: |replica, setup| revert(replica, setup, OnConflict::Refuse),
+        ..MERGE
+    },
+    Operation {
+        name: "revert --theirs",
+        commands: |replica, setup| revert(replica, setup, OnConflict::Theirs),
+        effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Theirs),
+        ..MERGE
+    },
 ];
 
 const MERGE: Operation = Operation {
@@ -150,6 +175,29 @@ fn reset(setup: &Setup, start: Key, end: Key) -> Vec<Command> {
         ..Default::default()
     };
     vec![request.into()]
+}
+
+/// Reverts a reset from `theirs` to `base`, so it has the sides of a merge.
+fn revert(replica: &mut Replica, setup: &Setup, on_conflict: OnConflict) -> Vec<Command> {
+    let ours = values_of(&content(replica, "c", Moment::Now));
+    fill(replica, "c", &setup.theirs);
+    replica.run(Command::reset(collection("c"), Moment::Index(setup.base_index), 0)).unwrap();
+    let request = v1::RevertRequest {
+        scope: "default/c".into(),
+        index: replica.state.applied(),
+        rules: Some(MergeOptions::from(on_conflict).rules),
+        step_rows: setup.step_rows,
+        ..Default::default()
+    };
+    fill(replica, "c", &ours);
+    vec![request.into()]
+}
+
+fn replacing_load(replica: &Replica, setup: &Setup) -> Vec<Command> {
+    let removed_max = Some(v1::replacement::RemovedMax::Records(REMOVED_MAX));
+    let replace = Some(v1::Replacement { removed_max, ..Default::default() });
+    let keys: Vec<Key> = setup.theirs.keys().copied().collect();
+    load(replica, setup, v1::BeginLoadRequest { replace, ..Default::default() }, &keys)
 }
 
 /// Loads what `theirs` has for these keys.
