@@ -82,6 +82,7 @@ figures! {
     Usual overruled "nodes overruled",
     Usual accounts_compared "accounts compared with the stored bytes",
     Usual quota_refusals "refusals by a quota",
+    Usual locks "locks acquired",
     Usual namespace_merges "merges of namespaces",
     Usual loads "loads published",
     Usual expired_clones "expired clones",

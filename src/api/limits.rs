@@ -76,6 +76,12 @@ pub const LOAD_IDLE_MS_MAX: u64 = 600_000;
 /// The history of a temporary clone. It suffices for a scan, and the space is freed soon after a drop.
 pub const TEMPORARY_HISTORY_MS: u64 = 60_000;
 pub const LEASE_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
+/// Shortest time to live of a lock, ms.
+pub const LOCK_TTL_MS_MIN: u64 = 1_000;
+/// Longest time to live of a lock, ms.
+pub const LOCK_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
+/// A holder keeps its lock this long beyond the time to live, which is enough for an election, ms.
+pub const LOCK_GRACE_MS: u64 = 5_000;
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;
 /// How long the content before a merge, a reset or a replacing import stays readable.

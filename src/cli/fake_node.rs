@@ -102,6 +102,9 @@ impl FakeNode {
 impl Records for FakeNode {
     unimplemented_methods! {
         delete_range: DeleteRangeRequest => DeleteRangeResponse;
+        acquire_lock: AcquireLockRequest => AcquireLockResponse;
+        renew_lock: RenewLockRequest => RenewLockResponse;
+        release_lock: ReleaseLockRequest => ReleaseLockResponse;
         history: HistoryRequest => HistoryResponse;
         patch: PatchRequest => PatchResponse;
         put: PutRequest => PutResponse;
@@ -296,8 +299,14 @@ impl Collections for FakeNode {
         list_tags: ListTagsRequest => ListTagsResponse;
         open_lease: OpenLeaseRequest => OpenLeaseResponse;
         renew_lease: RenewLeaseRequest => RenewLeaseResponse;
-        close_lease: CloseLeaseRequest => CloseLeaseResponse;
         list_leases: ListLeasesRequest => ListLeasesResponse;
+    }
+
+    async fn close_lease(
+        &self,
+        _: Request<v1::CloseLeaseRequest>,
+    ) -> Result<Response<v1::CloseLeaseResponse>, Status> {
+        Err(refusal(Code::LeaseExpired))
     }
 
     async fn create_namespace(

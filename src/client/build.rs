@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             .extern_path(".ratoon.v1", "::ratoon_api::v1")
             .build_client(is_client)
             .build_server(!is_client)
+            .generate_default_stubs(true)
             .out_dir(directory)
             .compile_fds(descriptors.clone())?;
     }

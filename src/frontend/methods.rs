@@ -27,7 +27,7 @@ pub(super) enum Access {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
     Nothing,
-    /// Records, leases or sessions.
+    /// Records, locks, leases or sessions.
     Data,
     /// Anything else. Such requests are logged with their caller.
     Administration,
@@ -226,6 +226,9 @@ const RECORDS: &[Row] = &[
     ("History", Client, Nothing),
     ("Batch", Client, Data),
     ("Scan", Client, Nothing),
+    ("AcquireLock", Client, Data),
+    ("RenewLock", Client, Data),
+    ("ReleaseLock", Client, Data),
 ];
 
 const SNAPSHOTS: &[Row] = &[

@@ -124,6 +124,7 @@ class Corpus:
             "ReadFileRequest.record": [(1, [(1, b"data"), (2, b"c")]), (2, b"file")],
             "ReadPagesRequest.request": [(1, b"data/c"), (2, b"link-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
             "ResetRequest.moment": [(4, 1)], "ResetRangeRequest.moment": [(4, 1)],
+            "AcquireLockRequest.key": "grpc-lock",
             "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",
             "data": chunk, "digest": blake3(chunk).digest(), "size": len(chunk), "last": 1, "with_content": 1,
             "with_previous": 1, "read_keys": 1, "ttl_ms": 60_000, "answers_ahead": 63, "client": "scratch-2",
@@ -157,8 +158,10 @@ class Corpus:
         queries = {"cloneCollection": {"to": "scratch/d"}, "cloneNamespace": {"to": "scratch-2"}, "reset": {"at": "-1ms"}}
         queries |= dict.fromkeys(["expireCollection", "expireNamespace"], {"ttl": "1h"})
         queries |= dict.fromkeys(["watchCollection", "watchNamespace"], {"content": "true"})
+        queries |= dict.fromkeys(["renewLock", "releaseLock"], {"fence": "1"})
         queries["patch"] = {"from": "base/c"}
         keys = {"getFile": ["file"], "patch": ["fields", "lines"], "patchRecord": ["fields"], "increment": ["n"]}
+        keys["acquireLock"] = ["lock"]
         for method, path, operation in self.operations():
             name = operation["operationId"]
             for key in keys.get(name, ["a"]):

@@ -40,6 +40,7 @@ const DESCRIPTOR: u8 = 0x12;
 const LAYER: u8 = 0x13;
 const TAG: u8 = 0x16;
 const LINK: u8 = 0x1d;
+const LOCK: u8 = 0x3d;
 const UPGRADE: u8 = 0x2c;
 const CHUNK: u8 = 0x45;
 const CHUNK_LIST: u8 = 0x46;
@@ -278,6 +279,13 @@ impl Count<'_> {
             let (namespace, _) =
                 std::str::from_utf8(key)?.split_once('\0').context("a link has no scope")?;
             self.add(namespace, (link.encoded_len() + METADATA_OVERHEAD_BYTES) as u64)
+        })?;
+        for_each_row(self.view, Family::Meta, &[LOCK], |key, _| {
+            let namespace = key.split(|byte| *byte == 0).next().context("a lock has no name")?;
+            self.add(
+                std::str::from_utf8(namespace)?,
+                (3 * (1 + key.len()) + METADATA_OVERHEAD_BYTES) as u64,
+            )
         })?;
         self.add_layers(Family::Ranges, |_, key, row| {
             Ok((8 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)

@@ -10,7 +10,7 @@ use super::{Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, content_bytes};
 use crate::limits::{
     CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX, UPLOAD_RENEWAL_MS,
 };
-use crate::types::Failure;
+use crate::types::{Code, Failure};
 use crate::v1::Awaited;
 
 /// Average chunks in a batch, which becomes one pack.
@@ -24,6 +24,7 @@ const OPENED_LISTS_MAX: usize = 32;
 type InFlight = (BoxFuture<'static, Result<(), Failure>>, Vec<Chunk>);
 
 /// The chunks of any number of files on their way to a sink. Discard it after a failure.
+/// After a cancelled call, it refuses to continue.
 pub struct Upload {
     /// The average size of chunks. The simulation lowers it.
     pub chunk_bytes: usize,
@@ -36,6 +37,28 @@ pub struct Upload {
     /// Lists are stored in order, and beside the batches.
     listing: Option<InFlight>,
     renewed_ms: u64,
+    progress: Progress,
+}
+
+/// Detects that a step was cancelled halfway, and so may have lost content.
+#[derive(Default)]
+pub(super) struct Progress {
+    is_within_step: bool,
+}
+
+impl Progress {
+    pub(super) fn begin_step(&mut self) -> Result<(), Failure> {
+        if self.is_within_step {
+            let message = "an earlier call of this upload was cancelled or has failed";
+            return Err(Failure::new(Code::InvalidArgument, message).hint("upload the file again"));
+        }
+        self.is_within_step = true;
+        Ok(())
+    }
+
+    pub(super) fn end_step(&mut self) {
+        self.is_within_step = false;
+    }
 }
 
 enum CopyStep {
@@ -55,6 +78,7 @@ impl Upload {
             in_flight: Default::default(),
             in_flight_max,
             listing: Default::default(),
+            progress: Progress::default(),
         }
     }
 
@@ -65,7 +89,9 @@ impl Upload {
         }
         let bytes: usize = self.batch.iter().map(|it| it.bytes.len()).sum();
         if bytes >= BATCH_CHUNKS * self.chunk_bytes || self.batch.len() == LIST_CHUNKS_MAX {
+            self.progress.begin_step()?;
             self.send().await?;
+            self.progress.end_step();
         }
         Ok(reference)
     }
@@ -102,9 +128,12 @@ impl Upload {
 
     /// Returns when all chunks so far are stored.
     pub async fn flush(&mut self) -> Result<(), Failure> {
+        self.progress.begin_step()?;
         self.send().await?;
         self.wait(0).await?;
-        self.wait_for_lists().await
+        self.wait_for_lists().await?;
+        self.progress.end_step();
+        Ok(())
     }
 
     /// If it is due, keeps the sink from deleting these chunks, and those of the lists that it does not have

@@ -6,6 +6,7 @@ use md5::{Digest as _, Md5};
 use prost::Message;
 
 use super::chunker::Chunker;
+use super::upload::Progress;
 use super::{Chunk, ChunkRef, File, Upload};
 use crate::limits::{KIB, LIST_CHUNKS_MAX, ROOT_CHUNKS_MAX};
 use crate::types::Failure;
@@ -48,7 +49,7 @@ async fn add_list(upload: &mut Upload, chunks: Vec<ChunkRef>) -> Result<ChunkRef
     upload.add(Chunk::new(ChunkList { chunks }.encode_to_vec().into(), true)?).await
 }
 
-/// Writes one file. Its memory does not grow with the file.
+/// Writes one file. Its memory does not grow with the file. After a cancelled call, it refuses to continue.
 #[derive(Default)]
 pub struct FileWriter {
     chunker: Chunker,
@@ -56,11 +57,13 @@ pub struct FileWriter {
     blake3: Box<blake3::Hasher>,
     md5: Md5,
     tree: Tree,
+    progress: Progress,
 }
 
 impl FileWriter {
     /// While no content arrives, call it with empty data: the upload must renew its chunks.
     pub async fn write(&mut self, upload: &mut Upload, mut data: &[u8]) -> Result<(), Failure> {
+        self.progress.begin_step()?;
         self.size += data.len() as u64;
         self.blake3.update(data);
         self.md5.update(data);
@@ -68,6 +71,7 @@ impl FileWriter {
             self.add_chunk(upload, content).await?;
         }
         upload.renew(|| self.tree.0.concat()).await;
+        self.progress.end_step();
         Ok(())
     }
 
@@ -83,6 +87,7 @@ impl FileWriter {
 
     /// Returns `attributes` with the content. Flush the upload before the record is written.
     pub async fn finish(mut self, upload: &mut Upload, attributes: File) -> Result<File, Failure> {
+        self.progress.begin_step()?;
         let rest = self.chunker.rest();
         let mut inline = Bytes::new();
         if self.size <= upload.chunk_bytes as u64 / 4 {

@@ -8,6 +8,7 @@ mod escape;
 mod failure;
 mod grants;
 mod id;
+mod lock;
 mod name;
 mod pattern;
 mod read;
@@ -35,6 +36,7 @@ pub use escape::{escape, printable, unescape};
 pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Right};
 pub use id::{ClusterId, CollectionId, Digest, Index, LayerId, NodeId, SnapshotId, Term, TokenId};
+pub use lock::{LOCK_ALIVE, LOCK_HELD, LockName, LockTtl};
 pub use name::{CollectionName, DEFAULT_NAMESPACE, Name};
 pub use pattern::NamespacePattern;
 pub use read::{
@@ -42,9 +44,9 @@ pub use read::{
     ScanShow,
 };
 pub use release::{
-    BOUNDED_METADATA, COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS, FAIR_AUDIT,
-    FeatureLevel, FeatureLevels, GROUPED_CHANGES, LAYERED_DIGEST, OWNED_COPIES, PUSHED_MIRRORS,
-    RIVAL_TAKE_OVERS, Release, STRICT_IDENTITY, UNREAD_PACKS,
+    BOUNDED_METADATA, CLUSTER_LOCKS, COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS,
+    FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES, LAYERED_DIGEST, OWNED_COPIES,
+    PUSHED_MIRRORS, RIVAL_TAKE_OVERS, Release, STRICT_IDENTITY, UNREAD_PACKS,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};
@@ -52,7 +54,7 @@ pub use status::REPAIR_COMPLETED;
 pub use store_url::validate_store_url;
 pub use subject::Subject;
 pub use token::JoinToken;
-pub use write::{Action, Condition, Expiry, LOCK_ALIVE, LOCK_HELD, Write, WriteBatch};
+pub use write::{Action, Condition, Expiry, Write, WriteBatch};
 pub use write_limits::{
     at_write, batch_too_large, validate_content_type, validate_key, validate_value, validate_writes,
 };

@@ -30,6 +30,9 @@ pub const PUSHED_MIRRORS: FeatureLevel = 3;
 /// A take-over at this level recognizes other take-overs of its cluster, and then refuses writes. Since 0.4.0.
 pub const RIVAL_TAKE_OVERS: FeatureLevel = 3;
 
+/// From this level on, the cluster keeps locks apart from records. Since 0.4.0.
+pub const CLUSTER_LOCKS: FeatureLevel = 3;
+
 /// From this level on, the content digest reads the layers that clones share only once. Since 0.4.0.
 pub const LAYERED_DIGEST: FeatureLevel = 3;
 

@@ -4,11 +4,6 @@ use bytes::Bytes;
 
 use super::{CollectionName, Index};
 
-/// The value of a lock. By it, a mistyped key does not overwrite another record, and a take-over finds all locks.
-pub const LOCK_HELD: &str = r#""ratoon lock""#;
-/// The value of a lock's heartbeat. Both are JSON, so that a lock does not break the readers of its collection.
-pub const LOCK_ALIVE: &str = r#""ratoon lock is alive""#;
-
 /// Writes that are executed atomically. Each key may appear once.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct WriteBatch {

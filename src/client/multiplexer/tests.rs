@@ -24,12 +24,10 @@ struct Puppet(mpsc::UnboundedSender<Opened>);
 
 #[tonic::async_trait]
 impl multiplexer_server::Multiplexer for Puppet {
-    type MultiplexStream = BoxStream<'static, Result<MultiplexResponse, Status>>;
-
     async fn multiplex(
         &self,
         request: Request<Streaming<MultiplexRequest>>,
-    ) -> Result<Response<Self::MultiplexStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<MultiplexResponse, Status>>>, Status> {
         let (responses, mut queue) = mpsc::unbounded_channel();
         assert!(self.0.send(Opened { requests: request.into_inner(), responses }).is_ok());
         Ok(Response::new(futures::stream::poll_fn(move |context| queue.poll_recv(context)).boxed()))

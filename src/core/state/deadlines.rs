@@ -94,6 +94,7 @@ impl Execution<'_> {
                 self.drop_collection(&name, Dependants::Detach, Disposal::Purge)?;
                 Ok(Some((&name).into()))
             }
+            Expiring::Lock(name) => Ok(self.remove_lock(name).map(|()| None)?),
             Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
             Expiring::Load(index) => Ok(self.expire_load(*index).map(|()| None)?),
             Expiring::MergeOutcome(index) => {

@@ -263,7 +263,7 @@ impl Execution<'_> {
         self.state.counters.next_layer = new.epoch;
         let action = match new.identity {
             ClusterIdentity::TakeOver => {
-                self.end_locks(&new.tail)?;
+                self.end_record_locks(&new.tail)?;
                 "take over"
             }
             ClusterIdentity::New { .. } => {
@@ -272,6 +272,7 @@ impl Execution<'_> {
                 "found cluster"
             }
         };
+        self.revoke_locks()?;
         // See `first_index`.
         let outage_ms = (new.epoch / 1_000).saturating_sub(self.time().unix_ms);
         self.postpone_clones(outage_ms + CLONE_GRACE_MS)?;
@@ -303,10 +304,12 @@ impl Execution<'_> {
     }
 
     /// A new version makes the guard of the holder fail. The lock is free once its heartbeat has expired.
-    fn end_locks(&mut self, tail: &Tail) -> Result<(), StateError> {
+    fn end_record_locks(&mut self, tail: &Tail) -> Result<(), StateError> {
         for (_, entry) in rows::collections(None).all(&self.transaction)? {
             // Damage must not prevent the take-over. `LostTime` shows it.
-            let Ok(mut locks) = lost_time::locks(&self.transaction, &entry) else { continue };
+            let Ok(mut locks) = lost_time::record_locks(&self.transaction, &entry) else {
+                continue;
+            };
             // `renew_versions` writes the others.
             locks.retain(|_, version| tail.after.is_none_or(|committed| *version <= committed));
             if locks.is_empty() {

@@ -19,7 +19,8 @@ use bytes::Bytes;
 use crate::kv::{Family, VERSION_BYTES};
 use crate::pack::PackId;
 use crate::types::{
-    CollectionId, CollectionName, Index, LayerId, Name, NamespacePattern, NodeId, Scope, TokenId,
+    CollectionId, CollectionName, Index, LayerId, LockName, Name, NamespacePattern, NodeId, Scope,
+    TokenId,
 };
 
 use super::error::StateError;
@@ -67,6 +68,7 @@ pub const STRICT_SINCE: u8 = 0x2c;
 pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
+pub const LOCK: u8 = 0x3d;
 pub const BACKUP: u8 = 0x40;
 pub const S3_KEY: u8 = 0x41;
 pub const FILE_STORAGE: u8 = 0x42;
@@ -145,6 +147,7 @@ pub enum Key {
     },
     /// A lease, by the index of the entry that opened it.
     Lease(u64),
+    Lock(LockName),
     Cut {
         layer: LayerId,
         index: Index,
@@ -266,6 +269,7 @@ pub enum Expiring {
     MergeOutcome(Index),
     /// A load that waits for its next run.
     Load(Index),
+    Lock(LockName),
 }
 
 impl Expiring {
@@ -276,6 +280,7 @@ impl Expiring {
             Expiring::Undo(id, index) => tagged(LOG, &[&id.to_be_bytes(), &index.to_be_bytes()]),
             Expiring::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Expiring::Load(index) => tagged(MERGE, &[&index.to_be_bytes()]),
+            Expiring::Lock(name) => lock_key(name),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -287,6 +292,7 @@ impl Expiring {
             NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
             MERGE_OUTCOME => number(rest).map(Expiring::MergeOutcome),
             MERGE => number(rest).map(Expiring::Load),
+            LOCK => lock_name(rest).map(Expiring::Lock),
             LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
             _ => None,
         }
@@ -428,6 +434,7 @@ impl Key {
                 of_client(INVITATION, guest, namespace.as_str().as_bytes())
             }
             Key::StrictSince => vec![STRICT_SINCE],
+            Key::Lock(name) => lock_key(name),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::KeyedAnswer(client, key) => of_client(KEYED_ANSWER, client, &key.to_be_bytes()),
             Key::AnswerOrder(client, number) => of_client(KEY_ORDER, client, &number.to_be_bytes()),
@@ -683,6 +690,7 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         INVITATION => collection_name(rest)
             .map(|names| Key::Invitation { guest: names.namespace, namespace: names.name }),
         STRICT_SINCE => rest.is_empty().then_some(Key::StrictSince),
+        LOCK => lock_name(rest).map(Key::Lock),
         SESSION => number(rest).map(Key::Session),
         KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),
         KEY_ORDER => {
@@ -712,6 +720,18 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         }
         _ => None,
     }
+}
+
+fn lock_key(name: &LockName) -> Vec<u8> {
+    tagged(LOCK, &[&full_name(&name.collection), &[0], &name.key])
+}
+
+fn lock_name(bytes: &[u8]) -> Option<LockName> {
+    let mut parts = bytes.splitn(3, |byte| *byte == 0);
+    let namespace = name("namespace", parts.next()?)?;
+    let name = name("collection", parts.next()?)?;
+    let key = Bytes::copy_from_slice(parts.next()?);
+    Some(LockName { collection: CollectionName { namespace, name }, key })
 }
 
 fn push_target(bytes: &[u8]) -> Option<PushTarget> {

@@ -21,6 +21,10 @@ fn collection_name() -> impl Strategy<Value = CollectionName> {
         .prop_map(|(namespace, name)| CollectionName::parse(&namespace, &name).unwrap())
 }
 
+fn any_lock() -> impl Strategy<Value = LockName> {
+    (collection_name(), tricky_bytes()).prop_map(|(collection, key)| LockName { collection, key })
+}
+
 fn owner() -> impl Strategy<Value = RetainedBy> {
     prop_oneof![
         number().prop_map(RetainedBy::Layer),
@@ -51,6 +55,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         (number(), collection_name())
             .prop_map(|(collection_id, name)| Key::Tag { collection_id, name: name.name }),
         number().prop_map(Key::Lease),
+        any_lock().prop_map(Key::Lock),
+        any_lock().prop_map(|name| Key::Due(1, Expiring::Lock(name))),
         number().prop_map(|id| Key::Node(NodeId(id))),
         number().prop_map(|id| Key::RemovedNode(NodeId(id))),
         number().prop_map(|id| Key::Pin(NodeId(id))),

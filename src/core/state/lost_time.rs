@@ -140,6 +140,7 @@ impl Survey<'_> {
             Key::AccessToken(client, id) => self.found.add(Risk::AccessTokens, format!("{id} of {client}")),
             Key::S3Secret(client) => self.found.add(Risk::S3Keys, client),
             Key::Invitation { guest, namespace } => self.found.add(Risk::Guests, format!("{guest} in {namespace}")),
+            Key::Lock(name) => self.found.add(Risk::Locks, name),
             Key::Remote(name) => self.found.add(Risk::Remotes, name),
             Key::Link(scope) => self.found.add(Risk::Mirrors, format!("{scope} ({})", role(self.view, key)?)),
             Key::Push(target) => self.found.add(Risk::Mirrors, format!("{target} (pushed from here)")),
@@ -201,7 +202,7 @@ impl Survey<'_> {
 
     fn collection(&mut self, name: &CollectionName) -> Result<(), StateError> {
         let entry: CollectionEntry = rows::required(self.view, &Key::Collection(name.clone()))?;
-        for key in locks(self.view, &entry)?.keys() {
+        for key in record_locks(self.view, &entry)?.keys() {
             self.found.add(Risk::Locks, format!("{name} {}", escape(key)));
         }
         let mut expiries = self.expiries_in(entry.layer)?;
@@ -247,7 +248,7 @@ impl Survey<'_> {
                 (Risk::History, format!("the undo of {index} in {}", self.name_of(*id)?))
             }
             // An outcome has no data, and a load is shown as a merge.
-            Expiring::MergeOutcome(_) | Expiring::Load(_) => return Ok(()),
+            Expiring::MergeOutcome(_) | Expiring::Load(_) | Expiring::Lock(_) => return Ok(()),
         };
         if let Some(end) = deadline_of(self.view, owner)? {
             self.found.add(risk, format!("{name} (at {})", ShownTime(end.unix_at(self.now))));
@@ -295,8 +296,8 @@ fn role(view: &dyn View, link: &Key) -> Result<&'static str, StateError> {
     })
 }
 
-/// The keys of the locks that were acquired in a collection, with their versions.
-pub(super) fn locks(
+/// The keys of the record locks that were acquired in a collection, with their versions.
+pub(super) fn record_locks(
     view: &dyn View,
     entry: &CollectionEntry,
 ) -> Result<BTreeMap<Bytes, Index>, StateError> {

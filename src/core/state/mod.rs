@@ -53,6 +53,7 @@ mod json;
 mod key;
 mod keyring;
 pub mod links;
+mod locks;
 pub mod lost_time;
 mod membership;
 mod merge;

@@ -12,7 +12,8 @@ use crate::codec::stored::{
 };
 use crate::kv::{Family, View};
 use crate::types::{
-    CollectionId, CollectionName, Index, LayerId, Name, NamespacePattern, NodeId, Scope, TokenId,
+    CollectionId, CollectionName, Index, LayerId, LockName, Name, NamespacePattern, NodeId, Scope,
+    TokenId,
 };
 
 use super::error::StateError;
@@ -376,6 +377,10 @@ pub fn s3_keys() -> Table<Name, stored::Encoded> {
 pub fn invitations(guest: Option<&Name>) -> Table<(Name, Name), stored::Invitation> {
     let take = fields!(Key::Invitation { guest, namespace } => (guest, namespace));
     Table::new(Family::Meta, in_namespace(key::INVITATION, guest), take)
+}
+
+pub fn locks() -> Table<LockName, stored::Lock> {
+    Table::new(Family::Meta, vec![key::LOCK], fields!(Key::Lock(name) => name))
 }
 
 pub fn sessions() -> Table<u64, stored::Session> {

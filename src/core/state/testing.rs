@@ -585,3 +585,12 @@ pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl Into<Failure>>,
         Err(error) => assert_eq!(error.into().code, code),
     }
 }
+
+pub fn lock_name(of: &str, key: &str) -> LockName {
+    LockName::new(collection(of), key.to_owned().into()).unwrap()
+}
+
+/// With a time to live of one second.
+pub fn acquire_lock(name: &LockName) -> Command {
+    name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
+}

@@ -21,6 +21,7 @@ mod events;
 mod fuzz;
 mod input;
 mod json;
+mod locks;
 mod monitoring;
 mod openapi;
 mod output;

@@ -4,7 +4,7 @@ use super::call::Header::{
     self, IdempotencyKey, IfMatch, IfNoneMatch, IfRange, LastEventId, Range,
 };
 use super::route::Route;
-use super::{changes, collections, content, diff, events, monitoring, records};
+use super::{changes, collections, content, diff, events, locks, monitoring, records};
 
 const READ: &[Header] = &[IfMatch, IfNoneMatch, Range, IfRange];
 const WRITE: &[Header] = &[IfMatch, IfNoneMatch, IdempotencyKey];
@@ -33,6 +33,13 @@ fn records() -> Vec<Route> {
             .named("history", "One page of the versions of a record."),
         Route::new("POST /v1/batch", "Records/Batch", records::batch)
             .named("batch", "Execute several writes atomically, also across collections.").headers(ONCE),
+        Route::new("POST /v1/locks/{namespace}/{collection}/{key}", "Records/AcquireLock", locks::acquire)
+            .named("acquireLock", "Acquire a lock. It fails with 412 while the lock is held.").headers(ONCE),
+        // A remembered answer would not extend the lock.
+        Route::new("PUT /v1/locks/{namespace}/{collection}/{key}", "Records/RenewLock", locks::renew)
+            .named("renewLock", "Keep a lock for another ttl. It fails with 412 if the lock is lost."),
+        Route::new("DELETE /v1/locks/{namespace}/{collection}/{key}", "Records/ReleaseLock", locks::release)
+            .named("releaseLock", "Release a lock. It fails with 412 if the lock is lost.").headers(ONCE),
         Route::new("GET /v1/files/{namespace}/{collection}/{key}", "Files/ReadFile", content::get)
             .named("getFile", "Read the content of a file, or a value.").headers(READ),
         // A file contains the time of its upload, so a repeated request would not equal the first.

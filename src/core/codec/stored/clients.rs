@@ -143,3 +143,12 @@ pub enum Outcome {
         sums: Vec<i64>,
     },
 }
+
+/// The last holder of a lock; its name is the key. It ends at its deadline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Lock {
+    /// The index of the entry that acquired it.
+    pub fence: u64,
+    /// The time from a renewal to the deadline.
+    pub reserved_ms: u64,
+}

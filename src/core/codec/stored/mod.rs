@@ -79,6 +79,7 @@ rows! {
     Tag = "tag row", 3;
     MergeBase = "merge base row", 1;
     Lease = "lease row", 2;
+    Lock = "lock row", 1;
     Node = "node row", 3;
     AtIndex = "index row", 1;
     TimeRow = "time row", 1;

@@ -325,6 +325,7 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         "02010203040005060161",
         &mut Vec::new(),
     );
+    golden(&Lock { fence: 1, reserved_ms: 2 }, "010102", &mut Vec::new());
     golden(&RangeEnd { key: Some(b"e".to_vec()) }, "01010165", &mut Vec::new());
     golden(&RangeEnd { key: None }, "0100", &mut Vec::new());
     golden(&Record::Tombstone, "0200", &mut Vec::new());

@@ -18,8 +18,12 @@ fn no_holder_keeps_its_lock() {
         let guard =
             || write_to("c", write("held", Condition::Always, Action::Check).if_version(fence));
         old.run(guard()).unwrap();
+        let cron = lock_name("c", "cron");
+        let cron_fence = old.run(acquire_lock(&cron)).unwrap();
         let new = Disk::of(&old, &tail).take_over(&old);
         assert_refused(new.run(guard()), Code::ConditionFailed);
+        assert_refused(new.run(write_to("c", cron.guard(cron_fence))), Code::ConditionFailed);
+        assert_refused(new.run(cron.renew_request(cron_fence)), Code::ConditionFailed);
         assert_eq!(version(&new, "reused"), version(&old, "reused"));
     }
 }
@@ -30,6 +34,7 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
     for command in [
         Command::create_client(name("thief"), [1; 32], Grants::admin()),
         acquire("cron"),
+        acquire_lock(&lock_name("c", "report")),
         expiring("c", "k", 60_000),
         clone_now("c", "inherits"),
         create_with_history("gone", 60_000),
@@ -39,7 +44,7 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
     }
     let LostTime(found) = LostTime::of(&*old.view()).unwrap();
     assert_eq!(found[&Risk::Clients], ["admin (admin)", "thief (admin)"]);
-    assert_eq!(found[&Risk::Locks], ["default/c cron"]);
+    assert_eq!(found[&Risk::Locks], ["default/c cron", "default/c report"]);
     assert_eq!(found[&Risk::DroppedCollections], ["default/gone"]);
     assert!(found[&Risk::ExpiringRecords][1].starts_with("default/inherits (up to 1, from "));
     assert!(!found.contains_key(&Risk::Unreadable), "{found:?}");

@@ -10,6 +10,7 @@ mod collections;
 mod files;
 mod gc;
 mod links;
+mod locks;
 mod plan;
 mod records;
 mod retention;
@@ -54,6 +55,10 @@ commands! {
     Write(v1::BatchRequest) => records::write;
     DeleteRange(v1::DeleteRangeRequest) => records::delete_range;
     OpenSession(v1::OpenSessionRequest) => records::open_session;
+
+    AcquireLock(v1::AcquireLockRequest) => locks::acquire;
+    RenewLock(v1::RenewLockRequest) => locks::renew;
+    ReleaseLock(v1::ReleaseLockRequest) => locks::release;
 
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
     DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;

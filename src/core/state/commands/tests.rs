@@ -90,6 +90,9 @@ fn records_and_collections() -> Vec<Row> {
         (Command::open_lease(lease), "a=read"),
         (v1::RenewLeaseRequest { lease: 1, ttl_ms: 1, session: None }.into(), ""),
         (Command::close_lease(1), ""),
+        (acquire_lock(&lock_name("c", "k")), "default=write, stores, metered"),
+        (lock_name("c", "k").renew_request(1).into(), "default=write"),
+        (lock_name("c", "k").release_request(1).into(), "default=write"),
     ]
 }
 

@@ -7,6 +7,7 @@
 //! | an upload (`files/uploads.rs`) | the size of its chunk | the namespace that has sent it |
 //! | a chunk in its grace time | its size | the namespaces that have sent it |
 //! | the link of a push | its size, as metadata | the namespace of its scope |
+//! | a lock | its size, as metadata | the namespace in its name |
 //!
 //! Sizes are those before compression and deduplication. So they are the same on every node, and reveal
 //! nothing about other namespaces.
@@ -15,7 +16,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{AddAssign, SubAssign};
 
-use crate::codec::stored::{Charge, Incoming, Layer, Upload};
+use crate::codec::stored::{Charge, Incoming, Layer, Lock, Upload};
 use crate::kv::{Batch, Family, View};
 use crate::proto::internal::v1::ChunkRow;
 use crate::state::error::StateError;
@@ -146,6 +147,11 @@ pub fn count(
         *charges.entry(scope.namespace).or_default() +=
             Charge::of_metadata(metadata::of_link(link)?);
     }
+    for row in rows::locks().rows(view) {
+        let (name, _) = row?;
+        let charge = Charge::of_metadata(metadata::of_lock(&name));
+        *charges.entry(name.collection.namespace).or_default() += charge;
+    }
     let is_uploaded = false;
     for row in rows::unreferenced(is_uploaded).rows(view) {
         let ((_, digest), _) = row?;
@@ -230,10 +236,13 @@ pub fn changes(
 }
 
 fn affects_charges(family: Family, row: &[u8]) -> bool {
-    use key::{CHUNK, DESCRIPTOR, INCOMING, LAYER, LINK, LOG, TAG, UPLOAD};
+    use key::{CHUNK, DESCRIPTOR, INCOMING, LAYER, LINK, LOCK, LOG, TAG, UPLOAD};
     match family {
         Family::Meta => {
-            matches!(row, [CHUNK | DESCRIPTOR | INCOMING | LAYER | LINK | LOG | TAG | UPLOAD, ..])
+            matches!(
+                row,
+                [CHUNK | DESCRIPTOR | INCOMING | LAYER | LINK | LOCK | LOG | TAG | UPLOAD, ..]
+            )
         }
         Family::Ranges => true,
         // The row of a layer has the sums of its versions and changes.
@@ -309,6 +318,11 @@ impl<'a> Touched<'a> {
             Key::Link(scope) => {
                 let Some(link) = rows::find(view, key)? else { return Ok(None) };
                 Ok(Some((scope.namespace.clone(), Charge::of_metadata(metadata::of_link(link)?))))
+            }
+            Key::Lock(name) => {
+                let Some(Lock { .. }) = rows::find(view, key)? else { return Ok(None) };
+                let charge = Charge::of_metadata(metadata::of_lock(name));
+                Ok(Some((name.collection.namespace.clone(), charge)))
             }
             Key::Layer(_) => {
                 let Some(layer) = rows::find::<Layer>(view, key)? else { return Ok(None) };

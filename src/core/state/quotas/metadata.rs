@@ -11,7 +11,7 @@ use crate::proto::internal::v1::Link;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::{catalog, rows};
-use crate::types::CollectionId;
+use crate::types::{CollectionId, LockName};
 
 /// Pays for the rows that come with such a row, like a layer or a retention reference.
 const ROW_OVERHEAD_BYTES: usize = 256;
@@ -54,6 +54,11 @@ pub fn of_link(row: Encoded) -> Result<i128, StateError> {
     let link: Link = rows::decode_message(row)?;
     let is_push = link.options.is_some_and(|options| options.remote.is_empty());
     Ok(if is_push { bytes as i128 } else { 0 })
+}
+
+/// The two rows of its deadline repeat its name.
+pub fn of_lock(name: &LockName) -> i128 {
+    (3 * Key::Lock(name.clone()).encode().len() + ROW_OVERHEAD_BYTES) as i128
 }
 
 fn cost(key: &Key, value: &[u8]) -> Result<i128, StateError> {

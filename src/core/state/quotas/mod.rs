@@ -12,7 +12,7 @@
 //! |---|---|---|
 //! | *stored* | all versions, with the sizes of their files | stored ≤ limit |
 //! | *uploaded* | content that is not a complete file yet | stored + uploaded ≤ limit |
-//! | *metadata* | names, tags, logs and range deletions | metadata ≤ allowance |
+//! | *metadata* | names, tags, logs, locks and range deletions | metadata ≤ allowance |
 //! | *changes* | the change logs | always, but slots keep nothing while changes > allowance |
 //! | *deleted* | content in its grace time | always, but no content is added while deleted > allowance |
 //!

@@ -30,6 +30,7 @@ mod idempotency;
 mod keyring;
 mod links;
 mod loads;
+mod locks;
 mod log;
 mod materialize;
 mod membership;

@@ -255,7 +255,10 @@ impl Execution<'_> {
         let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
         self.work_bytes.update(|bytes| bytes + old.as_ref().map_or(0, |old| old.taken.bytes));
         let live = old.as_ref().filter(|old| !old.is_expired);
-        check_condition(write, live.map(|old| old.version))?;
+        if !self.is_valid_guard(write)? {
+            check_condition(write, live.map(|old| old.version))?;
+        }
+        self.refuse_second_holder(write)?;
         let settings = &target.row.settings;
         let mut sum = None;
         let effect = match &write.action {

@@ -1,0 +1,100 @@
+//! Holders compete for one lock, while their commands are delayed and lost. A model predicts every answer.
+
+use anyhow::{Result, ensure};
+use ratoon_core::proto::v1;
+use ratoon_core::state::read;
+use ratoon_core::types::{
+    CLUSTER_LOCKS, Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime,
+};
+
+use super::{Stage, Workload};
+use crate::cluster::Entry;
+use crate::world::{Site, World};
+
+const TTL_MS: u64 = 1_000;
+/// The time to live, the grace time of the holder, and the margin for clocks.
+const RESERVED_MS: u64 = TTL_MS + 5_000 + 5_000;
+
+#[derive(Default)]
+pub struct Locks {
+    /// Of all holders so far.
+    fences: Vec<Index>,
+    /// When the last one loses the lock. None: it has released it.
+    end: Option<RunningTime>,
+}
+
+fn lock() -> LockName {
+    let collection = CollectionName::parse("locked", "c").expect("the constants are names");
+    LockName { collection, key: "cron".into() }
+}
+
+impl Workload for Locks {
+    fn check_entry(&mut self, world: &mut World, _: Site, entry: &Entry) -> Result<()> {
+        let Some(command) = &entry.command else { return Ok(()) };
+        let required_holder = match command {
+            Command::AcquireLock(_) => None,
+            Command::RenewLock(renewal) => Some(renewal.fence),
+            Command::ReleaseLock(release) => Some(release.fence),
+            Command::Write(batch) => match self.guard_in(batch) {
+                None => return Ok(()),
+                fence => fence,
+            },
+            _ => return Ok(()),
+        };
+        let now = read::time(&*entry.state.view())?;
+        let holder = match self.end {
+            Some(end) if !end.has_passed(now) => self.fences.last().copied(),
+            _ => None,
+        };
+        let refusal = entry.reply.as_ref().err().map(|failure| failure.code);
+        let expected = (holder != required_holder).then_some(Code::ConditionFailed);
+        ensure!(refusal == expected, "the holder of the lock is {holder:?}, but {entry}");
+        match (command, refusal) {
+            (Command::AcquireLock(_), None) => {
+                world.environment.lock().figures.locks += 1;
+                self.fences.push(entry.index);
+                self.end = Some(now.deadline(RESERVED_MS));
+            }
+            (Command::RenewLock(_), None) => self.end = Some(now.deadline(RESERVED_MS)),
+            (Command::ReleaseLock(_), None) => self.end = None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, world: &mut World) -> Result<()> {
+        let view = world.clusters[0].reference().newest();
+        if read::feature_level(&*view)? < CLUSTER_LOCKS || !world.random.chance(100) {
+            return Ok(());
+        }
+        let lock = lock();
+        let age = world.random.below(2) as usize;
+        let command = if read::require_namespace(&*view, &lock.collection.namespace).is_err() {
+            Command::create_namespace(lock.collection.namespace)
+        } else if read::describe(&*view, &lock.collection).is_err() {
+            Command::create_collection(lock.collection)
+        } else {
+            match (world.random.below(6), self.fences.iter().nth_back(age)) {
+                (0, Some(fence)) => lock.renew_request(*fence).into(),
+                (1, Some(fence)) => lock.release_request(*fence).into(),
+                (2, Some(fence)) => Command::write([lock.guard(*fence)].into()),
+                _ => lock.acquire_request(LockTtl::from_ms(TTL_MS)?).into(),
+            }
+        };
+        world.clusters[0].propose(command);
+        Ok(())
+    }
+
+    fn finish(&mut self, _: &mut World, _: Stage) -> Result<Option<String>> {
+        Ok(None)
+    }
+}
+
+impl Locks {
+    /// The fence of a batch that is a guard of the lock.
+    fn guard_in(&self, batch: &v1::BatchRequest) -> Option<Index> {
+        let lock = lock();
+        let write = batch.writes.first().filter(|write| write.key == lock.key)?;
+        self.fences.iter().copied().find(|fence| *write == v1::Write::from(&lock.guard(*fence)))
+    }
+}

@@ -1,0 +1,104 @@
+//! What the holder of a lock and the cluster must agree on: its name and its times.
+//!
+//! ```text
+//! renewal sent           holder gives up     cluster frees the lock
+//!      |---- ttl ----|-- grace --|-- clock skew --|
+//! ```
+//!
+//! The holder counts from when it sent a renewal, and the cluster from when it proposed that, which is
+//! later. So the holder gives up first, even if the cluster's clock follows a machine that is ahead.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::{
+    Action, Code, CollectionName, Failure, Index, ShownDuration, Write, escape, validate_key,
+};
+use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_GRACE_MS, LOCK_TTL_MS_MAX, LOCK_TTL_MS_MIN};
+use crate::v1;
+
+/// The value of a *record lock*, which clients use below feature level 3, and up to release 0.3.0 at any level.
+pub const LOCK_HELD: &str = r#""ratoon lock""#;
+/// The value of its heartbeat. Both are JSON, so that they do not break the readers of their collection.
+pub const LOCK_ALIVE: &str = r#""ratoon lock is alive""#;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LockName {
+    pub collection: CollectionName,
+    pub key: Bytes,
+}
+
+/// A valid time to live of a lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LockTtl(u64);
+
+impl LockName {
+    pub fn new(collection: CollectionName, key: Bytes) -> Result<LockName, Failure> {
+        validate_key(&key)?;
+        Ok(LockName { collection, key })
+    }
+
+    /// The key of the heartbeat of a record lock.
+    pub fn heartbeat_key(&self) -> Bytes {
+        [&self.key[..], b"/alive"].concat().into()
+    }
+
+    /// A write that changes nothing, and fails unless the lock is held with this fencing token.
+    pub fn guard(&self, fence: Index) -> Write {
+        Write::new(&self.collection, self.key.clone(), Action::Check).if_version(fence)
+    }
+
+    pub fn acquire_request(&self, ttl: LockTtl) -> v1::AcquireLockRequest {
+        let collection = Some((&self.collection).into());
+        v1::AcquireLockRequest { collection, key: self.key.clone(), ttl_ms: ttl.0, session: None }
+    }
+
+    pub fn renew_request(&self, fence: Index) -> v1::RenewLockRequest {
+        let collection = Some((&self.collection).into());
+        v1::RenewLockRequest { collection, key: self.key.clone(), fence }
+    }
+
+    pub fn release_request(&self, fence: Index) -> v1::ReleaseLockRequest {
+        let collection = Some((&self.collection).into());
+        v1::ReleaseLockRequest { collection, key: self.key.clone(), fence, session: None }
+    }
+
+    /// The refusal of a lock whose key belongs to data.
+    pub fn used_by_record(&self) -> Failure {
+        let message = format!("{} has a record with this key that is no lock", self.collection);
+        Failure::new(Code::AlreadyExists, message).hint("choose another key")
+    }
+}
+
+impl fmt::Display for LockName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.collection, escape(&self.key))
+    }
+}
+
+impl LockTtl {
+    pub fn from_ms(ms: u64) -> Result<LockTtl, Failure> {
+        if (LOCK_TTL_MS_MIN..=LOCK_TTL_MS_MAX).contains(&ms) {
+            return Ok(LockTtl(ms));
+        }
+        let shortest = ShownDuration(LOCK_TTL_MS_MIN);
+        let longest = ShownDuration(LOCK_TTL_MS_MAX);
+        let message = format!("the ttl of a lock is between {shortest} and {longest}");
+        Err(Failure::new(Code::InvalidArgument, message).hint("renew a lock to hold it longer"))
+    }
+
+    pub fn ms(self) -> u64 {
+        self.0
+    }
+
+    /// How long the holder may rely on a renewal.
+    pub fn held_ms(self) -> u64 {
+        self.0 + LOCK_GRACE_MS
+    }
+
+    /// How long the cluster refuses others after a renewal.
+    pub fn reserved_ms(self) -> u64 {
+        self.held_ms() + CLOCK_SKEW_MS_MAX
+    }
+}
