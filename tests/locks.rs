@@ -37,8 +37,8 @@ fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
             true => cluster.kill(leader),
             false => cluster.node(leader).pause().unwrap(),
         }
-        // Longer than an election, the expiry and the grace time together.
-        std::thread::sleep(Duration::from_secs(9));
+        // Longer than the cluster keeps a lock that is not renewed.
+        std::thread::sleep(Duration::from_secs(12));
         match is_killed {
             true => cluster.start(leader),
             false => cluster.node(leader).resume().unwrap(),
@@ -51,6 +51,7 @@ fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_paused_holder_is_replaced_and_its_guarded_writes_are_refused() {
     let cluster = Cluster::of_one(&[]);
     let runtime = Runtime::new().unwrap();
@@ -61,6 +62,7 @@ fn a_paused_holder_is_replaced_and_its_guarded_writes_are_refused() {
     let rival = connect(&cluster, &runtime);
     let first = pausing.block_on(holder.lock(&jobs, "cron", TTL)).unwrap();
     let second = runtime.block_on(rival.lock(&jobs, "cron", TTL)).unwrap();
+    assert!(first.is_lost(), "it knows before any of its tasks has run");
     pausing.block_on(async {
         let late = holder.write([first.guard(), Write::put(&jobs, "k", "v")]).await;
         assert_eq!(late.unwrap_err().code, Code::ConditionFailed);
@@ -78,4 +80,26 @@ fn a_lock_never_overwrites_another_record() {
     cluster.put("default/jobs", "report", "text");
     let refused = runtime.block_on(connect(&cluster, &runtime).lock(&jobs, "report", TTL));
     assert_eq!(refused.err().map(|failure| failure.code), Some(Code::AlreadyExists));
+}
+
+#[test]
+fn a_lock_from_before_an_upgrade_stays_exclusive() {
+    let cluster = Cluster::of_one(&["bootstrap.feature_level=2"]);
+    let runtime = Runtime::new().unwrap();
+    let jobs = jobs(&cluster);
+    let client = connect(&cluster, &runtime);
+    runtime.block_on(async {
+        let try_lock = async || client.try_lock(&jobs, "cron", TTL).await.unwrap();
+        let has_record = async || client.get(&jobs, "cron").await.unwrap().is_some();
+        let old = try_lock().await.unwrap();
+        assert!(has_record().await);
+        assert!(try_lock().await.is_none());
+        client.finalize_upgrade().await.unwrap();
+        assert!(try_lock().await.is_none());
+        client.write([old.guard()]).await.unwrap();
+        assert!(old.release().await.unwrap());
+        let new = try_lock().await.unwrap();
+        assert!(new.fence() > old.fence());
+        assert!(!has_record().await);
+    });
 }

@@ -271,20 +271,23 @@ impl Client {
         let start = |choice, request: Request<()>| {
             AnyAnswer::of(send(choice, request.map(|()| message.clone())))
         };
-        match self.retry(kind, times, &start).await {
+        match self.retry(kind, times, &start, &mut false).await {
             Ok(answer) => Ok(answer.downcast()),
             Err(failed) => Err(failed.failure),
         }
     }
 
+    /// `is_in_doubt` tells at every await, and at the end, whether an attempt lacks a definite answer.
+    ///
     /// Boxed, because the body of an `async fn` is compiled again in every crate that awaits it.
     pub(super) fn retry<'a>(
         &'a self,
         kind: Kind,
         times: Times,
         start: &'a StartAttempt<'a>,
+        is_in_doubt: &'a mut bool,
     ) -> BoxFuture<'a, Result<AnyAnswer, Failed>> {
-        Box::pin(self.run_attempts(kind, times, start))
+        Box::pin(self.run_attempts(kind, times, start, is_in_doubt))
     }
 
     async fn run_attempts(
@@ -292,6 +295,7 @@ impl Client {
         kind: Kind,
         times: Times,
         start: &StartAttempt<'_>,
+        is_in_doubt: &mut bool,
     ) -> Result<AnyAnswer, Failed> {
         let began = Instant::now();
         let mut attempts = 0u32;
@@ -313,6 +317,7 @@ impl Client {
             let due = Instant::now() + limit;
             let mut request = Request::new(());
             request.set_timeout(limit);
+            *is_in_doubt = true;
             let answer = tokio::time::timeout(limit, start(choice.clone(), request));
             let answer = match attempts {
                 0 if self.on_wait.is_some() => self.report_silence(&choice, answer).await,
@@ -320,6 +325,7 @@ impl Client {
             };
             let attempt = match answer {
                 Ok(Ok(response)) => {
+                    *is_in_doubt = may_have_run;
                     self.take_headers(&choice, response.metadata()).await;
                     return Ok(response.into_inner());
                 }
@@ -340,6 +346,7 @@ impl Client {
             }
             let earlier_may_have_run = may_have_run;
             may_have_run |= attempt.may_have_run;
+            *is_in_doubt = may_have_run;
             let is_foreign = attempt.try_next && attempt.failure.retry == Retry::Never;
             foreign = if is_foreign { foreign + 1 } else { 0 };
             let may_go_on = match is_foreign {

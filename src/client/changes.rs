@@ -95,6 +95,8 @@ pub struct Diff {
     /// None: it has ended.
     request: Option<v1::DiffRequest>,
     leases: Vec<ReadLease>,
+    /// Waits here while the leases are closed, in case that call is cancelled.
+    last_page: Option<v1::DiffResponse>,
 }
 
 impl Diff {
@@ -107,20 +109,25 @@ impl Diff {
         self
     }
 
-    /// The next page, which may be empty; `None` at the end.
+    /// The next page, which may be empty; `None` at the end. Cancellation safe.
     pub async fn next(&mut self) -> Result<Option<v1::DiffResponse>, Failure> {
-        let Some(request) = &mut self.request else { return Ok(None) };
+        let Some(request) = &mut self.request else { return Ok(self.last_page.take()) };
         let page = self.client.call(Kind::Read, request.clone(), rpc::changes::diff).await?;
-        request.cursor = page.cursor.clone();
         if page.cursor.is_empty() {
             self.request = None;
+            self.last_page = Some(page);
             futures::future::join_all(self.leases.drain(..).map(ReadLease::close)).await;
-        } else if self.leases.is_empty() && request.to.parse::<Scope>()?.name.is_some() {
+            return Ok(self.last_page.take());
+        }
+        if self.leases.is_empty() && request.to.parse::<Scope>()?.name.is_some() {
+            let mut leases = Vec::new();
             for (name, index) in [(&page.from, page.from_index), (&page.to, page.to_index)] {
                 let name = ratoon_api::proto::collection_from(name.clone())?;
-                self.leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
+                leases.push(ReadLease::open(&self.client, &name, Moment::Index(index)).await?);
             }
+            self.leases = leases;
         }
+        request.cursor = page.cursor.clone();
         Ok(Some(page))
     }
 }
@@ -212,7 +219,7 @@ impl Client {
             consistency,
             ..request
         };
-        Diff { client: self.clone(), request: Some(request), leases: Vec::new() }
+        Diff { client: self.clone(), request: Some(request), leases: Vec::new(), last_page: None }
     }
 
     /// One page of the tags, merges, resets and imports of a collection or a namespace, the newest first.

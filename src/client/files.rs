@@ -36,7 +36,7 @@ impl Download {
         self.reader = FileReader::new(&self.file, range);
     }
 
-    /// The next bytes, at most 1 MiB; `None` at the end.
+    /// The next bytes, at most 1 MiB; `None` at the end. Cancellation safe.
     ///
     /// # Errors
     ///
@@ -47,8 +47,10 @@ impl Download {
         if !is_hidden {
             return next;
         }
-        let Some((client, request)) = self.share.take() else { return next };
-        match client.call_long(Kind::Read, request, rpc::files::share_file).await {
+        let Some((client, request)) = &self.share else { return next };
+        let shared = client.call_long(Kind::Read, request.clone(), rpc::files::share_file).await;
+        self.share = None;
+        match shared {
             // The lost part of the file may be outside of the wanted range.
             Ok(_) | Err(Failure { code: Code::Corrupt, .. }) => {
                 self.reader.next(&self.chunks).await

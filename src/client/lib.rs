@@ -112,7 +112,7 @@
 //! let number = client.increment(&jobs, "runs", 1).await?;
 //!
 //! let lock = client.lock(&jobs, "billing", std::time::Duration::from_secs(10)).await?;
-//! // This write is refused if another process has taken the lock over.
+//! // This write is refused if the lock was lost.
 //! client.write([lock.guard(), Write::put(&jobs, "last-run", number.to_string())]).await?;
 //! lock.release().await?;
 //! # Ok(())
@@ -172,8 +172,15 @@
 //! Each call has a time limit ([`ClientOptions::timeout`], 30 s), within which the client retries failed
 //! attempts, on other endpoints first. Writes use *sessions*: the cluster remembers the last answer of each
 //! session, so a write whose answer was lost is not executed again when it is repeated. The client opens
-//! sessions on demand, one for each concurrent write. A dropped future stops waiting and retrying, but an attempt
-//! that has begun may still be executed.
+//! sessions on demand, one for each concurrent write.
+//!
+//! # Cancellation
+//!
+//! Every future may be dropped at any await. A write of records, collections or tags that is dropped or times
+//! out is executed before the next such write of this client or its clones, or never. Concurrent writes to
+//! one key take effect in the order of their first polls; only unconditional increments may overtake each other.
+//!
+//! A cancelled `next` skips nothing. A [`FileWriter`] or an [`Upload`] refuses to continue after a cancelled call.
 //!
 //! # Errors
 //!
@@ -198,6 +205,7 @@ mod call;
 mod changes;
 mod chunks;
 mod collections;
+mod detached;
 mod discovery;
 mod endpoints;
 mod files;
@@ -218,6 +226,7 @@ pub mod status;
 mod tcp;
 mod transfer;
 mod verifier;
+mod write_order;
 
 /// The generated gRPC client of each service, for calls that [`Client`] does not provide.
 pub mod grpc {
@@ -243,6 +252,7 @@ use self::endpoints::Endpoints;
 use self::put_groups::PutGroups;
 use self::renewal::Credentials;
 use self::session::Sessions;
+use self::write_order::WriteOrder;
 
 pub use self::changes::{Diff, Watch, WatchOptions};
 pub use self::chunks::RemoteChunks;
@@ -311,6 +321,9 @@ impl Default for ClientOptions {
 pub struct Client {
     endpoints: Arc<Endpoints>,
     sessions: Arc<Sessions>,
+    /// Held by the write that fences sessions for all. A pinned copy has its own, because its node may be down.
+    fencing: Arc<tokio::sync::Mutex<()>>,
+    write_order: Arc<WriteOrder>,
     put_groups: Arc<PutGroups>,
     options: ClientOptions,
     consistency: Consistency,
@@ -350,6 +363,8 @@ impl Client {
         Ok(Client {
             endpoints,
             sessions,
+            fencing: Arc::default(),
+            write_order: Arc::default(),
             put_groups: Arc::default(),
             options,
             consistency: Consistency::Linearizable,
@@ -392,7 +407,13 @@ impl Client {
     pub fn pinned(&self, endpoint: &str) -> Result<Client, Failure> {
         let endpoints = Arc::new(self.endpoints.only(endpoint)?);
         let options = ClientOptions { follows_cluster: false, ..self.options.clone() };
-        Ok(Client { endpoints, options, put_groups: Arc::default(), ..self.clone() })
+        Ok(Client {
+            endpoints,
+            options,
+            fencing: Arc::default(),
+            put_groups: Arc::default(),
+            ..self.clone()
+        })
     }
 
     /// How old the data in the last answer may be: the time since the node that sent it was up to date. Only

@@ -1,62 +1,86 @@
-//! A lock with a fencing version, made of two records.
+//! The holder's side of a lock: it renews the lock, and gives it up before the cluster does.
 //!
-//! | record | written | meaning |
-//! |---|---|---|
-//! | `KEY` | when the lock is acquired | its version is the *fencing version* of the holder |
-//! | `KEY/alive` | again and again, with an expiry | the holder still runs |
-//!
-//! Safety rests on the first record alone: a guarded write checks its version in the same batch. Clocks and
-//! pauses only decide how soon a dead holder is replaced.
+//! Only an answered renewal counts, and only from the time at which it was sent. [`LockTtl`] shows why the
+//! holder's time then ends first. Guarded writes do not depend on any clock.
 
-use std::time::Duration;
+mod record_lock;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ratoon_api::types::{
-    Action, Code, CollectionName, Expiry, Failure, Index, LOCK_ALIVE, LOCK_HELD, Retry, Write,
+    Code, CollectionName, Consistency, Failure, Index, LockName, LockTtl, Retry, Write,
 };
-use tokio::time::sleep;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Client, ClientOptions};
+use super::call::Kind;
+use super::detached::detached;
+use super::{Client, rpc};
 
-const TTL_MIN: Duration = Duration::from_secs(1);
 const RENEWALS_PER_TTL: u32 = 4;
-/// No holder can renew while the cluster has no leader. So after the cluster has shown that a holder is
-/// overdue, the holder gets this time: enough to give up on a frozen node, and to reach another.
-const GRACE: Duration = Duration::from_secs(4);
+/// Renewals are short calls, because a long one would pause for seconds between its attempts.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 const RENEWAL_ATTEMPT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Each attempt to acquire a lock is a log entry, so the pauses of a long wait grow to this.
+const WAITING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A lock that this process has acquired, from [`Client::lock`]. A task renews it until it is released or
 /// dropped.
 ///
-/// A process can be paused for any time, so it never knows that it still has the lock. Add
-/// [`guard`](Lock::guard) to each batch that needs the lock, and pass [`fence`](Lock::fence) to other systems.
+/// A process can be paused right after it has asked [`is_lost`](Lock::is_lost). So add [`guard`](Lock::guard)
+/// to each batch that needs the lock, and pass [`fence`](Lock::fence) to other systems.
 pub struct Lock {
-    records: Records,
-    fence: Index,
-    lost: CancellationToken,
-    /// Ends the renewals, and then releases the lock.
-    dropped: CancellationToken,
+    holder: Arc<Holder>,
+    is_released: AtomicBool,
+    runtime: Handle,
 }
 
 #[derive(Clone)]
-struct Records {
+struct Target {
     client: Client,
-    collection: CollectionName,
-    key: Bytes,
-    ttl: Duration,
+    name: LockName,
+    ttl: LockTtl,
+}
+
+/// What a lock shares with its tasks.
+struct Holder {
+    target: Target,
+    form: Form,
+    fence: Index,
+    /// When the last successful request was sent.
+    renewed: Mutex<Stopwatch>,
+    lost: CancellationToken,
+}
+
+#[derive(Clone, Copy)]
+enum Form {
+    Cluster,
+    Records,
+}
+
+/// The monotonic clock stops while the machine is suspended, so the time of day counts, too.
+#[derive(Clone, Copy)]
+struct Stopwatch {
+    monotonic: Instant,
+    time_of_day: SystemTime,
 }
 
 impl Client {
     /// Acquires the lock `key`, waiting as long as another process holds it or the cluster is unavailable.
     ///
-    /// A holder that dies is replaced `ttl` after its last renewal, plus 4 to 8 seconds. A running holder
-    /// keeps the lock through a change of leader. The lock uses the keys `key` and `key/alive`.
+    /// A holder that cannot renew the lock for `ttl` plus 5 seconds considers it lost. After 5 more
+    /// seconds, the cluster gives it to the next one. If this call is cancelled, the lock is released.
     ///
     /// # Errors
     ///
-    /// [`Code::InvalidArgument`] if `ttl` is shorter than a second.
+    /// [`Code::InvalidArgument`] if `ttl` is shorter than a second or longer than a day.
+    /// [`Code::AlreadyExists`] if a record without an expiry has this key.
     pub async fn lock(
         &self,
         collection: &CollectionName,
@@ -64,165 +88,206 @@ impl Client {
         ttl: Duration,
     ) -> Result<Lock, Failure> {
         let key = key.into();
+        let began = Instant::now();
         loop {
             match self.try_lock(collection, key.clone(), ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
                 Err(failure) if failure.retry == Retry::Never => return Err(failure),
-                Ok(None) | Err(_) => sleep(RETRY_PAUSE).await,
+                Ok(None) | Err(_) => {
+                    sleep((began.elapsed() / 10).clamp(RETRY_PAUSE, WAITING_PAUSE_MAX)).await
+                }
             }
         }
     }
 
-    /// Like [`lock`](Client::lock), but returns `None` if another process holds the lock. It takes a few
-    /// seconds if that process is overdue.
+    /// Like [`lock`](Client::lock), but returns `None` if another process holds the lock.
     pub async fn try_lock(
         &self,
         collection: &CollectionName,
         key: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<Option<Lock>, Failure> {
-        if ttl < TTL_MIN {
-            return Err(Failure::new(Code::InvalidArgument, "the ttl of a lock is at least 1 s"));
-        }
-        let client = self.with_consistency(super::Consistency::Linearizable);
-        let records = Records { client, collection: collection.clone(), key: key.into(), ttl };
-        let Some(fence) = records.acquire().await? else { return Ok(None) };
-        let lock = Lock {
-            records,
-            fence,
-            lost: CancellationToken::new(),
-            dropped: CancellationToken::new(),
+        let target = Target {
+            client: self.with_consistency(Consistency::Linearizable),
+            name: LockName::new(collection.clone(), key.into())?,
+            ttl: LockTtl::from_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))?,
         };
-        let records = lock.records.clone();
-        let lost = lock.lost.clone();
-        let dropped = lock.dropped.clone();
-        tokio::spawn(async move {
-            let _lost_when_this_task_ends = lost.drop_guard();
-            if dropped.run_until_cancelled(records.renew_until_lost(fence)).await.is_none() {
-                // If this fails, the lock expires.
-                let _released = records.release(fence).await;
-            }
-        });
-        Ok(Some(lock))
+        detached(Lock::acquire(target)).await
     }
 }
 
 impl Lock {
-    /// The fencing version. Every later holder has a higher one.
+    /// The fencing token. Every later holder has a higher one.
     pub fn fence(&self) -> Index {
-        self.fence
+        self.holder.fence
     }
 
     /// A write that changes nothing, but makes its batch fail with [`Code::ConditionFailed`] once this lock
-    /// was released or taken over.
+    /// has ended.
     pub fn guard(&self) -> Write {
-        self.records.guard(self.fence)
+        self.holder.target.name.guard(self.holder.fence)
     }
 
-    /// Whether this process has learned that it no longer holds the lock.
+    /// Whether the lock was released or could not be renewed in time. This becomes true before another
+    /// process can acquire the lock, and stays true.
     pub fn is_lost(&self) -> bool {
-        self.lost.is_cancelled()
+        // After a pause of the process, the task that renews the lock may not have run yet.
+        if self.holder.time_left().is_zero() {
+            self.holder.lost.cancel();
+        }
+        self.holder.lost.is_cancelled()
     }
 
     /// Waits until [`is_lost`](Lock::is_lost).
     pub async fn lost(&self) {
-        self.lost.cancelled().await;
+        self.holder.lost.cancelled().await;
     }
 
     /// Lets the next process acquire the lock at once. Returns false if the lock was already lost or
-    /// released. Dropping the lock also releases it, in the background.
+    /// released. If this call is cancelled, or the lock is dropped, the release runs in the background.
     pub async fn release(&self) -> Result<bool, Failure> {
-        let released = self.records.release(self.fence).await;
-        self.dropped.cancel();
-        self.lost.cancel();
-        released
+        if self.is_lost() {
+            self.release_in_background();
+            return Ok(false);
+        }
+        match self.give_up() {
+            Some(holder) => detached(holder.release()).await,
+            None => Ok(false),
+        }
+    }
+
+    async fn acquire(target: Target) -> Result<Option<Lock>, Failure> {
+        let sent = Stopwatch::start();
+        let Some((form, fence)) = target.acquire().await? else { return Ok(None) };
+        let holder = Arc::new(Holder {
+            target,
+            form,
+            fence,
+            renewed: Mutex::new(sent),
+            lost: CancellationToken::new(),
+        });
+        let lock = Lock {
+            holder: holder.clone(),
+            is_released: AtomicBool::new(false),
+            runtime: Handle::current(),
+        };
+        // After slow retries, the answer may describe a lock that has expired since.
+        if sent.elapsed() > Duration::from_millis(holder.target.ttl.ms()) {
+            let renewed = holder.renew(&holder.target).await;
+            if unless_refused(renewed)?.is_none() {
+                return Ok(None);
+            }
+        }
+        tokio::spawn(async move {
+            let _lost_when_this_task_ends = holder.lost.clone().drop_guard();
+            holder.lost.run_until_cancelled(holder.renew_until_lost()).await;
+        });
+        Ok(Some(lock))
+    }
+
+    /// Ends the renewals. Only the first caller gets the holder, and must release it.
+    fn give_up(&self) -> Option<Arc<Holder>> {
+        self.holder.lost.cancel();
+        let was_released = self.is_released.swap(true, Ordering::Relaxed);
+        if was_released { None } else { Some(self.holder.clone()) }
+    }
+
+    fn release_in_background(&self) {
+        if let Some(holder) = self.give_up() {
+            // If this fails, the lock expires.
+            self.runtime.spawn(holder.release());
+        }
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        self.dropped.cancel();
+        self.release_in_background();
     }
 }
 
-impl Records {
-    fn alive_key(&self) -> Bytes {
-        [&self.key[..], b"/alive"].concat().into()
-    }
-
-    fn sign_of_life(&self) -> Write {
-        let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
-        Write::put(&self.collection, self.alive_key(), LOCK_ALIVE).expires(Expiry::AfterMs(ttl_ms))
-    }
-
-    fn guard(&self, fence: Index) -> Write {
-        Write::new(&self.collection, self.key.clone(), Action::Check).if_version(fence)
-    }
-
-    /// Returns the fencing version; None if another process holds the lock.
-    async fn acquire(&self) -> Result<Option<Index>, Failure> {
-        match self.client.get(&self.collection, self.alive_key()).await? {
-            Some(alive) if alive.value == LOCK_ALIVE => {
-                return Ok(None);
+impl Target {
+    /// Returns the fencing token; None if the lock is held.
+    async fn acquire(&self) -> Result<Option<(Form, Index)>, Failure> {
+        let request = self.name.acquire_request(self.ttl);
+        match self.client.write_in_session(request, rpc::records::acquire_lock).await {
+            // The request is valid, so the cluster lacks the feature level, or the node lacks the method.
+            Err(Failure { code: Code::Incompatible | Code::InvalidArgument, .. }) => {
+                Ok(record_lock::acquire(self).await?.map(|fence| (Form::Records, fence)))
             }
-            Some(_) => return Err(self.taken()),
-            None => {}
+            answer => unless_refused(answer.map(|answer| (Form::Cluster, answer.fence))),
         }
-        let claim = Write::put(&self.collection, self.key.clone(), LOCK_HELD);
-        let claim = match self.client.get(&self.collection, self.key.clone()).await? {
-            None => claim.if_absent(),
-            Some(held) if held.value != LOCK_HELD => return Err(self.taken()),
-            Some(held) if self.is_overdue(held.version).await? => {
-                sleep(GRACE).await;
-                claim.if_version(held.version)
-            }
-            Some(_) => return Ok(None),
-        };
-        self.write_if_conditions_hold([claim, self.sign_of_life().if_absent()]).await
+    }
+}
+
+impl Holder {
+    fn time_left(&self) -> Duration {
+        Duration::from_millis(self.target.ttl.held_ms())
+            .saturating_sub(self.renewed.lock().elapsed())
     }
 
-    /// Checks both records at one moment. Between two reads, a rival may have acquired the lock.
-    async fn is_overdue(&self, fence: Index) -> Result<bool, Failure> {
-        let is_silent = Write::new(&self.collection, self.alive_key(), Action::Check).if_absent();
-        Ok(self.write_if_conditions_hold([self.guard(fence), is_silent]).await?.is_some())
-    }
-
-    fn taken(&self) -> Failure {
-        let message = format!("{} has a record with this key that is no lock", self.collection);
-        Failure::new(Code::AlreadyExists, message).hint("choose another key")
-    }
-
-    /// A renewal succeeds even after the expiry, as long as no other process has taken over.
-    async fn renew_until_lost(&self, fence: Index) {
-        // Short calls, because a long one would pause for seconds between its attempts.
-        let options = ClientOptions {
-            timeout: GRACE,
-            attempt_timeout: RENEWAL_ATTEMPT,
-            ..self.client.options.clone()
-        };
-        let client = Client { options, ..self.client.clone() };
-        let mut pause = self.ttl / RENEWALS_PER_TTL;
+    async fn renew_until_lost(&self) {
+        let mut hasty = self.target.clone();
+        hasty.client.options.timeout = RENEWAL_TIMEOUT;
+        hasty.client.options.attempt_timeout = RENEWAL_ATTEMPT;
+        let interval = Duration::from_millis(self.target.ttl.ms()) / RENEWALS_PER_TTL;
+        let mut pause = interval.saturating_sub(self.renewed.lock().elapsed());
         loop {
-            sleep(pause).await;
-            pause = match client.write([self.guard(fence), self.sign_of_life()]).await {
-                Ok(_) => self.ttl / RENEWALS_PER_TTL,
-                Err(failure) if failure.retry == Retry::Never => return,
-                Err(_) => RETRY_PAUSE,
+            let renewal = async {
+                sleep(pause).await;
+                self.renew(&hasty).await
+            };
+            pause = match timeout(self.time_left(), renewal).await {
+                Ok(Ok(())) => interval,
+                Ok(Err(failure)) if failure.retry != Retry::Never => RETRY_PAUSE,
+                Ok(Err(_)) | Err(_) => return,
             };
         }
     }
 
-    async fn release(&self, fence: Index) -> Result<bool, Failure> {
-        let delete = |key| Write::delete(&self.collection, key);
-        let writes = [delete(self.key.clone()).if_version(fence), delete(self.alive_key())];
-        Ok(self.write_if_conditions_hold(writes).await?.is_some())
+    /// `target` has the time limits of the call.
+    async fn renew(&self, target: &Target) -> Result<(), Failure> {
+        let sent = Stopwatch::start();
+        match self.form {
+            Form::Cluster => {
+                let request = target.name.renew_request(self.fence);
+                target.client.call(Kind::Session, request, rpc::records::renew_lock).await?;
+            }
+            Form::Records => record_lock::renew(target, self.fence).await?,
+        }
+        *self.renewed.lock() = sent;
+        Ok(())
     }
 
-    async fn write_if_conditions_hold(&self, writes: [Write; 2]) -> Result<Option<Index>, Failure> {
-        match self.client.write(writes).await {
-            Ok(written) => Ok(Some(written.version)),
-            Err(failure) if failure.code == Code::ConditionFailed => Ok(None),
-            Err(failure) => Err(failure),
-        }
+    /// A release is a write in a session, so no cancelled write of the holder can follow it.
+    async fn release(self: Arc<Self>) -> Result<bool, Failure> {
+        let Target { client, name, .. } = &self.target;
+        let released = match self.form {
+            Form::Cluster => {
+                let request = name.release_request(self.fence);
+                client.write_in_session(request, rpc::records::release_lock).await.map(drop)
+            }
+            Form::Records => record_lock::release(&self.target, self.fence).await,
+        };
+        Ok(unless_refused(released)?.is_some())
+    }
+}
+
+impl Stopwatch {
+    fn start() -> Stopwatch {
+        Stopwatch { monotonic: Instant::now(), time_of_day: SystemTime::now() }
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.monotonic.elapsed().max(self.time_of_day.elapsed().unwrap_or_default())
+    }
+}
+
+/// None: the lock has another holder, or none.
+fn unless_refused<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(failure) if failure.code == Code::ConditionFailed => Ok(None),
+        Err(failure) => Err(failure),
     }
 }

@@ -19,21 +19,34 @@ pub struct Pages {
     /// None: there was only one page so far.
     lease: Option<ReadLease>,
     ended: bool,
+    /// Waits here while the lease is closed, in case that call is cancelled.
+    last_page: Option<ScanPage>,
 }
 
 impl Pages {
     pub(super) fn new(client: Client, collection: CollectionName, options: ScanOptions) -> Self {
-        Pages { client, collection, options, last_key: None, lease: None, ended: false }
+        Pages {
+            client,
+            collection,
+            options,
+            last_key: None,
+            lease: None,
+            ended: false,
+            last_page: None,
+        }
     }
 
-    /// The next page, with at most `records_max` records; `None` at the end.
+    /// The next page, with at most `records_max` records; `None` at the end. Cancellation safe.
     ///
     /// # Errors
     ///
     /// [`Code::Internal`] if the keys of the pages are not in order.
     pub async fn next(&mut self, records_max: u64) -> Result<Option<ScanPage>, Failure> {
-        if self.ended || records_max == 0 {
+        if records_max == 0 {
             return Ok(None);
+        }
+        if self.ended {
+            return Ok(self.last_page.take());
         }
         // The bound makes the conversion lossless.
         self.options.limit = records_max.min(SCAN_PAGE_RECORDS_MAX as u64) as u32;
@@ -70,7 +83,9 @@ impl Pages {
         self.ended = page.cursor.is_empty();
         self.options.cursor = page.cursor.clone();
         if self.ended {
+            self.last_page = Some(page);
             self.close().await;
+            return Ok(self.last_page.take());
         }
         Ok(Some(page))
     }

@@ -6,9 +6,8 @@
 //! No put waits for a timer or for an earlier one: a group has those whose tasks were ready at the same
 //! time. If the cluster refuses a group, each put is sent again alone, and gets its own answer.
 //!
-//! A retry must not execute a group after one of its callers has given up: that caller may have written its key
-//! again, and the old put would overwrite the new one. See `Client::probe`. An attempt that has already begun
-//! can still execute the group.
+//! A retry does not execute a group after one of its callers has given up; see `Client::probe`. An attempt that
+//! has already begun still can, so the group keeps the places of its puts in the order of writes until it ends.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +27,7 @@ use tonic::{Request, Response, Status};
 use super::call::{Failed, missing, unknown};
 use super::endpoints::Choice;
 use super::status::{failure_in_status, failure_to_status};
+use super::write_order::{Places, Ticket};
 use super::{Client, ClientOptions, Written};
 
 /// With the framing of its puts, a group still fits on a stream.
@@ -52,6 +52,7 @@ struct Group {
 
 struct Put {
     write: v1::Write,
+    places: Arc<Places>,
     outcome: oneshot::Sender<Outcome>,
 }
 
@@ -63,7 +64,11 @@ enum Outcome {
 
 impl Client {
     /// Executes one write, together with others if that cannot change its result.
-    pub(super) async fn write_one(&self, write: &Write) -> Result<Written, Failure> {
+    pub(super) async fn write_one(
+        &self,
+        write: &Write,
+        ticket: &Ticket,
+    ) -> Result<Written, Failure> {
         let message = v1::Write::from(write);
         if !self.may_group(write, &message) {
             return self.send_batch(vec![message]).await;
@@ -73,7 +78,7 @@ impl Client {
             return self.send_batch(vec![message]).await;
         }
         let began = Instant::now();
-        let outcome = self.join_group(&write.collection, message);
+        let outcome = self.join_group(&write.collection, message, ticket);
         match tokio::time::timeout(self.options.timeout.saturating_add(ANSWER_GRACE), outcome).await
         {
             Ok(Ok(Outcome::Answered(answer))) => answer,
@@ -102,9 +107,10 @@ impl Client {
         &self,
         collection: &CollectionName,
         write: v1::Write,
+        ticket: &Ticket,
     ) -> oneshot::Receiver<Outcome> {
         let (outcome, receiver) = oneshot::channel();
-        let put = Put { write, outcome };
+        let put = Put { write, places: ticket.share(), outcome };
         let mut open = self.put_groups.open.lock();
         let group = open.get(collection).and_then(Weak::upgrade);
         match group.filter(|group| group.lock().accepts(&put, &self.options)) {
@@ -124,7 +130,8 @@ impl Client {
         tokio::task::yield_now().await;
         let puts = self.put_groups.close(collection, &group).into_iter();
         let wanted = puts.filter(|put| !put.outcome.is_closed());
-        let (writes, callers): (_, Vec<_>) = wanted.map(|put| (put.write, put.outcome)).unzip();
+        let (writes, places, callers): (Vec<_>, Vec<_>, Vec<_>) =
+            wanted.map(|put| (put.write, put.places, put.outcome)).collect();
         if callers.is_empty() {
             return;
         }
@@ -141,6 +148,8 @@ impl Client {
         let answer = self
             .write_in_session_at(request, |choice, request| Box::pin(attempt(choice, request)))
             .await;
+        // Before the answers, so that no caller takes its put for an orphan.
+        drop(places);
         let count = callers.len();
         for (position, caller) in callers.into_iter().enumerate() {
             let _given_up = caller.send(outcome_of(&answer, position, count));
@@ -239,6 +248,11 @@ mod tests {
         Write::put(&"default/notes".parse().unwrap(), key.to_owned(), "v")
     }
 
+    fn join(client: &Client, key: &str) -> oneshot::Receiver<Outcome> {
+        let ticket = client.write_order.enqueue(&[put(key)]);
+        client.join_group(&put(key).collection, (&put(key)).into(), &ticket)
+    }
+
     /// Sends the writes at once. Returns their versions or codes, and the sizes of the batches that arrived.
     async fn concurrently(
         turns: &[Turn],
@@ -304,10 +318,9 @@ mod tests {
     #[tokio::test]
     async fn a_put_that_is_given_up_before_its_group_leaves_is_not_sent() {
         let (client, node) = scripted_client(&[]).await;
-        let notes = put("a").collection;
-        drop(client.join_group(&notes, (&put("a")).into()));
-        assert!(client.join_group(&notes, (&put("b")).into()).await.is_ok());
-        drop(client.join_group(&notes, (&put("c")).into()));
+        drop(join(&client, "a"));
+        assert!(join(&client, "b").await.is_ok());
+        drop(join(&client, "c"));
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert_eq!(node.batch_sizes(), [1]);
     }
@@ -323,7 +336,7 @@ mod tests {
         for (first_attempt, sizes) in cases {
             let (client, node) = scripted_client(&[first_attempt]).await;
             let _other_put = client.put_groups.in_flight.enter();
-            let given_up = client.join_group(&put("a").collection, (&put("a")).into());
+            let given_up = join(&client, "a");
             let give_up_at_arrival = async {
                 while node.batch_sizes().is_empty() {
                     tokio::task::yield_now().await;
@@ -338,13 +351,12 @@ mod tests {
     #[tokio::test]
     async fn a_put_does_not_join_a_group_whose_runtime_is_gone() {
         let (client, _node) = scripted_client(&[]).await;
-        let notes = put("a").collection;
         let other = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let entered = other.enter();
-        let lost = client.join_group(&notes, (&put("a")).into());
+        let lost = join(&client, "a");
         drop(entered);
         other.shutdown_background();
-        assert!(client.join_group(&notes, (&put("b")).into()).await.is_ok());
+        assert!(join(&client, "b").await.is_ok());
         assert!(lost.await.is_err());
     }
 

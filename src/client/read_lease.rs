@@ -10,6 +10,7 @@ use ratoon_api::types::{Code, CollectionName, Consistency, Failure, Moment, Open
 use tokio::task::JoinHandle;
 
 use super::Client;
+use super::detached::detached;
 
 /// A lease of a crashed reader ends after this time.
 const TTL_MS: u64 = 120_000;
@@ -51,6 +52,10 @@ impl ReadLease {
             ttl_ms: TTL_MS,
             bytes_max: GROWTH_BYTES_MAX,
         };
+        detached(ReadLease::request(client, request)).await
+    }
+
+    async fn request(client: Client, request: OpenLease) -> Result<ReadLease, Failure> {
         match client.open_lease(&request).await {
             Ok(opened) => {
                 let renewal = tokio::spawn(renew(client.clone(), opened.lease));
@@ -63,7 +68,8 @@ impl ReadLease {
 
     pub(super) async fn close(mut self) {
         if let Some(held) = self.0.take() {
-            held.close().await;
+            // The task is lost only if the runtime is shutting down. The lease then expires.
+            let _closed = tokio::spawn(held.close()).await;
         }
     }
 }

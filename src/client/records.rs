@@ -14,6 +14,7 @@ use ratoon_api::v1;
 use super::call::{Kind, missing};
 use super::read_lease::ReadLease;
 use super::rpc;
+use super::write_order::Ticket;
 use super::{Client, Pages, Written};
 
 impl Client {
@@ -155,15 +156,24 @@ impl Client {
     }
 
     /// Executes a batch atomically and exactly once. It may span collections, but contain each key
-    /// only once.
+    /// only once. It follows the earlier writes of this client to the same keys.
     ///
     /// # Errors
     ///
     /// [`Code::ConditionFailed`] if the condition of a write does not hold.
     pub async fn write(&self, batch: impl Into<WriteBatch>) -> Result<Written, Failure> {
         let batch: WriteBatch = batch.into();
-        match &batch.writes[..] {
-            [write] => self.write_one(write).await,
+        let ticket = self.write_order.enqueue(&batch.writes);
+        if ticket.is_at_front() {
+            return self.send_writes(&batch.writes, &ticket).await;
+        }
+        let client = self.after_earlier_writes(ticket.reach_front()).await?;
+        client.send_writes(&batch.writes, &ticket).await
+    }
+
+    async fn send_writes(&self, writes: &[Write], ticket: &Ticket) -> Result<Written, Failure> {
+        match writes {
+            [write] => self.write_one(write, ticket).await,
             writes => self.send_batch(writes.iter().map(Into::into).collect()).await,
         }
     }

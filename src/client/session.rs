@@ -1,21 +1,35 @@
 //! Sessions, which make repeated writes safe, and the writes that run in them.
 //!
 //! The cluster remembers only the last answer of each session, so each concurrent write needs its
-//! own session. The request of a cancelled write may still arrive. The client therefore never uses
-//! its sequence number for another write.
+//! own session.
+//!
+//! An attempt without an answer may still arrive, long after its call has ended or was cancelled. Its session
+//! is then *in doubt*, and the client sends no new write until it has *fenced* that session: it sends a
+//! command that does nothing, with the next sequence number. The cluster refuses lower numbers from then on.
+//!
+//! ```text
+//! session 7, number 4:  put "old" ------------ stalled ------------> refused as stale
+//! session 7, number 5:       (cancelled)  fence -->
+//! any session:                                      put "new" -->
+//! ```
 
 use std::time::Instant;
 
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use ratoon_api::proto::{WriteRequest, v1};
 use ratoon_api::types::{Code, Failure, SessionSequence};
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout_at;
 use tonic::Request;
 
 use super::Client;
 use super::call::{AnyAnswer, Failed, Kind, Times, unknown};
 use super::endpoints::Choice;
 use super::rpc::{self, Method, Sending};
+
+/// A fence closes this lease, which cannot exist. Every release lets every client try that, even on a full disk.
+const NO_LEASE: u64 = u64::MAX;
 
 /// Starts one attempt of a write, with its sequence number.
 type StartWrite<'a> =
@@ -26,6 +40,8 @@ pub(super) struct Sessions {
     /// Idle sessions with their last sequence number. The session used last is reused first, so
     /// that the client needs few sessions.
     idle: Mutex<Vec<SessionSequence>>,
+    /// They stay here until a fence is answered, so the write that sends it may be cancelled, too.
+    in_doubt: Mutex<Vec<SessionSequence>>,
     permits: Semaphore,
 }
 
@@ -34,6 +50,7 @@ pub(super) struct SessionLease<'a> {
     sessions: &'a Sessions,
     /// None until a session is opened, and after it has expired.
     session: Option<SessionSequence>,
+    is_in_doubt: bool,
     _permit: SemaphorePermit<'a>,
 }
 
@@ -41,14 +58,24 @@ impl Sessions {
     /// Allows `writes_max` concurrent writes, but at least one.
     pub(super) fn new(writes_max: usize) -> Self {
         let permits = Semaphore::new(writes_max.clamp(1, Semaphore::MAX_PERMITS));
-        Sessions { idle: Mutex::new(Vec::new()), permits }
+        Sessions { idle: Mutex::default(), in_doubt: Mutex::default(), permits }
     }
 
     /// Waits for a permit, then reuses an idle session if there is one.
     pub(super) async fn lease(&self) -> SessionLease<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let session = self.idle.lock().pop();
-        SessionLease { sessions: self, session, _permit: permit }
+        SessionLease { sessions: self, session, is_in_doubt: false, _permit: permit }
+    }
+
+    /// Lets a session that was in doubt continue after its fence.
+    fn note_fenced(&self, doubtful: SessionSequence, fence: SessionSequence) {
+        let mut in_doubt = self.in_doubt.lock();
+        // A pinned copy of the client may have sent the same fence.
+        if let Some(position) = in_doubt.iter().position(|session| *session == doubtful) {
+            in_doubt.swap_remove(position);
+            self.idle.lock().push(fence);
+        }
     }
 }
 
@@ -73,7 +100,10 @@ impl SessionLease<'_> {
 
 impl Drop for SessionLease<'_> {
     fn drop(&mut self) {
-        if let Some(session) = self.session.take() {
+        let Some(session) = self.session else { return };
+        if self.is_in_doubt {
+            self.sessions.in_doubt.lock().push(session);
+        } else {
             self.sessions.idle.lock().push(session);
         }
     }
@@ -89,12 +119,26 @@ impl Client {
         message: Message,
         method: Method<Message, Answer>,
     ) -> Result<Answer, Failure> {
-        self.write_in_session_at(message, |choice, request| method(choice.channel, request))
+        let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
+        client
+            .write_in_session_at(message, |choice, request| method(choice.channel, request))
             .await
             .map_err(|failed| failed.failure)
     }
 
-    /// Like `write_in_session`, with any way to send an attempt.
+    /// Waits until earlier writes have `ended`. Returns this client with the time that is left for the call.
+    pub(super) async fn after_earlier_writes(
+        &self,
+        ended: impl Future<Output = ()>,
+    ) -> Result<Client, Failure> {
+        let deadline = Instant::now() + self.options.timeout;
+        timeout_at(deadline.into(), ended).await.map_err(|_| behind_earlier_write())?;
+        let mut client = self.clone();
+        client.options.timeout = deadline.saturating_duration_since(Instant::now());
+        Ok(client)
+    }
+
+    /// Like `write_in_session`, with any way to send an attempt. The caller keeps the order of writes.
     pub(super) async fn write_in_session_at<
         'a,
         Message: WriteRequest + Clone + Sync,
@@ -115,7 +159,11 @@ impl Client {
     async fn retry_in_session(&self, start: &StartWrite<'_>) -> Result<AnyAnswer, Failed> {
         let not_sent = |failure| Failed { failure, earlier_may_have_run: false };
         let deadline = Instant::now() + self.options.timeout;
-        let waiting = tokio::time::timeout(self.options.timeout, self.sessions.lease());
+        let in_doubt = self.sessions.in_doubt.lock().clone();
+        if !in_doubt.is_empty() {
+            Box::pin(self.fence_all(in_doubt, deadline)).await.map_err(not_sent)?;
+        }
+        let waiting = timeout_at(deadline.into(), self.sessions.lease());
         let mut lease = waiting.await.map_err(|_| {
             not_sent(Failure::new(Code::Overloaded, "too many writes of this client are waiting"))
         })?;
@@ -128,7 +176,12 @@ impl Client {
             };
             let times = Times::until(deadline, self.attempt_max(Kind::Session));
             let answer = self
-                .retry(Kind::Session, times, &|choice, request| start(choice, request, sequence))
+                .retry(
+                    Kind::Session,
+                    times,
+                    &|choice, request| start(choice, request, sequence),
+                    &mut lease.is_in_doubt,
+                )
                 .await;
             let failed = match answer {
                 Ok(answer) => return Ok(answer),
@@ -147,13 +200,53 @@ impl Client {
         }
     }
 
+    async fn fence_all(
+        &self,
+        mut sessions: Vec<SessionSequence>,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let waiting = timeout_at(deadline.into(), self.fencing.lock());
+        let _fencing = waiting.await.map_err(|_| behind_earlier_write())?;
+        sessions.retain(|session| self.sessions.in_doubt.lock().contains(session));
+        let fences: Vec<_> =
+            sessions.into_iter().map(|session| self.fence(session, deadline)).collect();
+        try_join_all(fences).await.map(drop)
+    }
+
+    async fn fence(&self, doubtful: SessionSequence, deadline: Instant) -> Result<(), Failure> {
+        let fence = SessionSequence { sequence: doubtful.sequence + 1, ..doubtful };
+        let request = v1::CloseLeaseRequest { lease: NO_LEASE, session: Some(fence) };
+        match self.call_before_write(request, rpc::collections::close_lease, deadline).await {
+            // Only these answers come from the session.
+            Ok(_)
+            | Err(Failure {
+                code: Code::LeaseExpired | Code::SequenceStale | Code::SessionExpired,
+                ..
+            }) => {
+                self.sessions.note_fenced(doubtful, fence);
+                Ok(())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// This may be repeated, because the cluster evicts superfluous sessions.
     async fn open_session(&self, deadline: Instant) -> Result<u64, Failure> {
-        let times = Times::until(deadline, self.attempt_max(Kind::Read));
         let request = v1::OpenSessionRequest {};
-        // This may be retried like a read: the cluster evicts superfluous sessions.
-        let send = |choice: Choice, request| rpc::records::open_session(choice.channel, request);
+        Ok(self.call_before_write(request, rpc::records::open_session, deadline).await?.session)
+    }
+
+    /// A repeatable call that prepares a write. However it fails, the write was not executed.
+    async fn call_before_write<Message: Clone + Sync, Answer: Send + 'static>(
+        &self,
+        request: Message,
+        method: Method<Message, Answer>,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        let times = Times::until(deadline, self.attempt_max(Kind::Read));
+        let send = |choice: Choice, request| method(choice.channel, request);
         match self.call_within(Kind::Read, request, times, send).await {
-            Ok(answer) => Ok(answer.session),
+            Ok(answer) => Ok(answer),
             Err(failure) if failure.code == Code::OutcomeUnknown => {
                 Err(Failure::new(Code::Unavailable, failure.message)
                     .hint("nothing was written; try again"))
@@ -161,6 +254,11 @@ impl Client {
             Err(failure) => Err(failure),
         }
     }
+}
+
+fn behind_earlier_write() -> Failure {
+    Failure::new(Code::Unavailable, "an earlier write of this client is still unanswered")
+        .hint("nothing was written; try again")
 }
 
 #[cfg(test)]

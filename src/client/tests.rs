@@ -16,9 +16,9 @@ use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 use super::*;
+use crate::grpc_server::collections_server::{Collections, CollectionsServer};
 use crate::grpc_server::records_server::{Records, RecordsServer};
 use crate::status::failure_to_status;
-use ratoon_fuzz::unimplemented_methods;
 
 const SERVER_NAME: &str = "api.00000000000000000000000000000001.ratoon";
 
@@ -126,13 +126,6 @@ impl Node {
 
 #[tonic::async_trait]
 impl Records for Node {
-    unimplemented_methods! {
-        delete_range: DeleteRangeRequest => DeleteRangeResponse;
-        patch: PatchRequest => PatchResponse;
-        put: PutRequest => PutResponse;
-        delete: DeleteRequest => DeleteResponse;
-    }
-
     async fn open_session(
         &self,
         _: Request<v1::OpenSessionRequest>,
@@ -250,9 +243,23 @@ impl Records for Node {
     }
 }
 
+#[tonic::async_trait]
+impl Collections for Node {
+    async fn close_lease(
+        &self,
+        request: Request<v1::CloseLeaseRequest>,
+    ) -> Result<Response<v1::CloseLeaseResponse>, Status> {
+        let fence = request.into_inner().session.unwrap();
+        self.0.lock().unwrap().sessions.insert(fence.session, (fence.sequence, 0));
+        Err(refusal(Code::LeaseExpired))
+    }
+}
+
 /// The node refuses multiplexed streams, so all requests become calls.
 async fn serve(trust: &Trust, node: &Node) -> SocketAddr {
-    serve_routes(trust, Routes::new(RecordsServer::new(node.clone()))).await
+    let routes = Routes::new(RecordsServer::new(node.clone()))
+        .add_service(CollectionsServer::new(node.clone()));
+    serve_routes(trust, routes).await
 }
 
 pub(crate) async fn serve_routes(trust: &Trust, routes: Routes) -> SocketAddr {
@@ -349,6 +356,27 @@ async fn a_session_that_expires_during_retries_leaves_the_outcome_unknown() {
     assert_eq!(node.0.lock().unwrap().arrived, [(101, 1); 2]);
     // The next write uses a new session.
     assert!(client.put(&users(), "k", "v").await.is_ok());
+}
+
+#[tokio::test]
+async fn a_write_that_has_timed_out_never_follows_a_later_one() {
+    let (client, node) = scripted_client(&[Turn::Answer, Turn::Silent]).await;
+    client.put(&users(), "k", "first").await.unwrap();
+    let mut hasty = client.clone();
+    hasty.options.timeout = hasty.options.attempt_timeout;
+    assert_eq!(hasty.put(&users(), "k", "old").await.unwrap_err().code, Code::OutcomeUnknown);
+    // Otherwise the next write could be safe only because it takes the same session.
+    let _taken = client.sessions.lease().await;
+    client.put(&users(), "k", "new").await.unwrap();
+    assert!(node.execute((101, 2)).is_err());
+}
+
+#[tokio::test]
+async fn concurrent_writes_of_a_key_take_effect_in_the_order_of_their_calls() {
+    let (client, _node) = scripted_client(&[Turn::Later, Turn::Answer, Turn::Later]).await;
+    let users = users();
+    let puts = (0..5).map(|_| client.put(&users, "k", "v"));
+    assert_eq!(futures::future::try_join_all(puts).await.unwrap(), [1, 2, 3, 4, 5]);
 }
 
 /// Listens, but never answers a TLS handshake, like a stopped process.

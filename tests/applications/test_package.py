@@ -192,12 +192,12 @@ def test_a_guard_fails_once_the_lock_has_another_holder(db, items):
     first = items.lock("cron")
     with pytest.raises(ratoon.InvalidArgument):
         db.batch(guard=items.try_lock("cron"))
-    items["other/alive"] = 1
+    items["other"] = 1
     with pytest.raises(ratoon.AlreadyExists):
         items.lock("other")
     first.release()
     with items.lock("cron") as second:
-        assert second.fence > first.fence and len(dict(items)) == 3
+        assert second.fence > first.fence and list(items) == ["other"]
         with pytest.raises(ratoon.ConditionFailed), db.batch(guard=first) as batch:
             batch.put(items, "k", 1)
 
