@@ -1,9 +1,14 @@
 //! The two ways to get the result of a call. No thread of the runtime ever takes the GIL.
+//!
+//! A call is first polled, and is cancelled, on the thread of its caller. So the client library sees both in
+//! the order of the Python program, which the queues of the runtime would not keep.
 
+use std::future::poll_fn;
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -101,17 +106,20 @@ impl Completions {
     fn start(&self, py: Python<'_>, call: &Call, number: u64) -> PyResult<Task> {
         let queue = self.queue.get().map_err(|failure| exception(py, &failure))?.clone();
         let work = call.take()?;
-        let task = runtime().spawn(async move {
+        let finished = queue.clone();
+        let reporting = async move {
             // Otherwise its caller would wait forever.
             let outcome = std::panic::AssertUnwindSafe(work).catch_unwind().await;
-            queue.push(
-                number,
-                outcome.unwrap_or_else(|_| {
-                    Err(Failure::new(Code::Internal, "the client has panicked"))
-                }),
-            );
-        });
-        Ok(Task(ProcessLocal::new(task.abort_handle())))
+            let panicked = |_| Err(Failure::new(Code::Internal, "the client has panicked"));
+            finished.push(number, outcome.unwrap_or_else(panicked));
+        };
+        let work = Arc::new(Work(Mutex::new(Some(reporting.boxed()))));
+        let _entered = runtime().enter();
+        // The task polls it again, and so registers its own waker.
+        let _begun = work.poll(&mut Context::from_waker(Waker::noop()));
+        let polled = work.clone();
+        let task = tokio::spawn(poll_fn(move |context| polled.poll(context))).abort_handle();
+        Ok(Task(ProcessLocal::new(Started { work, task, queue, number })))
     }
 
     /// For each finished call: its number, whether it has succeeded, and its result or exception.
@@ -132,12 +140,38 @@ impl Completions {
 }
 
 #[pyclass(frozen, module = "ratoon._native")]
-pub struct Task(ProcessLocal<AbortHandle>);
+pub struct Task(ProcessLocal<Started>);
+
+struct Started {
+    work: Arc<Work>,
+    task: AbortHandle,
+    queue: Arc<Queue>,
+    number: u64,
+}
+
+/// None: it has ended, or was cancelled.
+struct Work(Mutex<Option<BoxFuture<'static, ()>>>);
+
+impl Work {
+    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut slot = self.0.lock();
+        if let Some(work) = &mut *slot {
+            std::task::ready!(work.poll_unpin(context));
+        }
+        *slot = None;
+        Poll::Ready(())
+    }
+}
 
 #[pymethods]
 impl Task {
-    /// A write may still be executed.
+    /// Drops the work, or its result, before it returns.
     fn cancel(&self) {
-        self.0.get().iter().for_each(|task| task.abort());
+        // A child of `fork` leaves the calls of its parent alone.
+        let Ok(started) = self.0.get() else { return };
+        let _entered = runtime().enter();
+        *started.work.0.lock() = None;
+        started.task.abort();
+        started.queue.finished.lock().retain(|(number, _)| *number != started.number);
     }
 }

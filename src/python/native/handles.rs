@@ -95,7 +95,7 @@ impl Items {
 pub struct Lock(Shared<ratoon_client::Lock>);
 
 impl Lock {
-    /// The object, and the fencing version.
+    /// The object, and the fencing token.
     pub fn of(lock: ratoon_client::Lock) -> Data {
         let fence = lock.fence();
         tuple![object(lock, Lock), fence]
@@ -171,7 +171,7 @@ impl Writer {
 
 async fn finish(writing: Option<Writing>) -> Result<File, Failure> {
     let Writing { content, upload } = writing.ok_or_else(|| {
-        Failure::new(Code::InvalidArgument, "the upload has ended, and the file was not written")
+        Failure::new(Code::InvalidArgument, "the upload has failed or was cancelled")
             .hint("open it again")
     })?;
     drop(content);
@@ -191,6 +191,14 @@ impl Writer {
             }
             Ok(())
         })
+    }
+
+    /// Ends the upload, so that it renews no chunks and cannot be finished.
+    fn abort(&self) {
+        // A call that has the lock has also taken the upload, and ends it when it is cancelled.
+        if let Ok(Ok(mut writing)) = self.0.get().map(|writing| writing.try_lock()) {
+            *writing = None;
+        }
     }
 
     /// Returns the value and the content type of the file's record.

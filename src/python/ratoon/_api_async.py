@@ -79,9 +79,13 @@ def _unique(name: str) -> str:
 
 async def _each(opening: _native.Call[_native.Items]) -> AsyncIterator[tuple[Any, ...]]:
     items = await run(opening)
-    while await run(items.fetch(None)):
-        for fields in items.take():
-            yield fields
+    try:
+        while await run(items.fetch(None)):
+            for fields in items.take():
+                yield fields
+    finally:
+        # A traceback would keep the read alive, and its lease would be renewed.
+        del items
 
 
 class AsyncScope(Generic[V]):
@@ -434,10 +438,10 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         return AsyncWatch(items, self._codec)
 
     async def lock(self, key: Key, *, ttl: Duration = 10) -> AsyncLock:
-        """Waits for a lock, which uses the keys `key` and ``key/alive``. It is renewed in the background.
+        """Waits for a lock, which is renewed in the background. Choose a key that no record has.
 
-        A holder that dies is replaced a few seconds after `ttl`. A running one keeps the lock through a change
-        of leader. The lock is released when it is no longer referenced, so keep it, or use ``with``.
+        A holder that cannot renew it for `ttl` plus 5 seconds has lost it; the next one gets it 5 seconds later.
+        The lock is released when it is no longer referenced, so keep it, or use ``with``.
         """
         lock = await self._lock(key, ttl, waits=True)
         assert lock is not None
@@ -584,7 +588,7 @@ class AsyncLock:
     A process can be paused for any time, so pass the lock as `guard` to each batch that needs it.
 
     Attributes:
-        fence: The fencing version, for other systems. Every later holder has a higher one.
+        fence: The fencing token, for other systems. Every later holder has a higher one.
     """
 
     def __init__(self, lock: _native.Lock, fence: int, guard: Write) -> None:
@@ -592,7 +596,7 @@ class AsyncLock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether this process has learned that it no longer holds the lock."""
+        """Whether it was released or not renewed in time. This is true before another process can acquire it."""
         return self._lock.is_lost()
 
     async def release(self) -> bool:

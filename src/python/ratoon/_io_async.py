@@ -7,7 +7,7 @@ import itertools
 import os
 import weakref
 from asyncio import sleep as sleep
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from . import _native
 from ._location import Location
@@ -48,11 +48,11 @@ async def run(call: Call[T]) -> T:
     waiters = _waiters.get(loop) or _waiters.setdefault(loop, _Waiters(loop))
     number = next(waiters.numbers)
     task = waiters.completions.start(call, number)
-    future: asyncio.Future[T] = loop.create_future()
-    waiters.futures[number] = future
+    # No variable refers to the future: the traceback of a cancelled task would keep its result, such as a lock.
+    waiters.futures[number] = loop.create_future()
     try:
-        return await future
-    except asyncio.CancelledError:
+        return cast(T, await waiters.futures[number])
+    except BaseException:
         task.cancel()
         raise
     finally:
@@ -97,19 +97,32 @@ class AsyncFileWriter:
         self._is_closed = False
 
     async def write(self, data: bytes) -> None:
-        await run(self._writer.write(bytes(memoryview(data))))
+        """If this is cancelled, the upload ends, and `close` raises."""
+        try:
+            await run(self._writer.write(bytes(memoryview(data))))
+        except asyncio.CancelledError:
+            self._writer.abort()
+            raise
 
     async def close(self) -> None:
-        if not self._is_closed:
-            self._is_closed = True
+        if self._is_closed:
+            return
+        self._is_closed = True
+        try:
             value, content_type = await run(self._writer.finish())
             await run(self._connection.write([self._put._replace(value=value, content_type=content_type)]))
+        except asyncio.CancelledError:
+            # The file may be missing, so another call must fail.
+            self._is_closed = False
+            raise
 
     async def __aenter__(self) -> AsyncFileWriter:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *rest: object) -> None:
-        self._is_closed |= kind is not None
+        if kind is not None:
+            self._is_closed = True
+            self._writer.abort()
         await self.close()
 
 

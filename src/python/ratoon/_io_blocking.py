@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import io
 import os
+import time
 from collections.abc import Iterator
-from time import sleep as sleep
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
-from . import _native
+from . import _gevent, _native
 from ._location import Location
 from ._types import Duration, Key, V, Write, encode_key, optional_milliseconds
 
@@ -23,7 +23,14 @@ _ABSENT = object()
 
 
 def run(call: Call[T]) -> T:
-    return call.wait()
+    return _gevent.run(call) if _gevent.is_running() else call.wait()
+
+
+def sleep(seconds: float) -> None:
+    if _gevent.is_running():
+        _gevent.sleep(seconds)
+    else:
+        time.sleep(seconds)
 
 
 class _RawReader(io.RawIOBase):
@@ -49,7 +56,7 @@ class _RawReader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         if not self._rest and self._offset < self._size:
-            self._rest = memoryview(self._reader.read_at(self._offset).wait())
+            self._rest = memoryview(run(self._reader.read_at(self._offset)))
         count = min(len(buffer), len(self._rest))
         buffer[:count] = self._rest[:count]
         self.seek(count, os.SEEK_CUR)
@@ -71,7 +78,12 @@ class _RawWriter(io.RawIOBase):
     def write(self, data: Any) -> int:
         data = bytes(data)
         if not self.is_abandoned:
-            self._writer.write(data).wait()
+            try:
+                run(self._writer.write(data))
+            except BaseException:
+                # The bytes may have been taken, and the buffer above would send them again.
+                self._writer.abort()
+                raise
         self._written += len(data)
         return len(data)
 
@@ -84,8 +96,10 @@ class _RawWriter(io.RawIOBase):
         is_due = not self.closed and not self.is_abandoned
         super().close()
         if is_due:
-            value, content_type = self._writer.finish().wait()
-            self._connection.write([self._put._replace(value=value, content_type=content_type)]).wait()
+            value, content_type = run(self._writer.finish())
+            run(self._connection.write([self._put._replace(value=value, content_type=content_type)]))
+        else:
+            self._writer.abort()
 
 
 class _AllOrNothing(io.IOBase):
@@ -123,13 +137,13 @@ class CollectionBase(Location[V]):
         if mode not in ("r", "rb", "w", "wb", "x", "xb"):
             raise ValueError(f"the mode is 'r', 'w' or 'x', with or without 'b', not {mode!r}")
         if mode[0] == "r":
-            found = self._native.open_reader(self.name, encode_key(key), self._moment).wait()
+            found = run(self._native.open_reader(self.name, encode_key(key), self._moment))
             if found is None:
                 raise self._not_found(key)
             reader = io.BufferedReader(_RawReader(*found), _BUFFER_BYTES)
             return reader if mode == "rb" else io.TextIOWrapper(reader, "utf-8", newline=newline)
         put = self._write("put", key, None, False if mode[0] == "x" else None, ttl_ms=optional_milliseconds(ttl))
-        raw = _RawWriter(self._native, self._native.open_writer(self.name, content_type).wait(), put)
+        raw = _RawWriter(self._native, run(self._native.open_writer(self.name, content_type)), put)
         binary = _BinaryWriter(raw, _BUFFER_BYTES)
         binary._raw_writer = raw
         if mode.endswith("b"):

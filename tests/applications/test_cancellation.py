@@ -1,0 +1,229 @@
+"""Cancelled calls, stalled connections, greenlets, and the lock."""
+
+import asyncio
+import itertools
+import re
+import subprocess
+import sys
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+from support import DEADLINE_SECONDS, command, new_client, wait_for
+
+import ratoon
+import ratoon.aio
+
+HOUR = 3600
+
+
+@pytest.fixture
+def async_items(ratoon_cluster, items):
+    return ratoon.aio.connect(config_dir=ratoon_cluster.config_dir)[items.name]
+
+
+def run(coroutine):
+    return asyncio.run(asyncio.wait_for(coroutine, DEADLINE_SECONDS))
+
+
+class Relay:
+    """Forwards connections to a node. While it is not `flowing`, it keeps what the client sends."""
+
+    def __init__(self, node):
+        self.node = node
+        self.flowing = asyncio.Event()
+        self.flowing.set()
+        self.pause = 0
+
+    async def serve(self, from_client, to_client):
+        from_node, to_node = await asyncio.open_connection(*self.node.split(":"))
+        kept = asyncio.Queue()
+
+        async def pipe(reader, write):
+            while data := await reader.read(65536):
+                write(data)
+
+        async def deliver():
+            while data := await kept.get():
+                await self.flowing.wait()
+                to_node.write(data)
+                await asyncio.sleep(self.pause)
+
+        with suppress(asyncio.CancelledError):
+            pipes = pipe(from_client, kept.put_nowait), pipe(from_node, to_client.write)
+            await asyncio.gather(deliver(), *pipes, return_exceptions=True)
+
+
+@asynccontextmanager
+async def behind_relay(cluster, *, can_fail_over):
+    """Yields a relay, and a client whose first endpoint it is."""
+    name, _ = new_client(cluster, "admin")
+    profile = Path(cluster.config_dir, f"{name}.toml")
+    listed = re.search(r'endpoints = \[\s*"([^"]+)"[^]]*]', profile.read_text())
+    relays = [Relay(listed[1]) for _ in range(2 if can_fail_over else 1)]
+    servers = [await asyncio.start_server(relay.serve, "127.0.0.1", 0) for relay in relays]
+    endpoints = [f"127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in servers]
+    profile.write_text(profile.read_text().replace(listed[0], f"endpoints = {endpoints}"))
+    yield relays[0], ratoon.aio.connect(profile)
+    for server in servers:
+        server.close()
+
+
+def test_a_cancelled_put_never_replaces_a_later_one(ratoon_cluster, items):
+    keys = [f"k{number}" for number in range(8)]
+
+    async def put_twice(far, key):
+        await asyncio.sleep(keys.index(key) / 20)
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(far.put(key, "old"), 1)
+        await far.put(key, "new")
+
+    async def main():
+        async with behind_relay(ratoon_cluster, can_fail_over=True) as (relay, client):
+            far = client[items.name]
+            await asyncio.gather(*(far.put(key, "first", if_exists=False) for key in keys))
+            relay.flowing.clear()
+            await asyncio.gather(*(put_twice(far, key) for key in keys))
+            # Each request arrives well before the reset of its stream.
+            relay.pause = 0.1
+            relay.flowing.set()
+            await asyncio.sleep(2)
+
+    run(main())
+    assert dict(items) == dict.fromkeys(keys, "new")
+
+
+def test_concurrent_writes_of_a_key_keep_their_order(async_items):
+    async def main():
+        return await asyncio.gather(*(async_items.put("k", number) for number in range(200)))
+
+    versions = run(main())
+    assert versions == sorted(set(versions))
+
+
+class CancelledAt:
+    """Awaits a coroutine, and cancels its task at one of its waits: at once, or when the result has just arrived."""
+
+    def __init__(self, coroutine, wait, is_late):
+        self.coroutine = coroutine
+        self.wait = wait
+        self.is_late = is_late
+
+    def __await__(self):
+        task = asyncio.current_task()
+        for wait, future in enumerate(self.coroutine.__await__()):
+            if wait == self.wait and self.is_late:
+                future.add_done_callback(lambda _: task.cancel())
+            elif wait == self.wait:
+                task.cancel()
+            try:
+                yield future
+            except asyncio.CancelledError as cancellation:
+                del future
+                yield self.coroutine.throw(cancellation)
+                yield from self.coroutine.__await__()
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, items, async_items, is_late):
+    """https://github.com/redis/redis-py/issues/3847"""
+    for key in "abc":
+        items[key] = "x" * 2_000_000
+
+    async def job():
+        async with await async_items.lock("cron", ttl=HOUR) as lock:
+            assert not lock.is_lost
+        assert len([record async for record in async_items.scan()]) == 3
+
+    async def main():
+        # A cancelled task keeps the variables of all its frames.
+        tasks = []
+        for wait in itertools.count():
+            tasks.append(asyncio.ensure_future(CancelledAt(job(), wait, is_late)))
+            await asyncio.wait(tasks)
+            async with await async_items.lock("cron"):
+                wait_for(lambda: not command(ratoon_cluster, "lease", "list")["leases"])
+            if not tasks[-1].cancelled():
+                return tasks[-1].result()
+
+    run(main())
+
+
+@pytest.mark.parametrize("step", ["write", "close"])
+def test_a_file_cannot_be_closed_after_a_cancelled_call(items, async_items, step):
+    async def main():
+        file = await async_items.open("file", "wb")
+        with pytest.raises(asyncio.CancelledError):
+            call = file.write(b"data") if step == "write" else file.close()
+            await asyncio.ensure_future(CancelledAt(call, 0, is_late=False))
+        with pytest.raises(ratoon.InvalidArgument):
+            await file.close()
+
+    run(main())
+    assert "file" not in items
+
+
+@pytest.mark.parametrize("patch", ["from gevent import monkey; monkey.patch_all()", ""])
+def test_greenlets_take_turns_at_a_lock(ratoon_cluster, items, patch):
+    """https://github.com/kragniz/python-etcd3/issues/436"""
+    program = f"""
+{patch}
+import gevent, ratoon
+items = ratoon.connect(config_dir={ratoon_cluster.config_dir!r})[{items.name!r}]
+
+def job():
+    with items.lock("cron", ttl={HOUR}):
+        count = items.get("count", 0)
+        gevent.sleep(0.1)
+        items["count"] = count + 1
+
+with items.lock("cron"), gevent.Timeout(0.3, False):
+    job()
+watch = items.watch()
+jobs = [gevent.spawn(job) for _ in range(3)]
+assert next(watch).key == "count"
+gevent.joinall(jobs, raise_error=True)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=DEADLINE_SECONDS)
+    assert items["count"] == 3
+
+
+def test_a_holder_that_is_cut_off_knows_it_before_the_next_one_begins(ratoon_cluster, async_items):
+    """https://github.com/hashicorp/consul/issues/9788"""
+
+    async def main():
+        async with behind_relay(ratoon_cluster, can_fail_over=False) as (relay, client):
+            first = await client[async_items.name].lock("cron", ttl=1)
+            relay.flowing.clear()
+            async with await async_items.lock("cron") as second:
+                assert first.is_lost and not second.is_lost
+                assert not await first.release()
+
+    run(main())
+
+
+def test_http_and_python_share_one_lock(admin, items):
+    path = f"/v1/locks/{items.name}/cron"
+    refused = (412, "condition_failed")
+    assert admin(f"POST {path}?ttl=2d").problem == (400, "invalid_argument")
+    fence = admin.ok(f"POST {path}?ttl=1h", Idempotency_Key=items.name)["fence"]
+    assert admin.ok(f"POST {path}?ttl=1h", Idempotency_Key=items.name)["fence"] == fence
+    assert items.try_lock("cron") is None
+    guarded = {"writes": [{"op": "check", "collection": items.name, "key": "cron", "if_version": fence}]}
+    requests = [(f"PUT {path}?fence={fence}", None), ("POST /v1/batch", guarded), (f"DELETE {path}?fence={fence}", None)]
+    for request in requests:
+        admin.ok(*request)
+    with items.lock("cron") as lock:
+        assert lock.fence > fence
+        assert admin(f"POST {path}").problem == refused
+        for request in requests:
+            assert admin(*request).problem == refused
+
+
+def test_a_branch_has_locks_of_its_own(db, items):
+    with items.lock("cron") as lock, db.clone() as branch:
+        assert branch["items"].try_lock("cron").release()
+        assert list(branch.diff()) == []
+        branch.merge()
+        with db.batch(guard=lock) as batch:
+            batch.put(items, "k", 1)
