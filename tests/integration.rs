@@ -6,6 +6,7 @@ mod attacks;
 mod backups;
 mod bad_input;
 mod bootstrap;
+mod cancellation;
 mod channels;
 mod clients;
 mod cluster;
