@@ -82,6 +82,7 @@ figures! {
     Usual overruled "nodes overruled",
     Usual accounts_compared "accounts compared with the stored bytes",
     Usual quota_refusals "refusals by a quota",
+    Usual locks "locks acquired",
     Usual namespace_merges "merges of namespaces",
     Usual rearranging_merges "merges and reverts that changed collections",
     Usual loads "loads published",

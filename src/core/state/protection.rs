@@ -17,9 +17,9 @@ use crate::types::{Code, CollectionName, Failure, Name, Reply};
 
 use super::apply::Execution;
 use super::commands::Plan;
-use super::cuts::require_idle;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
+use super::visibility::require_idle;
 use super::{catalog, rows};
 
 impl Namespace {

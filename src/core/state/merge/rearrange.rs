@@ -19,7 +19,6 @@ use crate::types::{
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
-use crate::state::cuts::require_idle;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::arrangement::{Decision, is_tagged};
@@ -28,6 +27,7 @@ use crate::state::read::branch::{
 };
 use crate::state::read::pairing::Arrangement;
 use crate::state::read::read_view::ReadView;
+use crate::state::visibility::require_idle;
 use crate::state::{catalog, namesakes, rows};
 
 impl Decision {

@@ -14,7 +14,7 @@ use super::branch::{Member, dropped_members, is_changed_since, members};
 use super::read_view::{ReadView, read_view_at};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
-use crate::state::{catalog, rows, staging};
+use crate::state::{catalog, rows, visibility};
 
 /// The revert of one collection.
 pub struct Reversal {
@@ -147,7 +147,7 @@ impl Logged {
             return Ok(undo_index == index - 1);
         }
         let id = after.top().layer;
-        Ok(staging::next_change(view, id, &catalog::layer(view, id)?, index)? == Some(index))
+        Ok(visibility::next_change(view, id, &catalog::layer(view, id)?, index)? == Some(index))
     }
 
     fn content_at(&self, view: &dyn View, index: Index) -> Result<ReadView, RequestError> {
